@@ -5,18 +5,22 @@
 
 mod commands;
 mod effects;
+mod fences;
 pub mod manifest;
 mod module;
 mod names;
 mod readers;
+mod replay;
 mod request;
 mod revision;
 mod rules;
 mod state;
 
 pub(crate) use self::effects::check_targets;
+pub use self::fences::{EventFilter, Fences};
 pub use self::module::{Activation, InvalidModule, Module};
+pub use self::replay::Replay;
 pub use self::request::{Script, ScriptCall, ScriptError};
 pub(crate) use self::revision::not_installed;
-pub use self::revision::{Conflict, Revision, Revisions};
+pub use self::revision::{Conflict, Revision, Revisions, ViewVersion};
 pub(crate) use self::rules::Scripted;

@@ -76,6 +76,21 @@ groups:
           summary: "{{ $labels.instance }} quarantined an aggregate."
           runbook: docs/runbook.md#requests-fail
 
+      - alert: PhalanxStatesChanged
+        expr: increase(phalanx_state_differences_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "New code on {{ $labels.instance }} gives aggregates other states. `phalanx modules show` or its log names them."
+          runbook: docs/runbook.md#a-deployment-has-changed-states
+
+      - alert: PhalanxStatesUnverified
+        expr: phalanx_unverified_aggregates > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} serves {{ $value }} aggregates from snapshots of former code."
+          runbook: docs/runbook.md#a-deployment-has-changed-states
+
       - alert: PhalanxOverloaded
         expr: rate(phalanx_overloaded_total[5m]) > 0
         for: 10m

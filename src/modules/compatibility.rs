@@ -1,18 +1,19 @@
 //! Compares a candidate with the active modules, by their manifests alone.
 //!
-//! Each active version has passed these checks against the one before, so it knows every event that was ever
-//! active, and is all that a candidate has to be compared with.
+//! Each active version has passed these checks against the one before, so it knows every event that is
+//! stored, and is all that a candidate has to be compared with.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use phalanx_actors::modules::manifest::{Manifest, Source, Variant};
+use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, Source, Variant};
 use phalanx_actors::runtime::types::TypeRegistry;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::loader::Installed;
 use super::schemas;
+use super::search::{Query, Wanted};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -23,6 +24,7 @@ pub(crate) enum ReasonCode {
     ReplayDiverged,
     PendingCommand,
     InUse,
+    Superseded,
 }
 
 /// One way in which a version does not fit the cluster.
@@ -44,37 +46,83 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Why `next` could not read what `active` may have stored.
-pub(super) fn of_events(active: &Manifest, next: &Manifest) -> Vec<Reason> {
-    let mut reasons = Vec::new();
-    for before in &active.aggregates {
+/// What `next` could not read: the changes that are refused in any case, and the events that must not be stored.
+/// `is_rollback` tells of a module whether it goes back to an earlier version.
+pub(super) fn of_events(
+    active: &Installed,
+    next: &Installed,
+    accepts_loss: bool,
+    is_rollback: impl Fn(&str) -> bool,
+) -> (Vec<Reason>, Vec<(Query, Reason)>) {
+    let (mut reasons, mut if_stored) = (Vec::new(), Vec::new());
+    for (_, before) in active.aggregates() {
         let kind = &before.name;
-        let Some(after) = next.aggregate(kind) else {
-            let detail = format!("the type `{kind}` is missing, and its events must stay readable");
-            reasons.push(ReasonCode::EventUnreadable.because(detail));
+        let mut refuse_if_stored = |wanted, reason| {
+            if_stored.push((
+                Query {
+                    kind: kind.clone(),
+                    wanted,
+                },
+                reason,
+            ))
+        };
+        let Some((module, after)) = next.aggregate(kind) else {
+            let detail = format!(
+                "the type `{kind}` is missing, and its events must stay readable; to move it, deploy both modules in one command"
+            );
+            refuse_if_stored(Wanted::Any, ReasonCode::EventUnreadable.because(detail));
             continue;
         };
         for old in &before.events {
-            let (name, version) = (&old.name, old.version);
-            reasons.extend(match after.event(name) {
-                None => Some(ReasonCode::EventUnreadable.because(format!(
-                    "the event `{name}` of `{kind}` is missing; keep it, or retire it with `replace`"
-                ))),
-                Some(new) if new.version < version => Some(ReasonCode::EventUnreadable.because(format!(
-                    "the event `{name}` of `{kind}` has had version {version}, and this module knows only {}",
-                    new.version
-                ))),
-                Some(new) if new.version > version || new.is_retired || old.is_retired => None,
-                Some(new) => schemas::difference(&old.schema, &new.schema).map(|what| {
-                    ReasonCode::SchemaChanged.because(format!(
-                        "the event `{name}` of `{kind}`: {what}; give it `version: {}` and an `upcast`",
-                        version + 1
-                    ))
-                }),
-            });
+            let (name, version) = (old.name.clone(), old.version);
+            let event = format!("the event `{name}` of `{kind}`");
+            let Some(new) = after.event(&name).filter(|it| it.version >= version) else {
+                let above = after.event(&name).map_or(0, |it| it.version);
+                let detail = match above {
+                    0 => format!("{event} is missing; keep it, or retire it with `replace`"),
+                    _ => format!(
+                        "{event} has had version {version}, and this module knows only {above}"
+                    ),
+                };
+                refuse_if_stored(
+                    Wanted::Event { name, above },
+                    ReasonCode::EventUnreadable.because(detail),
+                );
+                continue;
+            };
+            if new.version > version
+                || new.is_retired
+                || old.is_retired
+                || schemas::widens(&old.schema, &new.schema)
+            {
+                continue;
+            }
+            let remedy = format!("give it `version: {}` and an `upcast`", version + 1);
+            let changed = |detail| ReasonCode::SchemaChanged.because(detail);
+            let misfit = |counts_loss| Wanted::Misfit {
+                name,
+                schemas: [old.schema.clone(), new.schema.clone()],
+                counts_loss,
+            };
+            match (
+                schemas::difference(&old.schema, &new.schema),
+                is_rollback(module),
+            ) {
+                (Some(what), false) => reasons.push(changed(format!("{event}: {what}; {remedy}"))),
+                (Some(what), true) => {
+                    refuse_if_stored(misfit(false), changed(format!("{event}: {what}")))
+                }
+                (None, false) if !accepts_loss => refuse_if_stored(
+                    misfit(true),
+                    changed(format!(
+                        "{event} would lose stored values; {remedy}, or deploy with `--accept-loss` (`?accept_loss=true`)"
+                    )),
+                ),
+                (None, _) => {}
+            }
         }
     }
-    reasons
+    (reasons, if_stored)
 }
 
 /// The events of other code that a module has handlers for, with the versions that they have in `types`.
@@ -90,9 +138,9 @@ pub(super) fn reads(manifest: &Manifest, types: &TypeRegistry) -> BTreeMap<Strin
 }
 
 /// The handlers that this deployment would give an event in a later version than they were written for.
-pub(super) fn of_readers(deployed: &str, next: &Installed, types: &TypeRegistry) -> Vec<Reason> {
+pub(super) fn of_readers(next: &Installed, types: &TypeRegistry) -> Vec<Reason> {
     let mut reasons = Vec::new();
-    let own = next.module(deployed).map(|module| module.manifest());
+    let is_deployed = |module: &str| next.entry(module).revision == next.index.revision;
     for (name, entry) in &next.index.modules {
         let (Some(module), Some(version)) = (next.module(name), entry.active()) else {
             continue;
@@ -109,8 +157,10 @@ pub(super) fn of_readers(deployed: &str, next: &Installed, types: &TypeRegistry)
             let known = accepted
                 .max(version.reads.get(&read).copied())
                 .unwrap_or(current);
-            let is_concerned =
-                name == deployed || own.is_some_and(|it| it.aggregate(kind).is_some());
+            let is_concerned = is_deployed(name)
+                || next
+                    .aggregate(kind)
+                    .is_some_and(|(owner, _)| is_deployed(owner));
             if current > known && is_concerned {
                 reasons.push(ReasonCode::InUse.because(format!(
                     "the module `{name}` handles version {known} of the event `{event}` of `{kind}`, and would get \
@@ -123,99 +173,143 @@ pub(super) fn of_readers(deployed: &str, next: &Installed, types: &TypeRegistry)
     reasons
 }
 
-/// What a deployer may not expect. `is_rebuilt` tells of a view whether it gets a new version.
-pub(super) fn warnings(
-    active: &Manifest,
-    next: &Manifest,
-    is_rebuilt: impl Fn(&str) -> bool,
-) -> Vec<String> {
-    let mut warnings = Vec::from_iter(removals(active, next));
-    warnings.extend(narrowed_events(active, next));
-    for (kind, new) in next.readers() {
-        let name = &new.name;
-        let old = active
-            .readers()
-            .find(|(it, old)| *it == kind && old.name == *name);
-        match old.filter(|(_, old)| old.code_hash != new.code_hash) {
-            Some(("view", _)) if !is_rebuilt(name) => warnings.push(stale_rows(name)),
-            Some(("publication", old)) if old.version == new.version => warnings.push(format!(
-                "the handlers of the publication `{name}` have changed within one `version`; a message that is \
-                 delivered again may differ from its first delivery"
-            )),
-            _ => {}
-        }
-    }
-    warnings
-}
-
-/// The warning for a view whose code has changed without a rebuild.
-pub(super) fn stale_rows(view: &str) -> String {
-    format!(
-        "the code behind the view `{view}` has changed, but its existing rows stay unless it has skips, and a \
-         node that catches up later may get other ones; raise its `version` to rebuild them"
-    )
-}
-
-/// No check can tell whether a client, or an effect of another module, still uses these.
-fn removals(active: &Manifest, next: &Manifest) -> Option<String> {
-    let mut removed = Vec::new();
-    for (kind, old) in active.readers() {
-        if !next
-            .readers()
-            .any(|(it, new)| it == kind && new.name == old.name)
+/// The views whose rows are outdated by the manifests alone: by the text of a handler or an upcaster, or by a refold.
+pub(super) fn changed_views(active: &Installed, next: &Installed) -> BTreeSet<String> {
+    let mut changed = BTreeSet::new();
+    for (_, new) in next.views() {
+        let name = &new.reader.name;
+        let Some((_, old)) = active.views().find(|(_, it)| it.reader.name == *name) else {
+            continue;
+        };
+        let has_changed = |source: &Source| {
+            let (Some((_, before)), Some((module, after))) =
+                (active.aggregate(&source.name), next.aggregate(&source.name))
+            else {
+                return false;
+            };
+            let is_read = |event: &Variant| {
+                new.is_of_state || event.is_retired || source.events.contains(&event.name)
+            };
+            let is_refolded = next.entry(module).refolded == Some(next.index.revision);
+            (new.is_of_state && is_refolded) || changed_upcasters(before, after).any(is_read)
+        };
+        if old.reader.code_hash != new.reader.code_hash
+            || new.reader.sources.iter().any(has_changed)
         {
-            removed.push(format!("the {kind} `{}`", old.name));
+            changed.insert(name.clone());
         }
     }
-    for old in &active.aggregates {
-        let new = next.aggregate(&old.name);
-        for command in &old.commands {
-            if new.and_then(|it| it.command(&command.name)).is_none() {
-                removed.push(format!("the command `{}` of `{}`", command.name, old.name));
+    changed
+}
+
+/// The events whose upcasters or `replace` have another text.
+pub(super) fn changed_upcasters<'a>(
+    before: &'a AggregateManifest,
+    after: &'a AggregateManifest,
+) -> impl Iterator<Item = &'a Variant> {
+    after.events.iter().filter(|new| {
+        before.event(&new.name).is_some_and(|old| {
+            let has_any = [old, new].iter().any(|it| it.version > 1 || it.is_retired);
+            let hashes = old
+                .upcast_hash
+                .zip(new.upcast_hash)
+                .unwrap_or((old.code_hash, new.code_hash));
+            has_any && hashes.0 != hashes.1
+        })
+    })
+}
+
+/// The active commands that `next` lacks or describes differently, by type and name.
+pub(super) fn changed_commands<'a>(
+    active: &'a Installed,
+    next: &Installed,
+) -> BTreeSet<(&'a str, &'a str)> {
+    let mut changed = BTreeSet::new();
+    for (_, aggregate) in active.aggregates() {
+        for old in &aggregate.commands {
+            if command(next, &aggregate.name, &old.name).is_none_or(|new| new.schema != old.schema)
+            {
+                changed.insert((aggregate.name.as_str(), old.name.as_str()));
             }
         }
     }
-    (!removed.is_empty()).then(|| {
-        let removed = removed.join(", ");
-        format!("this version removes {removed}; a client or module that still uses one will fail")
-    })
+    changed
 }
 
-/// Stored events may hold what their schema no longer has, as after the renaming of an optional field.
-fn narrowed_events(active: &Manifest, next: &Manifest) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (kind, old, new) in kept_events(active, next) {
-        if old.version == new.version
-            && !new.is_retired
-            && let Some(what) = schemas::loss(&old.schema, &new.schema)
-        {
-            warnings.push(format!(
-                "the event `{}` of `{kind}` no longer has {what}, which stored events may hold; if that was renamed, \
-                 give the event `version: {}` and an `upcast`",
-                old.name,
-                old.version + 1
-            ));
+fn command<'a>(modules: &'a Installed, kind: &str, name: &str) -> Option<&'a Variant> {
+    modules.aggregate(kind)?.1.command(name)
+}
+
+/// What a deployer may not expect.
+pub(super) fn warnings(active: &Installed, next: &Installed) -> Vec<String> {
+    let (mut warnings, mut removed) = (lost_values(active, next), Vec::new());
+    for (kind, old) in active.manifests().flat_map(|(_, it)| it.readers()) {
+        let (name, mut readers) = (&old.name, next.manifests().flat_map(|(_, it)| it.readers()));
+        match readers.find(|(it, new)| *it == kind && new.name == *name) {
+None => removed.push(format!("the {kind} `{name}`")),
+Some(("publication", new)) if old.version == new.version && old.code_hash != new.code_hash => warnings.push(format!(
+                "the handlers of the publication `{name}` have changed within one `version`; a message that is \
+                 delivered again may differ from its first delivery"
+            )),
+Some(_) => {}
+}
+    }
+    for (kind, name) in changed_commands(active, next) {
+        if command(next, kind, name).is_none() {
+            removed.push(format!("the command `{name}` of `{kind}`"));
         }
+        warnings.extend(senders(next, kind, name).map(|module| format!(
+"the module `{module}` seems to send `{name}` to `{kind}`, which has changed; its commands fail if their effect no longer fits")));
+    }
+    if !removed.is_empty() {
+        let removed = removed.join(", ");
+        warnings.insert(
+            0,
+            format!(
+                "this version removes {removed}; a client or module that still uses one will fail"
+            ),
+        );
     }
     warnings
 }
 
-/// Whether the text of a function that folds this type's stored events has changed under one `stateVersion`.
-pub(super) fn may_fold_differently(active: &Manifest, next: &Manifest, kind: &str) -> bool {
-    let [old, new] = [active, next].map(|it| it.aggregate(kind).map(|it| it.state_version));
-    old == new
-        && kept_events(active, next)
-            .any(|(it, old, new)| it == kind && old.code_hash != new.code_hash)
+/// The modules outside this deployment whose source quotes both names. Effects are not declared, so this is a guess.
+fn senders<'a>(next: &'a Installed, kind: &str, command: &str) -> impl Iterator<Item = &'a String> {
+    let others = next
+        .index
+        .modules
+        .iter()
+        .filter(|(_, it)| it.revision < next.index.revision);
+    others.filter_map(move |(name, entry)| {
+        let source = next.texts.get(&entry.active()?.sha256)?;
+        let quotes = |word| source.split(['"', '\'', '`']).any(|it| it == word);
+        (quotes(kind) && quotes(command)).then_some(name)
+    })
 }
 
-/// The events that both versions have, each after its type.
-fn kept_events<'a>(
-    active: &'a Manifest,
-    next: &'a Manifest,
-) -> impl Iterator<Item = (&'a str, &'a Variant, &'a Variant)> {
-    active.aggregates.iter().flat_map(move |aggregate| {
-        let kind = aggregate.name.as_str();
-        (aggregate.events.iter())
-            .filter_map(move |old| Some((kind, old, next.aggregate(kind)?.event(&old.name)?)))
-    })
+/// Stored events may hold a value that their enum no longer has.
+fn lost_values(active: &Installed, next: &Installed) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (
+        _,
+        AggregateManifest {
+            name: kind, events, ..
+        },
+    ) in active.aggregates()
+    {
+        for old in events {
+            if let Some(new) = next.aggregate(kind).and_then(|(_, it)| it.event(&old.name))
+                && old.version == new.version
+                && !new.is_retired
+                && old.schema != new.schema
+                && let Some(what) = schemas::lost_value(&old.schema, &new.schema)
+            {
+                warnings.push(format!(
+                    "the event `{}` of `{kind}` no longer has {what}, which stored events may hold; if that was renamed, \
+                     give the event `version: {}` and an `upcast`",
+old.name, old.version + 1));
+            }
+        }
+    }
+    warnings
 }

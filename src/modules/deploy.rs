@@ -1,13 +1,13 @@
-//! Checks a version of a module, stores it and activates it on every shard.
+//! Checks versions of modules, stores them and activates them on every shard, as one revision.
 
-use std::collections::BTreeSet;
+mod checks;
+pub(crate) mod pins;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use phalanx_actors::modules::Conflict;
-use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_base::util::blocking;
@@ -16,23 +16,19 @@ use phalanx_outbox::Outbox;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use self::checks::{MAX_LISTED, Unreadable, refuse};
 use super::Modules;
-use super::compatibility::{self, Reason, ReasonCode};
+use super::compatibility::{self, ReasonCode};
 use super::error::{DeployError, LoadError};
-use super::index::{Texts, sha256};
+use super::index::{Index, Texts, Version, add_text, sha256};
 use super::loader::{Installed, NewVersion};
 use super::log::{self, REQUEST_TIMEOUT};
-use super::sample::{Findings, Trial};
 use super::service::{Argument, INSTALL_TIMEOUT, Request};
 
-/// The time for the samples of all shards.
-const SAMPLE_TIME: Duration = Duration::from_secs(5);
-/// Shards that try a candidate at once. They take engines from commands.
-const CONCURRENT_TRIALS: u32 = 2;
 /// How often a deployment begins again because another one came first.
 const MAX_ATTEMPTS: usize = 10;
-/// Reasons and warnings in one answer.
-const MAX_LISTED: usize = 20;
+/// How long a failed deployment waits to learn whether it was overtaken.
+const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub enum Candidate {
@@ -41,12 +37,34 @@ pub enum Candidate {
     Version(u64),
 }
 
+#[derive(Debug, Clone, Copy)]
+pub struct DeployOptions {
+    pub dry_run: bool,
+    /// Stored fields may go.
+    pub accept_loss: bool,
+    /// Views are not rebuilt for their code.
+    pub keep_rows: bool,
+    /// States may change within one `stateVersion`.
+    pub refold: bool,
+}
+
 #[derive(Debug)]
 pub struct Deployment {
-    pub name: String,
-    pub candidate: Candidate,
-    pub dry_run: bool,
+    /// By the names of their modules.
+    pub candidates: BTreeMap<String, Candidate>,
+    pub options: DeployOptions,
     pub principal: Option<String>,
+}
+
+/// A revision that has passed its checks.
+struct Proposal {
+    index: Index,
+    /// Those to store, but for the index.
+    texts: Texts,
+    unreadable: Unreadable,
+    sampled: u64,
+    rebuilds: Vec<String>,
+    warnings: Vec<String>,
 }
 
 /// A version that has passed its checks.
@@ -63,6 +81,9 @@ pub struct Deployed {
     heap_bytes: u64,
     /// Aggregates that the check has replayed.
     sampled: u64,
+    /// The views that are built again. The background check may add others.
+    #[schemars(default)]
+    rebuilds: Vec<String>,
     warnings: Vec<String>,
     /// Whether this request has stored it.
     #[serde(skip)]
@@ -75,19 +96,27 @@ impl Modules {
         self: Arc<Self>,
         deployment: Deployment,
         outbox: Option<Arc<Outbox>>,
-    ) -> Result<Deployed, DeployError> {
+    ) -> Result<Vec<Deployed>, DeployError> {
         if !self.journal.accepts_format_3() {
             let detail = "a module needs data format 3, which is written only after every member of the cluster \
                           reads it; start or upgrade the others";
             return Err(Failure::new(FailureKind::NotReady, detail).into());
         }
+        let arrival = self.revision_at_arrival();
         let deploy = async move {
             let _alone = self.deploying.lock().await;
             for _ in 0..MAX_ATTEMPTS {
-                if let Some(deployed) =
-                    Box::pin(self.attempt(&deployment, outbox.as_deref())).await?
-                {
-                    return Ok(deployed);
+                match Box::pin(self.attempt(&deployment, arrival, outbox.as_deref())).await {
+                    Ok(None) => {}
+                    Ok(Some(deployed)) => return Ok(deployed),
+                    // These invite a retry, which would look like a new request.
+                    Err(error @ (DeployError::Failed(_) | DeployError::Unfinished(_))) => {
+                        if let Ok(newest) = self.newest(OVERTAKEN_TIMEOUT).await {
+                            refuse_if_overtaken(&deployment, arrival, &newest)?;
+                        }
+                        return Err(error);
+                    }
+                    Err(error) => return Err(error),
                 }
             }
             Err(Failure::new(
@@ -104,201 +133,248 @@ impl Modules {
     async fn attempt(
         &self,
         deployment: &Deployment,
+        arrival: u64,
         outbox: Option<&Outbox>,
-    ) -> Result<Option<Deployed>, DeployError> {
-        let name = &deployment.name;
+    ) -> Result<Option<Vec<Deployed>>, DeployError> {
+        let options = deployment.options;
         let (sequence, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
         let before = self.reach(head.revision, INSTALL_TIMEOUT).await?;
         if before.index.revision != head.revision {
             return Ok(None);
         }
-        let source = self.source_of(deployment, &before).await?;
-        let (loader, evaluated) = (self.loader.clone(), (name.clone(), Arc::clone(&source)));
+        refuse_if_overtaken(deployment, arrival, &before)?;
+        // Only after a recovery can a shard hold a revision that the head has never had.
+        let newest = self.model.revisions().newest_known().max(head.revision);
+        let (mut answers, mut versions) = (Vec::new(), Vec::new());
+        for (name, candidate) in &deployment.candidates {
+            let (answer, version) =
+                Box::pin(self.evaluate(deployment, name, candidate, &before)).await?;
+            let is_active = before.index.modules.get(name).is_some_and(|it| {
+                it.active_number() == version.number
+                    && (!options.refold || it.refolded == Some(it.revision))
+            });
+            answers.push(answer);
+            versions.extend((!is_active || newest > head.revision).then_some(version));
+        }
+        let mut revision = head.revision;
+        if !versions.is_empty() {
+            revision = newest + 1;
+            let proposal =
+                Box::pin(self.propose(&before, revision, &versions, options, outbox)).await?;
+            for answer in &mut answers {
+                (answer.sampled, answer.rebuilds) = (proposal.sampled, proposal.rebuilds.clone());
+                answer.warnings.extend_from_slice(&proposal.warnings);
+            }
+            if !options.dry_run && !Box::pin(self.store(sequence, proposal)).await? {
+                return Ok(None);
+            }
+        }
+        if !options.dry_run {
+            let unconfirmed = self
+                .spread(revision)
+                .await
+                .map_err(DeployError::Unfinished)?;
+            answers
+                .iter_mut()
+                .for_each(|it| it.warnings.extend_from_slice(&unconfirmed));
+        }
+        Ok(Some(answers))
+    }
+
+    /// Finds a candidate's number, and runs its top level.
+    async fn evaluate(
+        &self,
+        deployment: &Deployment,
+        name: &str,
+        candidate: &Candidate,
+        before: &Installed,
+    ) -> Result<(Deployed, NewVersion), DeployError> {
+        let known = self.find_version(before, name, candidate).await?;
+        let source = match (candidate, &known) {
+            (Candidate::Source(source), _) => Arc::clone(source),
+            (Candidate::Version(_), Some((_, version))) => {
+                self.text(before, &version.sha256).await?
+            }
+            (Candidate::Version(number), None) => {
+                return Err(DeployError::Unknown(format!(
+                    "there is no version {number} of a module `{name}`"
+                )));
+            }
+        };
+        let (loader, evaluated) = (self.loader.quiet(), (name.to_owned(), Arc::clone(&source)));
         let loaded = blocking::run(move || loader.evaluate(&evaluated.0, &evaluated.1)).await;
         let loaded = loaded.map_err(LoadError::from)?;
-        let (hash, entry) = (sha256(&source), before.index.modules.get(name));
-        let known = before.index.find(name, &hash);
-        let mut deployed = Deployed {
-            name: name.clone(),
-            version: known.unwrap_or(entry.map_or(0, |it| it.versions.len() as u64) + 1),
-            sha256: hash,
+        let (number, known) = known.unzip();
+        let mut new = NewVersion {
+            name: name.to_owned(),
+            number: number.unwrap_or(before.index.next_number(name)),
+            known,
+            source,
+            manifest: loaded.manifest.into(),
+            principal: deployment.principal.clone(),
+        };
+        let mut warnings = Vec::new();
+        match &new.known {
+            // A known version keeps its manifest, which nodes may have built their types of.
+            Some(version) => new.manifest = self.text(before, &version.manifest).await?,
+            None => warnings = self.pin(before, &mut new).await?,
+        }
+        let answer = Deployed {
+            name: name.to_owned(),
+            version: new.number,
+            sha256: sha256(&new.source),
             load_ms: u64::try_from(loaded.cpu.as_millis()).unwrap_or(u64::MAX),
             heap_bytes: loaded.heap_bytes,
             sampled: 0,
-            warnings: Vec::new(),
-            is_new: known.is_none() && !deployment.dry_run,
+            rebuilds: Vec::new(),
+            warnings,
+            is_new: new.known.is_none() && !deployment.options.dry_run,
         };
-        // Only after a recovery can a shard hold a revision that the head has never had.
-        let newest = self.model.revisions().newest_known().max(head.revision);
-        let mut revision = head.revision;
-        if entry.is_none_or(|it| it.active_number() != deployed.version) || newest > revision {
-            revision = newest + 1;
-            // A known version keeps its manifest, which nodes may have built their types of.
-            let manifest = match known.and_then(|number| entry?.version(number)) {
-                Some(version) => self.text(&before, &version.manifest).await?,
-                None => loaded.manifest.into(),
-            };
-            let new = NewVersion {
-                name,
-                source,
-                manifest,
-                principal: deployment.principal.clone(),
-            };
-            let (next, texts) =
-                self.loader
-                    .propose(&before, revision, new, Some(&self.model.current_types()))?;
-            let findings = self.check(name, &before, &next, &texts, outbox).await?;
-            (deployed.sampled, deployed.warnings) = (findings.sampled, findings.warnings);
-            if !deployment.dry_run {
-                log::write_texts(&self.router, &texts)
-                    .await
-                    .map_err(not_activated)?;
-                let written = log::write_head(&self.router, sequence, revision, &next.sha256).await;
-                self.poke.notify_one();
-                if !written.map_err(unfinished_if_unknown)? {
-                    return Ok(None);
-                }
-            }
-        }
-        if !deployment.dry_run {
-            deployed.warnings.extend(
-                self.spread(revision)
-                    .await
-                    .map_err(DeployError::Unfinished)?,
-            );
-        }
-        Ok(Some(deployed))
+        Ok((answer, new))
     }
 
-    async fn source_of(
+    /// The stored version that a candidate is, with its number.
+    pub(super) async fn find_version(
         &self,
-        deployment: &Deployment,
-        before: &Installed,
-    ) -> Result<Arc<str>, DeployError> {
-        let number = match &deployment.candidate {
-            Candidate::Source(source) => return Ok(Arc::clone(source)),
-            Candidate::Version(number) => *number,
-        };
-        let name = &deployment.name;
-        let version = before
-            .index
-            .modules
-            .get(name)
-            .and_then(|it| it.version(number));
-        let unknown =
-            || DeployError::Unknown(format!("there is no version {number} of a module `{name}`"));
-        Ok(self
-            .text(before, &version.ok_or_else(unknown)?.sha256)
-            .await?)
-    }
-
-    async fn check(
-        &self,
+        installed: &Installed,
         name: &str,
-        before: &Installed,
-        next: &Installed,
-        texts: &Texts,
-        outbox: Option<&Outbox>,
-    ) -> Result<Findings, DeployError> {
-        let none = Manifest::default();
-        let [old, new] = [before, next].map(|it| it.module(name).map_or(&none, |it| it.manifest()));
-        if new.format > 3 && !self.router.accepts_format(new.format).await {
-            let detail = "`scope`, `from` and `onDemand` need data format 4, which is written only after every member \
-                          of the cluster reads it; start or upgrade the others";
-            return Err(Failure::new(FailureKind::NotReady, detail).into());
-        }
-        let mut reasons = compatibility::of_events(old, new);
-        match next.assemble(self.model.revisions()) {
-            Ok(revision) => {
-                let views = new
-                    .views
-                    .iter()
-                    .filter_map(|it| revision.projections.get(&it.reader.name));
-                for view in views {
-                    phalanx_projection::check_for_any_store(view)
-                        .map_err(|error| DeployError::Invalid(error.to_string()))?;
-                }
-                reasons.extend(compatibility::of_readers(name, next, &revision.types));
-            }
-            Err(LoadError::Conflicts(conflicts)) => {
-                for conflict in conflicts {
-                    let code = match &conflict {
-                        Conflict::NoSource { module, .. } | Conflict::NoField { module, .. }
-                            if module != name =>
-                        {
-                            ReasonCode::InUse
-                        }
-                        Conflict::NoField { .. } => {
-                            return Err(DeployError::Invalid(conflict.to_string()));
-                        }
-                        Conflict::NoSource { .. } if reasons.is_empty() => {
-                            return Err(DeployError::Invalid(conflict.to_string()));
-                        }
-                        Conflict::NoSource { .. } => continue,
-                        _ => ReasonCode::NameTaken,
-                    };
-                    reasons.push(code.because(conflict.to_string()));
-                }
-            }
-            Err(error) => return Err(error.into()),
-        }
-        reasons.extend(subscribers(outbox, old, new).await?);
-        let mut found = Findings {
-            reasons,
-            ..Findings::default()
+        candidate: &Candidate,
+    ) -> Result<Option<(u64, Version)>, LoadError> {
+        let Some(entry) = installed.index.modules.get(name) else {
+            return Ok(None);
         };
-        if found.reasons.is_empty() && !new.aggregates.is_empty() {
-            found = self.try_on_shards(name, before, next, texts).await?;
+        let is_it = candidate.matcher();
+        if let Some(active) = entry.active().filter(|it| is_it(entry.active_number(), it)) {
+            return Ok(Some((entry.active_number(), active.clone())));
         }
-        if !found.reasons.is_empty() {
-            found.reasons.dedup();
-            found.reasons.truncate(MAX_LISTED);
-            return Err(DeployError::Incompatible(found.reasons));
+        let mut page = entry.recent.clone();
+        loop {
+            if let Some((number, version)) = page.numbered().find(|(number, it)| is_it(*number, it))
+            {
+                return Ok(Some((number, version.clone())));
+            }
+            let Some((_, hash)) = &page.earlier else {
+                return Ok(None);
+            };
+            page = match log::read_text(&self.router, hash).await {
+                // A recovery has lost them.
+                Err(LoadError::Missing(_)) => return Ok(None),
+                text => serde_json::from_str(&text?)?,
+            };
         }
-        let [built, to_build] = [before, next].map(|it| it.index.view_versions());
-        let mut warnings =
-            compatibility::warnings(old, new, |view| built.get(view) != to_build.get(view));
-        warnings.append(&mut found.warnings);
+    }
+
+    async fn propose(
+        &self,
+        before: &Installed,
+        revision: u64,
+        versions: &[NewVersion],
+        options: DeployOptions,
+        outbox: Option<&Outbox>,
+    ) -> Result<Proposal, DeployError> {
+        let (mut index, texts) = self.loader.propose(
+            before,
+            revision,
+            versions,
+            Some(&self.model.current_types()),
+        )?;
+        for entry in index
+            .modules
+            .values_mut()
+            .filter(|it| options.refold && it.revision == revision)
+        {
+            entry.refold();
+        }
+        let next = self.loader.load_index(&index, texts, before)?;
+        let unreadable = self.check(before, &next, versions, options, outbox).await?;
+        let is_built = |index: &Index, view: &str| {
+            index.view_version(view).version == before.index.view_version(view).version
+        };
+        let outdate = |index: &mut Index, views: BTreeSet<String>, keeps_rows: bool| {
+            for view in &views {
+                match (is_built(index, view), keeps_rows) {
+                    (true, true) => index.keep_rows(view, next.view_code(view)),
+                    (true, false) => index.rebuild(view),
+                    (false, _) => {}
+                }
+            }
+        };
+        outdate(
+            &mut index,
+            self.views_of_other_states(before, &next)?,
+            false,
+        );
+        outdate(
+            &mut index,
+            compatibility::changed_views(before, &next),
+            options.keep_rows,
+        );
+        let tried = self.loader.load_index(&index, Texts::new(), &next)?;
+        let found = self
+            .try_on_shards(&versions[0].name, before, &tried)
+            .await?;
+        refuse(found.reasons)?;
+        outdate(&mut index, found.views, options.keep_rows);
+        let (baselines, unchecked) = self.baselines(before, &tried, options.keep_rows).await?;
+        outdate(&mut index, unchecked, options.keep_rows);
+        index.baselines = baselines;
+
+        let mut texts = next.texts_beyond(before);
+        texts.remove(&next.sha256);
+        if self.router.accepts_format(4).await {
+            index.archive(&mut texts).map_err(LoadError::from)?;
+        }
+        let views = before.views().map(|(_, it)| it.reader.name.clone());
+        let rebuilds = views.filter(|view| !is_built(&index, view)).collect();
+        let mut warnings = [compatibility::warnings(before, &next), found.warnings].concat();
         // Several shards may find the same.
         let mut seen = BTreeSet::new();
         warnings.retain(|it| seen.insert(it.clone()));
         warnings.truncate(MAX_LISTED);
-        found.warnings = warnings;
-        Ok(found)
+        Ok(Proposal {
+            index,
+            texts,
+            unreadable,
+            sampled: found.sampled,
+            rebuilds,
+            warnings,
+        })
     }
 
-    async fn try_on_shards(
-        &self,
-        name: &str,
-        before: &Installed,
-        next: &Installed,
-        texts: &Texts,
-    ) -> Result<Findings, Failure> {
-        let shards = self.router.shards();
-        let trial = Trial {
-            module: name.to_owned(),
-            base: before.index.revision,
-            index: next.sha256.clone(),
-            texts: texts.clone(),
-            streams: self.verify_sample.div_ceil(shards as usize),
-            time: SAMPLE_TIME / shards.div_ceil(CONCURRENT_TRIALS),
+    /// Replaces the head that was read at `sequence`. Returns `false` if another deployment came first.
+    async fn store(&self, sequence: u64, proposal: Proposal) -> Result<bool, DeployError> {
+        let Proposal {
+            index,
+            mut texts,
+            mut unreadable,
+            ..
+        } = proposal;
+        let hash = add_text(
+            &mut texts,
+            serde_json::to_string(&index)
+                .map_err(LoadError::from)?
+                .into(),
+        );
+        log::write_texts(&self.router, &texts)
+            .await
+            .map_err(not_activated)?;
+        let activate = async {
+            let hits = unreadable.search.seal(&hash).await?;
+            refuse(unreadable.reasons(&hits))?;
+            let written = log::write_head(&self.router, sequence, index.revision, &hash).await;
+            self.poke.notify_one();
+            written.map_err(unfinished_if_unknown)
         };
-        let call = |reply| Request::Try(Argument(trial, reply));
-        let limit = Limit::Each(SAMPLE_TIME + REQUEST_TIMEOUT);
-        let calls = self.router.ask_all(call, limit);
-        let answers = stream::iter(calls).buffered(CONCURRENT_TRIALS as usize);
-        let mut all = Findings::default();
-        for found in answers.try_collect::<Vec<_>>().await? {
-            all.sampled += found.sampled;
-            all.reasons.extend(found.reasons);
-            all.warnings.extend(found.warnings);
+        let written = activate.await;
+        if !matches!(written, Ok(true) | Err(DeployError::Unfinished(_))) {
+            unreadable.search.unseal().await;
         }
-        Ok(all)
+        written
     }
 
     /// Waits for every shard's marker, and for the connected members. Returns a warning for each member that
     /// has not confirmed.
-    async fn spread(&self, revision: u64) -> Result<Vec<String>, Failure> {
+    pub(super) async fn spread(&self, revision: u64) -> Result<Vec<String>, Failure> {
         let adopt = |reply| Request::Adopt(Argument(revision, reply));
         let within = INSTALL_TIMEOUT + Duration::from_secs(1);
         let markers = self.router.ask_all(adopt, Limit::Each(within));
@@ -319,33 +395,34 @@ impl Modules {
     }
 }
 
-/// The subscriptions to publications that `new` no longer has.
-async fn subscribers(
-    outbox: Option<&Outbox>,
-    old: &Manifest,
-    new: &Manifest,
-) -> Result<Vec<Reason>, Failure> {
-    let has = |manifest: &Manifest, name: &str| {
-        manifest
-            .publications
-            .iter()
-            .any(|it| it.reader.name == name)
-    };
-    let removes_any = old.publications.iter().any(|it| !has(new, &it.reader.name));
-    let Some(outbox) = outbox.filter(|_| removes_any) else {
-        return Ok(Vec::new());
-    };
-    let all = Box::pin(outbox.operations.list(None)).await;
-    let mut all = all.map_err(|error| Failure::new(FailureKind::NotReady, error.to_string()))?;
-    all.retain(|it| has(old, &it.publication) && !has(new, &it.publication));
-    let reasons = all.into_iter().map(|it| {
-        let detail = format!(
-            "the subscription `{}` needs the publication `{}`; delete it first",
-            it.name, it.publication
-        );
-        ReasonCode::InUse.because(detail)
-    });
-    Ok(reasons.collect())
+impl Candidate {
+    /// Tells of a stored version with its number whether it is this one.
+    fn matcher(&self) -> impl Fn(u64, &Version) -> bool + use<> {
+        let (wanted, hash) = match self {
+            Self::Source(source) => (0, sha256(source)),
+            Self::Version(number) => (*number, String::new()),
+        };
+        move |number, version| number == wanted || version.sha256 == hash
+    }
+}
+
+/// Refuses a version that was withdrawn after revision `arrival`, of which the request's sender cannot have known.
+fn refuse_if_overtaken(
+    deployment: &Deployment,
+    arrival: u64,
+    newest: &Installed,
+) -> Result<(), DeployError> {
+    let reasons = deployment.candidates.iter().filter_map(|(name, candidate)| {
+let entry = newest.index.modules.get(name).filter(|it| (1..it.revision).contains(&arrival))?;
+let (is_it, active) = (candidate.matcher(), entry.active_number());
+let (number, version) = entry.recent.numbered().find(|(number, it)| is_it(*number, it))?;
+let is_withdrawn = number > active || (number < active && version.activated > Some(arrival));
+is_withdrawn.then(|| ReasonCode::Superseded.because(format!(
+            "version {active} of `{name}` was activated while this request for version {number} was under way; \
+             send it again only if you still want that"
+)))
+});
+    refuse(reasons.collect())
 }
 
 /// A text that may or may not be stored activates nothing.

@@ -2,7 +2,7 @@
 
 use phalanx_actors::modules::{Conflict, InvalidModule};
 use phalanx_actors::replay::ports::JournalError;
-use phalanx_actors::request::Failure;
+use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_engine::EngineError;
 use phalanx_projection::StartError;
 
@@ -65,6 +65,10 @@ impl From<LoadError> for DeployError {
             _ => Self::Failed(error.into()),
         }
     }
+}
+
+pub(super) fn not_ready(cause: impl ToString) -> Failure {
+    Failure::new(FailureKind::NotReady, cause.to_string())
 }
 
 fn listed(items: &[impl ToString]) -> String {

@@ -10,7 +10,7 @@ use phalanx_actors::format::modules::{self, ModuleLog};
 use phalanx_actors::modules::{Revision, Revisions};
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::fold::{self, Bound};
-use phalanx_actors::replay::ports::Journal as _;
+use phalanx_actors::replay::ports::{Feed, Journal as _};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::publications::PublicationRegistry;
@@ -32,7 +32,7 @@ use super::index::{Index, Texts};
 use super::loader::{EngineOptions, Installed, Loader};
 use super::log::{self, REQUEST_TIMEOUT};
 use super::service::Request;
-use super::{Modules, ViewRunner};
+use super::{Candidate, Checks, Modules, ViewRunner};
 
 const REVISION: &str = "phalanx_modules_revision";
 
@@ -41,6 +41,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// How long a request for an unknown name waits to learn whether this node is behind.
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long after a stall the requests that have waited in sockets may still come in.
+const BACKLOG_TIME: Duration = Duration::from_millis(500);
 
 /// What modules stand on.
 #[derive(Debug)]
@@ -98,6 +101,8 @@ impl Modules {
             installed_at: watch::Sender::new(Instant::now()),
             poke: tokio::sync::Notify::new(),
             deploying: tokio::sync::Mutex::default(),
+            missed: parking_lot::Mutex::default(),
+            checks: Checks::default(),
             verify_sample: own.verify_sample,
             allows_deployments: own
                 .allow_deploy
@@ -112,7 +117,11 @@ impl Modules {
     }
 
     /// Starts the tasks, which run until they are aborted.
-    pub fn start(self: &Arc<Self>, views: Arc<dyn ViewRunner>) -> [JoinHandle<()>; 2] {
+    pub fn start(
+        self: &Arc<Self>,
+        views: Arc<dyn ViewRunner>,
+        feed: Arc<dyn Feed>,
+    ) -> [JoinHandle<()>; 3] {
         let (tasks, this) = (Tasks::current(), Arc::clone(self));
         let markers = async move {
             let read = |term| Box::pin(this.read_marker(term));
@@ -122,6 +131,7 @@ impl Modules {
         };
         [
             tasks.spawn("module-markers", markers),
+            tasks.spawn("module-checks", Arc::clone(self).run_checks(feed)),
             tasks.spawn("modules", Arc::clone(self).follow(views)),
         ]
     }
@@ -223,12 +233,15 @@ impl Modules {
         let started = views.start(&projections).await;
         phalanx_base::info!(revision = head.revision, "modules are activated");
         self.installed_at.send_replace(Instant::now());
+        if head.revision > before.index.revision + 1 {
+            *self.missed.lock() = Some((Instant::now(), before.index.revision));
+        }
         self.installed.send_replace(next);
         Ok(started?)
     }
 
     /// The texts of the index with this hash that `before` lacks.
-    async fn fetch(&self, index: &str, before: &Installed) -> Result<Texts, LoadError> {
+    pub(super) async fn fetch(&self, index: &str, before: &Installed) -> Result<Texts, LoadError> {
         let text = log::read_text(&self.router, index).await?;
         let parsed: Index = serde_json::from_str(&text)?;
         let mut texts = Texts::from([(index.to_owned(), text)]);
@@ -252,6 +265,16 @@ impl Modules {
 
     pub(crate) fn installed(&self) -> Arc<Installed> {
         Arc::clone(&self.installed.borrow())
+    }
+
+    /// A revision that existed when a request that comes in now was sent.
+    pub(super) fn revision_at_arrival(&self) -> u64 {
+        let installed = self.installed().index.revision;
+        let stalled = self
+            .missed
+            .lock()
+            .filter(|(at, _)| at.elapsed() < BACKLOG_TIME);
+        stalled.map_or(installed, |(_, revision)| revision)
     }
 
     /// Waits until this node serves a revision that exists, or a later one.
@@ -303,8 +326,11 @@ impl Modules {
     /// The source of a version; `None` if there is no such version.
     pub async fn source(&self, name: &str, version: u64) -> Result<Option<Arc<str>>, Failure> {
         let installed = self.newest(REQUEST_TIMEOUT).await?;
-        match (installed.index.modules.get(name)).and_then(|entry| entry.version(version)) {
-            Some(version) => Ok(Some(self.text(&installed, &version.sha256).await?)),
+        match self
+            .find_version(&installed, name, &Candidate::Version(version))
+            .await?
+        {
+            Some((_, version)) => Ok(Some(self.text(&installed, &version.sha256).await?)),
             None => Ok(None),
         }
     }

@@ -1,14 +1,19 @@
 //! The index of a revision: every module with its versions, and which of them is active. It is stored as JSON.
+//!
+//! Release 0.3.0 ignores the fields that it lacks. Only an index that links earlier versions is format 4.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use phalanx_actors::modules::ViewVersion;
 use phalanx_actors::modules::manifest::{Manifest, ViewManifest};
 use serde::{Deserialize, Serialize};
 
 /// Versions of a module that are remembered as having led up to the active one.
 const MAX_LINEAGE: usize = 100;
+/// Versions of a module that an index lists. Earlier ones move to a text of their own, so that the log grows linearly.
+const MAX_LISTED_VERSIONS: usize = 32;
 
 /// Sources, manifests and indexes by their SHA-256.
 pub(super) type Texts = BTreeMap<String, Arc<str>>;
@@ -31,21 +36,62 @@ pub(super) fn add_text(texts: &mut Texts, text: Arc<str>) -> String {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Index {
+    /// First, because the log tells by this beginning which releases can read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    format: Option<u32>,
     /// 0 before the first deployment.
     pub(crate) revision: u64,
     pub modules: BTreeMap<String, Entry>,
     /// Every view that a module has ever had.
     views: BTreeMap<String, ViewBuild>,
+    /// What the background check compares the active code with, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) baselines: Vec<Baseline>,
+}
+
+/// An earlier revision whose code may have left states and rows.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Baseline {
+    pub(super) revision: u64,
+    /// The hash of its index.
+    pub(super) index: String,
+    /// A view that differs from it is not rebuilt.
+    pub(super) keeps_rows: bool,
+}
+
+/// Consecutive versions of a module.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Versions {
+    versions: Vec<Version>,
+    /// The number of those before them, and the hash of the text with the nearest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) earlier: Option<(u64, String)>,
+}
+
+impl Versions {
+    fn first(&self) -> u64 {
+        self.earlier.as_ref().map_or(0, |(count, _)| *count) + 1
+    }
+
+    pub(super) fn numbered(&self) -> impl Iterator<Item = (u64, &Version)> {
+        (self.first()..).zip(&self.versions)
+    }
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Entry {
-    /// Version 1 first.
-    pub versions: Vec<Version>,
+    #[serde(flatten)]
+    pub(super) recent: Versions,
     /// The active version, after those that led up to it and were not rolled back.
     pub(super) lineage: Vec<u64>,
     /// The revision that activated it.
     pub(super) revision: u64,
+    /// The active version, where it may not be among the recent ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restored: Option<Version>,
+    /// The newest revision that has changed its states on purpose, within one `stateVersion`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) refolded: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -59,6 +105,9 @@ pub struct Version {
     /// The versions that other code's events had when it was first deployed, by `type/event`. Its handlers
     /// were written for those.
     pub(super) reads: BTreeMap<String, u16>,
+    /// The newest revision that is known to have activated it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) activated: Option<u64>,
 }
 
 /// A view is built under a version that only grows, so that no node mistakes the rows of a withdrawn
@@ -69,6 +118,9 @@ struct ViewBuild {
     module: String,
     /// The hash of what decides its rows, but for its handlers' code. Empty while it is not deployed.
     shape: String,
+    /// See [`ViewVersion::kept`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kept: Option<u64>,
 }
 
 impl Entry {
@@ -76,14 +128,49 @@ impl Entry {
         self.lineage.last().copied().unwrap_or(0)
     }
 
-    pub(crate) fn version(&self, number: u64) -> Option<&Version> {
-        self.versions
-            .get(usize::try_from(number.checked_sub(1)?).ok()?)
+    pub fn latest_number(&self) -> u64 {
+        self.recent.first() + self.recent.versions.len() as u64 - 1
     }
 
     pub fn active(&self) -> Option<&Version> {
-        self.version(self.active_number())
+        let listed = self
+            .recent
+            .numbered()
+            .find(|(number, _)| *number == self.active_number());
+        listed
+            .map(|(_, version)| version)
+            .or(self.restored.as_ref())
     }
+
+    /// `number` is that of a stored version, or the next.
+    fn activate(&mut self, revision: u64, number: u64, mut version: Version) {
+        (version.activated, self.restored, self.revision) = (Some(revision), None, revision);
+        match number.checked_sub(self.recent.first()) {
+            None => self.restored = Some(version),
+            Some(at) => match self.recent.versions.get_mut(at as usize) {
+                Some(listed) => *listed = version,
+                None => self.recent.versions.push(version),
+            },
+        }
+        let kept = self.lineage.iter().take_while(|it| **it != number).count();
+        self.lineage.truncate(kept);
+        self.lineage.drain(..kept.saturating_sub(MAX_LINEAGE));
+        self.lineage.push(number);
+    }
+
+    /// Disowns the snapshots and the recorded states of other versions.
+    pub(super) fn refold(&mut self) {
+        (self.lineage, self.refolded) = (vec![self.active_number()], Some(self.revision));
+    }
+}
+
+/// A version that a revision activates.
+#[derive(Debug)]
+pub(super) struct Activated<'a> {
+    pub(super) name: &'a str,
+    pub(super) number: u64,
+    pub(super) version: Version,
+    pub(super) manifest: Manifest,
 }
 
 impl Index {
@@ -93,61 +180,97 @@ impl Index {
         active.flat_map(|version| [&version.sha256, &version.manifest])
     }
 
-    /// The number of the version with this source.
-    pub(super) fn find(&self, name: &str, sha256: &str) -> Option<u64> {
-        let versions = (1..).zip(&self.modules.get(name)?.versions);
-        versions
-            .into_iter()
-            .find_map(|(number, it)| (it.sha256 == sha256).then_some(number))
+    /// The newest revision that has activated code. A later one only rebuilds views.
+    pub(super) fn deployed(&self) -> u64 {
+        self.modules
+            .values()
+            .map(|it| it.revision)
+            .max()
+            .unwrap_or(0)
     }
 
-    pub(super) fn view_versions(&self) -> BTreeMap<String, u32> {
-        (self
-            .views
-            .iter()
-            .map(|(name, build)| (name.clone(), build.version)))
-        .collect()
+    pub(super) fn next_number(&self, name: &str) -> u64 {
+        self.modules.get(name).map_or(0, Entry::latest_number) + 1
     }
 
-    /// The index of a later revision, in which this version is active. `rebuilds` renews all of its views.
+    pub(super) fn view_version(&self, view: &str) -> ViewVersion {
+        let build = self.views.get(view);
+        ViewVersion {
+            version: build.map_or(1, |it| it.version),
+            kept: build.and_then(|it| it.kept),
+        }
+    }
+
+    pub(super) fn rebuild(&mut self, view: &str) {
+        if let Some(build) = self.views.get_mut(view) {
+            (build.version, build.kept) = (build.version + 1, None);
+        }
+    }
+
+    /// Notes that a view has rows which the code of this revision would not give.
+    pub(super) fn keep_rows(&mut self, view: &str, revision: u64) {
+        if let Some(build) = self.views.get_mut(view) {
+            build.kept = Some(revision);
+        }
+    }
+
+    /// Moves long lists of versions into `texts`.
+    pub(super) fn archive(&mut self, texts: &mut Texts) -> serde_json::Result<()> {
+        for entry in self
+            .modules
+            .values_mut()
+            .filter(|it| it.recent.versions.len() >= MAX_LISTED_VERSIONS)
+        {
+            // The newest stay, for a request that they have overtaken.
+            let moved = entry.recent.versions.len() - MAX_LISTED_VERSIONS / 4;
+            entry.restored = entry.active().cloned();
+            let versions = entry.recent.versions.split_off(moved);
+            let hash = add_text(texts, serde_json::to_string(&entry.recent)?.into());
+            entry.recent = Versions {
+                versions,
+                earlier: Some((entry.latest_number(), hash)),
+            };
+            self.format = Some(4);
+        }
+        Ok(())
+    }
+
+    /// The index of a later revision, in which these versions are active. `rebuilds` renews all of their views.
     pub(super) fn activating(
         &self,
         revision: u64,
-        name: &str,
-        version: Version,
-        manifest: &Manifest,
+        modules: &[Activated<'_>],
         rebuilds: bool,
     ) -> Self {
         let mut next = Self {
             revision,
             ..self.clone()
         };
-        let entry = next.modules.entry(name.to_owned()).or_default();
-        let number = self.find(name, &version.sha256).unwrap_or_else(|| {
-            entry.versions.push(version);
-            entry.versions.len() as u64
-        });
-        let kept = entry.lineage.iter().take_while(|it| **it != number).count();
-        entry.lineage.truncate(kept);
-        entry.lineage.drain(..kept.saturating_sub(MAX_LINEAGE));
-        entry.lineage.push(number);
-        entry.revision = revision;
-        for build in next.views.values_mut().filter(|it| it.module == name) {
-            build.shape.clear();
-        }
-        for view in &manifest.views {
-            let (shape, declared) = (shape(view), u32::from(view.reader.version));
-            let version = match self.views.get(&view.reader.name) {
-                Some(built) if built.shape == shape && !rebuilds => built.version,
-                Some(built) => declared.max(built.version + 1),
-                None => declared,
-            };
-            let build = ViewBuild {
-                version,
-                module: name.to_owned(),
-                shape,
-            };
-            next.views.insert(view.reader.name.clone(), build);
+        for module in modules {
+            let entry = next.modules.entry(module.name.to_owned()).or_default();
+            entry.activate(revision, module.number, module.version.clone());
+            for build in next
+                .views
+                .values_mut()
+                .filter(|it| it.module == module.name)
+            {
+                build.shape.clear();
+            }
+            for view in &module.manifest.views {
+                let (shape, declared) = (shape(view), u32::from(view.reader.version));
+                let (version, kept) = match self.views.get(&view.reader.name) {
+                    Some(built) if built.shape == shape && !rebuilds => (built.version, built.kept),
+                    Some(built) => (declared.max(built.version + 1), None),
+                    None => (declared, None),
+                };
+                let build = ViewBuild {
+                    version,
+                    module: module.name.to_owned(),
+                    shape,
+                    kept,
+                };
+                next.views.insert(view.reader.name.clone(), build);
+            }
         }
         next
     }
@@ -199,14 +322,15 @@ mod tests {
             deployed_at: Timestamp::UNIX_EPOCH,
             deployed_by: None,
             reads: BTreeMap::new(),
+            activated: None,
         };
-        index.activating(
-            index.revision + 1,
-            "m",
+        let module = Activated {
+            name: "m",
+            number: u64::from(source.as_bytes()[0] - b'a' + 1),
             version,
-            &serde_json::from_value(manifest).unwrap(),
-            false,
-        )
+            manifest: serde_json::from_value(manifest).unwrap(),
+        };
+        index.activating(index.revision + 1, &[module], false)
     }
 
     #[test]
@@ -223,7 +347,7 @@ mod tests {
         ] {
             index = activating(&index, source, declared);
             assert_eq!(index.modules["m"].lineage, lineage, "{source}");
-            assert_eq!(index.view_versions()["v"], built, "{source}");
+            assert_eq!(index.view_version("v").version, built, "{source}");
         }
     }
 

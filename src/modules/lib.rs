@@ -1,8 +1,9 @@
 //! Deploys JavaScript modules to a running cluster, and keeps this node at the newest revision.
 //!
-//! The log is the only authority (`log`). A deployment checks a candidate (`compatibility`, `sample`), stores a
+//! The log is the only authority (`log`). A deployment checks a candidate (`compatibility`, `search`, `sample`), stores a
 //! new `index` by compare-and-set, and has each shard's leader write a marker (`deploy`). Each node follows the
-//! head by itself (`follow`), and keeps a copy of what is active (`directory`).
+//! head by itself (`follow`), and keeps a copy of what is active (`directory`). What the sample left out is
+//! compared afterwards (`background`).
 //!
 //! Invariant: a leader decides no module's command before it has installed its shard's marker.
 
@@ -13,6 +14,8 @@
     reason = "public for the layers above"
 )]
 
+mod background;
+mod comparison;
 mod compatibility;
 mod deploy;
 mod directory;
@@ -24,17 +27,21 @@ mod log;
 pub mod offline;
 mod sample;
 mod schemas;
+mod search;
 mod service;
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Instant;
 
 use phalanx_actors::CommandModel;
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::BoxFuture;
 use tokio::sync::{Mutex, Notify, watch};
 
-pub use self::deploy::{Candidate, Deployed, Deployment};
+pub use self::background::CheckStatus;
+use self::background::Checks;
+pub use self::deploy::{Candidate, DeployOptions, Deployed, Deployment};
 use self::directory::Directory;
 pub use self::error::{DeployError, LoadError};
 pub use self::follow::ModulesDeps;
@@ -70,6 +77,9 @@ pub struct Modules {
     poke: Notify,
     /// Held throughout a deployment. Those of different nodes meet at the head's compare-and-set.
     deploying: Mutex<()>,
+    /// When this node last found that it had missed revisions, and the one that it had until then.
+    missed: parking_lot::Mutex<Option<(Instant, u64)>>,
+    checks: Checks,
     verify_sample: usize,
     pub allows_deployments: bool,
     pub max_source_bytes: usize,

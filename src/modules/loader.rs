@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use metrics::{counter, describe_counter};
-use phalanx_actors::modules::manifest::Manifest;
+use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, ViewManifest};
 use phalanx_actors::modules::{
     Activation, Module, Revision, Revisions, Script, ScriptCall, ScriptError,
 };
@@ -16,7 +16,7 @@ use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Program};
 
 use super::compatibility;
 use super::error::LoadError;
-use super::index::{Index, Texts, Version, add_text};
+use super::index::{Activated, Entry, Index, Texts, Version, add_text};
 
 const FAILURES: &str = "phalanx_module_failures_total";
 
@@ -53,16 +53,74 @@ impl Installed {
         self.active.get(name).map(|it| &**it)
     }
 
+    pub(super) fn manifests(&self) -> impl Iterator<Item = (&str, &Manifest)> {
+        self.active
+            .iter()
+            .map(|(name, module)| (name.as_str(), module.manifest()))
+    }
+
+    /// Every aggregate type, after the name of its module.
+    pub(super) fn aggregates(&self) -> impl Iterator<Item = (&str, &AggregateManifest)> {
+        self.manifests()
+            .flat_map(|(name, manifest)| manifest.aggregates.iter().map(move |it| (name, it)))
+    }
+
+    pub(super) fn aggregate(&self, kind: &str) -> Option<(&str, &AggregateManifest)> {
+        self.aggregates().find(|(_, it)| it.name == kind)
+    }
+
+    /// Every view that stores rows, after the name of its module.
+    pub(super) fn views(&self) -> impl Iterator<Item = (&str, &ViewManifest)> {
+        let views = self
+            .manifests()
+            .flat_map(|(name, manifest)| manifest.views.iter().map(move |it| (name, it)));
+        views.filter(|(_, it)| !it.is_on_demand)
+    }
+
+    pub(super) fn texts_beyond(&self, before: &Self) -> Texts {
+        let mut texts = self.texts.clone();
+        texts.retain(|hash, _| !before.texts.contains_key(hash));
+        texts
+    }
+
+    /// The entry of an active module.
+    pub(super) fn entry(&self, module: &str) -> &Entry {
+        &self.index.modules[module]
+    }
+
+    /// The newest revision that has activated code behind a view: its own, or that of a source.
+    pub(super) fn view_code(&self, name: &str) -> u64 {
+        let Some((module, view)) = self.views().find(|(_, it)| it.reader.name == name) else {
+            return 0;
+        };
+        let sources = view
+            .reader
+            .sources
+            .iter()
+            .filter_map(|it| Some(self.aggregate(&it.name)?.0));
+        sources
+            .chain([module])
+            .map(|it| self.entry(it).revision)
+            .max()
+            .unwrap_or(0)
+    }
+
     pub(super) fn assemble(&self, revisions: &Arc<Revisions>) -> Result<Revision, LoadError> {
         let modules: Vec<_> = self.active.values().cloned().collect();
-        (revisions.assemble(self.index.revision, &modules)).map_err(LoadError::Conflicts)
+        (revisions.assemble(self.index.revision, &modules, |view| {
+            self.index.view_version(view)
+        }))
+        .map_err(LoadError::Conflicts)
     }
 }
 
 /// A source that has been evaluated.
 #[derive(Debug)]
-pub(super) struct NewVersion<'a> {
-    pub(super) name: &'a str,
+pub(super) struct NewVersion {
+    pub(super) name: String,
+    pub(super) number: u64,
+    /// Set if it is stored already.
+    pub(super) known: Option<Version>,
     pub(super) source: Arc<str>,
     pub(super) manifest: Arc<str>,
     pub(super) principal: Option<String>,
@@ -72,7 +130,7 @@ pub(super) struct NewVersion<'a> {
 pub(super) struct Loader {
     engines: Arc<Engines>,
     pub(super) engine_count: usize,
-    is_development: bool,
+    pub(super) is_development: bool,
 }
 
 impl Loader {
@@ -100,30 +158,77 @@ impl Loader {
         self.engines.load(&program(name, source))
     }
 
-    /// The modules of a later revision in which this version is active, and the texts that `before` lacks. `types`
-    /// are those that the version's handlers are written for.
+    /// The index of a later revision in which these versions are active, and their texts. `types` are those that
+    /// their handlers are written for.
     pub(super) fn propose(
         &self,
         before: &Installed,
         revision: u64,
-        new: NewVersion<'_>,
+        versions: &[NewVersion],
         types: Option<&TypeRegistry>,
-    ) -> Result<(Installed, Texts), LoadError> {
-        let (manifest, mut texts): (Manifest, _) =
-            (serde_json::from_str(&new.manifest)?, Texts::new());
-        let version = Version {
-            sha256: add_text(&mut texts, new.source),
-            manifest: add_text(&mut texts, new.manifest),
-            deployed_at: Timestamp::now(),
-            deployed_by: new.principal,
-            reads: types
-                .map(|types| compatibility::reads(&manifest, types))
-                .unwrap_or_default(),
+    ) -> Result<(Index, Texts), LoadError> {
+        let (mut modules, mut texts) = (Vec::new(), Texts::new());
+        for new in versions {
+            let manifest: Manifest = serde_json::from_str(&new.manifest)?;
+            let version = Version {
+                sha256: add_text(&mut texts, Arc::clone(&new.source)),
+                manifest: add_text(&mut texts, Arc::clone(&new.manifest)),
+                deployed_at: Timestamp::now(),
+                deployed_by: new.principal.clone(),
+                reads: types
+                    .map(|types| compatibility::reads(&manifest, types))
+                    .unwrap_or_default(),
+                activated: None,
+            };
+            modules.push(Activated {
+                name: &new.name,
+                number: new.number,
+                version: new.known.clone().unwrap_or(version),
+                manifest,
+            });
+        }
+        let mut index = before
+            .index
+            .activating(revision, &modules, self.is_development);
+        // A type takes its past along when it moves.
+        for module in &modules {
+            let owners = module
+                .manifest
+                .aggregates
+                .iter()
+                .filter_map(|it| before.aggregate(&it.name));
+            if let Some(entry) = index.modules.get_mut(module.name) {
+                entry.refolded = owners
+                    .filter_map(|(owner, _)| before.entry(owner).refolded)
+                    .max();
+            }
+        }
+        Ok((index, texts))
+    }
+
+    /// [`Self::load`] for an index that is not stored yet.
+    pub(super) fn load_index(
+        &self,
+        index: &Index,
+        mut texts: Texts,
+        before: &Installed,
+    ) -> Result<Installed, LoadError> {
+        let hash = add_text(&mut texts, serde_json::to_string(index)?.into());
+        self.load(&hash, &texts, before)
+    }
+
+    /// [`Self::load`] for a comparison, whose calls are neither logged nor counted.
+    pub(super) fn load_quietly(
+        &self,
+        sha256: &str,
+        texts: &Texts,
+        before: &Installed,
+    ) -> Result<Installed, LoadError> {
+        let unshared = Installed {
+            texts: before.texts.clone(),
+            ..Installed::default()
         };
-        let index =
-            (before.index).activating(revision, new.name, version, &manifest, self.is_development);
-        let index = add_text(&mut texts, serde_json::to_string(&index)?.into());
-        Ok((self.load(&index, &texts, before)?, texts))
+        self.quiet().load(sha256, texts, &unshared)
     }
 
     /// The modules of the index with this hash. Those that `before` has too are shared with it, so that their
@@ -161,7 +266,7 @@ impl Loader {
             let mut activation =
                 Activation::new(name.clone(), entry.revision, manifest, Arc::new(script));
             activation.lineage.clone_from(&entry.lineage);
-            activation.view_versions = index.view_versions();
+            activation.refolded = entry.refolded.unwrap_or(0);
             activation.is_development = self.is_development;
             let module = Arc::new(Module::new(activation)?);
             active.insert(name.clone(), module);

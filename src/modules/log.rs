@@ -17,7 +17,7 @@ use super::index::{Texts, sha256};
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The stream's sequence number and content; 0 and an empty one if it has none.
-async fn read(
+pub(super) async fn read(
     router: &Router,
     stream: &StreamName,
     within: Duration,

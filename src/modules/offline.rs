@@ -13,6 +13,7 @@ use phalanx_actors::runtime::types::TypeRegistry;
 pub use super::directory::Stored;
 use phalanx_base::settings::ModuleSettings;
 
+use super::deploy::pins;
 use super::error::LoadError;
 use super::loader::{EngineOptions, Installed, Loader, NewVersion};
 
@@ -63,15 +64,23 @@ impl OfflineModules {
 
     /// Activates a source for this command alone.
     pub fn add(&mut self, name: &str, source: Arc<str>) -> Result<(), LoadError> {
-        let manifest = self.loader.evaluate(name, &source)?.manifest.into();
+        let (before, manifest) = (
+            &self.installed,
+            self.loader.evaluate(name, &source)?.manifest,
+        );
+        let pins = pins::assumed(before, &serde_json::from_str(&manifest)?);
         let new = NewVersion {
-            name,
+            name: name.to_owned(),
+            number: before.index.next_number(name),
+            known: None,
             source,
-            manifest,
+            manifest: pins::add(&manifest, pins)?,
             principal: None,
         };
-        let revision = self.installed.index.revision + 1;
-        (self.installed, _) = self.loader.propose(&self.installed, revision, new, None)?;
+        let (index, texts) =
+            self.loader
+                .propose(before, before.index.revision + 1, &[new], None)?;
+        self.installed = self.loader.load_index(&index, texts, before)?;
         Ok(())
     }
 

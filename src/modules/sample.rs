@@ -8,23 +8,27 @@ use std::time::{Duration, Instant};
 
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
-use phalanx_actors::modules::Revision;
-use phalanx_actors::modules::manifest::{AggregateManifest, Manifest};
+use phalanx_actors::format::erasure::is_erased;
+use phalanx_actors::modules::is_unavailable;
+use phalanx_actors::modules::manifest::AggregateManifest;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::replay::history::RecordedEvent;
-use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_actors::replay::ports::{Feed as _, FeedCursor, Journal as _, JournalError};
+use phalanx_actors::replay::verify::{Divergence, StreamCheck};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_base::util::blocking;
 use phalanx_cluster::effects::schedule::{self, Schedule};
 use phalanx_journal::{EffectRange, Journal};
+use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 
 use super::Modules;
+use super::comparison::{Comparison, Verdict};
 use super::compatibility::{self, Reason, ReasonCode};
-use super::error::LoadError;
+use super::error::{LoadError, not_ready};
 use super::index::Texts;
+use super::loader::Installed;
 use super::schemas;
 use super::service::INSTALL_TIMEOUT;
 
@@ -33,13 +37,22 @@ const MAX_FINDINGS: usize = 3;
 const PAGE_EFFECTS: usize = 512;
 /// The first records of a stream, whose upcast events are compared with their schemas.
 const UPCAST_RECORDS: usize = 256;
-/// The streams of a type that pass through both versions of each view, and their first records.
-const PREVIEWED_STREAMS: usize = 16;
-const PREVIEWED_RECORDS: usize = 16;
+/// The streams of a type whose beginnings are also compared event by event, with the recorded states.
+const DETAILED_STREAMS: usize = 16;
+/// The end of the log, whose streams come first.
+const NEWEST_EVENTS: u64 = 256;
+const NEWEST_BYTES: usize = 1 << 20;
+/// The streams of a type from which the others are drawn.
+const MAX_LISTED: usize = 8192;
+/// One over the share of its type's time that a long stream gets.
+const STREAM_SHARE: u32 = 2;
+const REMEDY: &str =
+    "if that is intended, repeat this with `--refold` (`?refold=true`), or raise `stateVersion`";
 
 /// A candidate, and how far to try it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Trial {
+    /// For release 0.3.0, which deploys one at a time.
     pub(super) module: String,
     /// The revision that it follows.
     pub(super) base: u64,
@@ -57,6 +70,9 @@ pub(super) struct Findings {
     pub(super) sampled: u64,
     pub(super) reasons: Vec<Reason>,
     pub(super) warnings: Vec<String>,
+    /// The views that differ.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) views: BTreeSet<String>,
 }
 
 impl Modules {
@@ -70,8 +86,17 @@ impl Modules {
             // The deployment will lose its compare-and-set, and try again.
             return Ok(Findings::default());
         }
-        let next = self.loader.load(&trial.index, &trial.texts, &before)?;
-        let revision = match next.assemble(self.model.revisions()) {
+        let began = Instant::now();
+        let next = self
+            .loader
+            .load_quietly(&trial.index, &trial.texts, &before)?;
+        let before = match before.index.revision {
+            0 => Installed::default(),
+            _ => self
+                .loader
+                .load_quietly(&before.sha256, &Texts::new(), &before)?,
+        };
+        let comparison = match self.compare(&before, &next) {
             Err(error @ LoadError::Conflicts(_)) => {
                 let detail = format!("on node {}, {error}", self.router.node_id());
                 let reasons = vec![ReasonCode::NameTaken.because(detail)];
@@ -83,64 +108,41 @@ impl Modules {
             assembled => assembled?,
         };
         term.barrier().await?;
-        let (journal, model, shard) = (self.journal.clone(), self.model.clone(), term.shard());
+        let (journal, shard) = (self.journal.clone(), term.shard());
         let run = move || {
-            let none = Manifest::default();
-            let [old, new] = [&*before, &next]
-                .map(|it| it.module(&trial.module).map_or(&none, |it| it.manifest()));
-            let (types, active) = (model.current_types(), model.revisions().current());
+            let [active, candidate] = comparison.revisions.each_ref().map(|it| &*it.types);
             let mut sampler = Sampler {
                 journal: &journal,
                 shard,
-                active: &types,
-                candidate: &revision.types,
-                revisions: active.as_deref().map(|active| [active, &revision]),
+                active,
+                candidate,
+                comparison: &comparison,
                 found: Findings::default(),
             };
-            let [built, to_build] = [&*before, &next].map(|it| it.index.view_versions());
-            let mut views: Vec<&str> = new.views.iter().map(|it| it.reader.name.as_str()).collect();
-            views.retain(|view| built.get(*view) == to_build.get(*view));
             // The commands come first: they take time only if one has changed.
-            let began = Instant::now();
-            sampler.check_pending(&changed_commands(old, new), began + trial.time / 2)?;
-            for (left, aggregate) in (1..=new.aggregates.len() as u32).rev().zip(&new.aggregates) {
-                let until = Instant::now() + trial.time.saturating_sub(began.elapsed()) / left;
-                let kind = &aggregate.name;
-                if old.aggregate(kind).is_none() {
-                    sampler.check_unused(kind)?;
-                    continue;
-                }
-                let is_complete = sampler.replay(aggregate, &mut views, trial.streams, until)?;
-                if !is_complete && compatibility::may_fold_differently(old, new, kind) {
-                    sampler.found.warnings.push(format!(
-                        "an `evolve` or upcaster of `{kind}` has changed, and only a sample was replayed; if stored \
-                         events now give other states, raise `stateVersion`, or snapshots keep the former ones. \
-                         `phalanx verify --module` replays all"
-                    ));
-                }
+            let changed = compatibility::changed_commands(&before, &next);
+            sampler.check_pending(&changed, began + trial.time / 2)?;
+            for (_, new) in next
+                .aggregates()
+                .filter(|(_, it)| before.aggregate(&it.name).is_none())
+            {
+                sampler.check_unused(&new.name).map_err(not_ready)?;
+            }
+            let kinds = comparison.kinds();
+            for (left, kind) in (1..=kinds.len() as u32).rev().zip(&kinds) {
+                let [old, new] = [&before, &next].map(|it| Some(it.aggregate(kind)?.1));
+                let streams = sampler.choose(kind, trial.streams).map_err(not_ready)?;
+                let manifests = old.zip(new).filter(|_| comparison.has_changed(kind));
+                sampler.replay(
+                    &streams,
+                    manifests,
+                    trial.time.saturating_sub(began.elapsed()) / left,
+                )?;
             }
             Ok(sampler.found)
         };
-        let found: Result<_, JournalError> =
-            blocking::run(|| Journal::on_blocking_thread(run)).await;
-        found.map_err(|error| Failure::new(FailureKind::NotReady, error.to_string()))
+        blocking::run(|| Journal::on_blocking_thread(run)).await
     }
-}
-
-/// The commands of `old` that `new` lacks or describes differently, by type and name.
-fn changed_commands<'a>(old: &'a Manifest, new: &Manifest) -> BTreeSet<(&'a str, &'a str)> {
-    let mut changed = BTreeSet::new();
-    for aggregate in &old.aggregates {
-        for command in &aggregate.commands {
-            let next = new
-                .aggregate(&aggregate.name)
-                .and_then(|it| it.command(&command.name));
-            if next.is_none_or(|next| next.schema != command.schema) {
-                changed.insert((aggregate.name.as_str(), command.name.as_str()));
-            }
-        }
-    }
-    changed
 }
 
 struct Sampler<'a> {
@@ -148,8 +150,7 @@ struct Sampler<'a> {
     shard: ShardId,
     active: &'a TypeRegistry,
     candidate: &'a TypeRegistry,
-    /// The active one and the candidate.
-    revisions: Option<[&'a Revision; 2]>,
+    comparison: &'a Comparison,
     found: Findings,
 }
 
@@ -169,58 +170,96 @@ impl Sampler<'_> {
         Ok(())
     }
 
-    /// Returns whether it has replayed every stream of the type. `views` are those that are not rebuilt.
-    fn replay(
-        &mut self,
-        aggregate: &AggregateManifest,
-        views: &mut Vec<&str>,
-        count: usize,
-        until: Instant,
-    ) -> Result<bool, JournalError> {
-        let is_late = || Instant::now() > until;
-        let streams =
-            (self.journal).list_streams(self.shard, &aggregate.name, "", None, count + 1)?;
-        for (index, (stream, _)) in streams.iter().take(count).enumerate() {
-            self.found.sampled += 1;
-            self.check_upcasts(aggregate, stream)?;
-            if index < PREVIEWED_STREAMS {
-                self.compare_views(views, stream)?;
-            }
-            if let Some((sequence, detail)) = self.misreading(self.candidate, stream, &is_late)? {
-                // It gets as long again, since it has as far to go.
-                let until = Instant::now() + until.elapsed().max(Duration::from_secs(1));
-                let before = self.misreading(self.active, stream, &|| Instant::now() > until)?;
-                match before.is_some_and(|(earlier, _)| earlier == sequence) {
-                    true if self.found.warnings.len() >= MAX_FINDINGS => {}
-                    true => self
-                        .found
-                        .warnings
-                        .push(format!("as with the active version, {detail}")),
-                    false => self
-                        .found
-                        .reasons
-                        .push(ReasonCode::ReplayDiverged.because(detail)),
-                }
-            }
-            if is_late() || self.found.reasons.len() >= MAX_FINDINGS {
-                return Ok(false);
+    /// Streams with their lengths: up to half of them the newest, and the others at random.
+    fn choose(&self, kind: &str, count: usize) -> Result<Vec<(StreamName, u64)>, JournalError> {
+        let (journal, shard) = (self.journal, self.shard);
+        let streams_behind = |position| {
+            let records =
+                journal.read_committed(&mut FeedCursor::after(shard, position), NEWEST_BYTES)?;
+            let own = records
+                .into_iter()
+                .rev()
+                .filter(|it| it.stream.aggregate_type() == kind && !is_erased(it));
+            Ok::<_, JournalError>(own.map(|it| (it.stream, u64::MAX)))
+        };
+        let end = journal.committed_position(shard);
+        // The index lists by id, so a long list begins anywhere and wraps around.
+        let start = streams_behind(rand::random_range(0..=end))?
+            .next()
+            .map(|(stream, _)| stream);
+        let mut listed = journal.list_streams(shard, kind, "", start.as_ref(), MAX_LISTED)?;
+        if start.is_some() {
+            listed.extend(journal.list_streams(
+                shard,
+                kind,
+                "",
+                None,
+                MAX_LISTED - listed.len(),
+            )?);
+        }
+        listed.shuffle(&mut rand::rng());
+        let (mut newest, mut listed) = (
+            streams_behind(end.saturating_sub(NEWEST_EVENTS))?,
+            listed.into_iter(),
+        );
+        let (mut chosen, mut seen) = (Vec::new(), BTreeSet::new());
+        while chosen.len() < count {
+            let mut is_new = |(stream, _): &(StreamName, u64)| seen.insert(stream.clone());
+            match [newest.find(&mut is_new), listed.find(&mut is_new)] {
+                [None, None] => break,
+                pair => chosen.extend(pair.into_iter().flatten()),
             }
         }
-        Ok(streams.len() <= count)
+        chosen.truncate(count);
+        Ok(chosen)
     }
 
-    /// The events of a stream's first records, as these types read them. A failure ends them; the replay reports it.
-    fn first_events(
-        &self,
-        types: &TypeRegistry,
-        stream: &StreamName,
-        records: usize,
-    ) -> Result<Vec<RecordedEvent>, JournalError> {
-        let records = self.journal.read_stream(self.shard, stream, 1, records)?;
-        let events = records
-            .iter()
-            .map_while(|it| types.events(self.shard, it).ok());
-        Ok(events.flatten().collect())
+    /// `manifests` are the active and the new one of the streams' type, if its code changes.
+    fn replay(
+        &mut self,
+        streams: &[(StreamName, u64)],
+        manifests: Option<(&AggregateManifest, &AggregateManifest)>,
+        time: Duration,
+    ) -> Result<(), Failure> {
+        let end = Instant::now() + time;
+        for (index, listed) in streams.iter().enumerate() {
+            let share = if index + 1 == streams.len() {
+                1
+            } else {
+                STREAM_SHARE
+            };
+            let (stream, until) = (&listed.0, end.min(Instant::now() + time / share));
+            let goes_on = &mut || Instant::now() < until;
+            let verdict = self.comparison.stream(
+                self.journal,
+                self.shard,
+                listed,
+                &mut self.found.views,
+                goes_on,
+            )?;
+            if let Some((old, new)) = manifests {
+                self.found.sampled += 1;
+                let is_detailed = index < DETAILED_STREAMS;
+                if is_detailed || compatibility::changed_upcasters(old, new).next().is_some() {
+                    self.check_upcasts(new, stream)?;
+                }
+                let detail = match verdict {
+                    Verdict::Fails(sequence, reason) => Some(format!(
+                        "{stream} does not replay: event {sequence} cannot be folded: {reason}"
+                    )),
+                    Verdict::Differs(sequence) => self.explain(stream, sequence, end)?,
+                    Verdict::Expected if is_detailed => self.compare_beginning(stream)?,
+                    Verdict::Expected => None,
+                };
+                self.found
+                    .reasons
+                    .extend(detail.map(|it| ReasonCode::ReplayDiverged.because(it)));
+            }
+            if Instant::now() > end || self.found.reasons.len() >= MAX_FINDINGS {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// A fold does not validate, so an upcaster's typo would pass unnoticed.
@@ -228,11 +267,23 @@ impl Sampler<'_> {
         &mut self,
         aggregate: &AggregateManifest,
         stream: &StreamName,
-    ) -> Result<(), JournalError> {
+    ) -> Result<(), Failure> {
         if aggregate.events.iter().all(|it| it.version == 1) {
             return Ok(());
         }
-        let events = self.first_events(self.candidate, stream, UPCAST_RECORDS)?;
+        let mut events = Vec::new();
+        for record in self
+            .journal
+            .read_stream(self.shard, stream, 1, UPCAST_RECORDS)
+            .map_err(not_ready)?
+        {
+            match self.candidate.events(self.shard, &record) {
+                Ok(upcast) => events.extend(upcast),
+                Err(reason) if is_unavailable(&reason) => return Err(not_ready(reason)),
+                // The replay reports it.
+                Err(_) => break,
+            }
+        }
         let reason = events.iter().find_map(|event| {
             let (name, sequence) = (&event.event_type, event.sequence_number);
             let declared = aggregate.event(name).filter(|it| it.version > 1)?;
@@ -246,57 +297,61 @@ impl Sampler<'_> {
         Ok(())
     }
 
-    /// Finds changes in what handlers call, which their own text does not show. A view that differs leaves `views`.
-    fn compare_views(
-        &mut self,
-        views: &mut Vec<&str>,
-        stream: &StreamName,
-    ) -> Result<(), JournalError> {
-        let Some([active, candidate]) = self.revisions.filter(|_| !views.is_empty()) else {
-            return Ok(());
-        };
-        let before = self.first_events(&active.types, stream, PREVIEWED_RECORDS)?;
-        let after = self.first_events(&candidate.types, stream, PREVIEWED_RECORDS)?;
-        let differing = views.extract_if(.., |view| {
-            active.preview(view, stream, &before) != candidate.preview(view, stream, &after)
-        });
-        self.found
-            .warnings
-            .extend(differing.map(compatibility::stale_rows));
-        Ok(())
-    }
-
-    /// Where these types fail to replay a stream to its recorded states, and how.
-    fn misreading(
+    /// Compares a stream with its recorded states until this time, and at least its first records.
+    fn verify(
         &self,
         types: &TypeRegistry,
         stream: &StreamName,
-        is_late: &dyn Fn() -> bool,
-    ) -> Result<Option<(u64, String)>, JournalError> {
-        let check = types.verify_until(self.journal, self.shard, stream, is_late);
-        let check = check.transpose()?.unwrap_or_default();
-        if let Some(failure) = check.failure {
-            return Ok(Some((
-                check.events + 1,
-                format!("{stream} does not replay: {failure}"),
-            )));
+        until: Instant,
+    ) -> Result<StreamCheck, Failure> {
+        let check = types.verify_until(self.journal, self.shard, stream, &|| {
+            Instant::now() >= until
+        });
+        Ok(check.transpose().map_err(not_ready)?.unwrap_or_default())
+    }
+
+    /// The refusal for a state that is not the active one, unless the candidate returns to the recorded states.
+    fn explain(
+        &self,
+        stream: &StreamName,
+        sequence: u64,
+        until: Instant,
+    ) -> Result<Option<String>, Failure> {
+        let check = self.verify(self.candidate, stream, until)?;
+        if let Some(divergence) = &check.divergence {
+            return Ok(Some(diverged(stream, divergence)));
         }
-        Ok(check.divergence.map(|it| {
-            let detail = format!(
-                "{stream} replays to another state than was recorded after event {} ({}); raise `stateVersion` if \
-                 that is intended",
-                it.sequence_number,
-                it.event_types.last().map_or("", String::as_str),
-            );
-            (it.sequence_number, detail)
-        }))
+        let is_return = check.events >= sequence
+            && self
+                .verify(self.active, stream, until)?
+                .divergence
+                .is_some();
+        Ok((!is_return).then(|| format!("{stream} replays to another state than the active version gives after event {sequence}; {REMEDY}")))
+    }
+
+    /// Finds a difference that later events hide.
+    fn compare_beginning(&mut self, stream: &StreamName) -> Result<Option<String>, Failure> {
+        let check = self.verify(self.candidate, stream, Instant::now())?;
+        if let Some(failure) = check
+            .failure
+            .filter(|_| self.found.warnings.len() < MAX_FINDINGS)
+        {
+            self.found.warnings.push(format!(
+                "as with the active version, {stream} does not replay: {failure}"
+            ));
+        }
+        let Some(divergence) = check.divergence else {
+            return Ok(None);
+        };
+        let active = self.verify(self.active, stream, Instant::now())?.divergence;
+        Ok(active.is_none().then(|| diverged(stream, &divergence)))
     }
 
     fn check_pending(
         &mut self,
         changed: &BTreeSet<(&str, &str)>,
         until: Instant,
-    ) -> Result<(), JournalError> {
+    ) -> Result<(), Failure> {
         if changed.is_empty() {
             return Ok(());
         }
@@ -305,7 +360,10 @@ impl Sampler<'_> {
             EffectRange::parked(self.shard),
         ] {
             loop {
-                let page = self.journal.effects(&range, PAGE_EFFECTS, |_| false)?;
+                let page = self
+                    .journal
+                    .effects(&range, PAGE_EFFECTS, |_| false)
+                    .map_err(not_ready)?;
                 for effect in &page.effects {
                     self.check_effect(effect, changed)?;
                 }
@@ -332,7 +390,7 @@ impl Sampler<'_> {
         &mut self,
         effect: &PendingEffect,
         changed: &BTreeSet<(&str, &str)>,
-    ) -> Result<(), JournalError> {
+    ) -> Result<(), Failure> {
         let (source, delivery) = (&effect.id.source, &effect.delivery);
         let mut commands = vec![(delivery.target.clone(), delivery.command.clone())];
         commands.extend(
@@ -342,7 +400,8 @@ impl Sampler<'_> {
                 .map(|reply| (source.clone(), reply)),
         );
         if delivery.timer.is_some() && source.aggregate_type() == Schedule::TYPE {
-            commands.extend(schedule::command_of(self.journal, self.shard, source)?);
+            commands
+                .extend(schedule::command_of(self.journal, self.shard, source).map_err(not_ready)?);
         }
         for (target, JsonCommand { name, body }) in commands {
             let kind = target.aggregate_type();
@@ -351,8 +410,14 @@ impl Sampler<'_> {
             if changed.contains(&(kind, &name))
                 && self.found.reasons.len() < MAX_FINDINGS
                 && let Err(failure) = check(self.candidate)
-                && check(self.active).is_ok()
             {
+                if [FailureKind::NotReady, FailureKind::Overloaded].contains(&failure.kind) {
+                    return Err(failure);
+                }
+                if check(self.active).is_err() {
+                    continue;
+                }
+
                 let what = if delivery.timer.is_some() {
                     "timer"
                 } else {
@@ -366,4 +431,14 @@ impl Sampler<'_> {
         }
         Ok(())
     }
+}
+
+fn diverged(stream: &StreamName, divergence: &Divergence) -> String {
+    let (sequence, event) = (
+        divergence.sequence_number,
+        divergence.event_types.last().map_or("", String::as_str),
+    );
+    format!(
+        "{stream} replays to another state than was recorded after event {sequence} ({event}); {REMEDY}"
+    )
 }

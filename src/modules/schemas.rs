@@ -8,33 +8,24 @@ use serde_json::Value;
 /// Levels of properties and references that are compared. It ends a recursive schema.
 const MAX_DEPTH: usize = 12;
 
-/// Judges one place of an old and a new schema, each given as its [`alternatives`], by its path.
-type Judge = fn(&[&Value], &[&Value], &str) -> Option<String>;
-
 /// The first change of a `required` or a `type`.
 pub(super) fn difference(old: &Value, new: &Value) -> Option<String> {
-    compare(changed_shape, [old, new], [old, new], "", 0)
+    compare([old, new], [old, new], "", 0)
 }
 
-/// The first property or enum value that `new` no longer has.
-pub(super) fn loss(old: &Value, new: &Value) -> Option<String> {
-    compare(lost_member, [old, new], [old, new], "", 0)
+/// The first enum value that `new` no longer has.
+pub(super) fn lost_value(old: &Value, new: &Value) -> Option<String> {
+    lost_value_at([old, new], [vec![old], vec![new]], "", 0)
 }
 
 /// The first finding at the places that both `schemas` have. They lie within `roots`.
-fn compare(
-    judge: Judge,
-    roots: [&Value; 2],
-    schemas: [&Value; 2],
-    path: &str,
-    depth: usize,
-) -> Option<String> {
+fn compare(roots: [&Value; 2], schemas: [&Value; 2], path: &str, depth: usize) -> Option<String> {
     let [old, new] = [0, 1].map(|side| alternatives(roots[side], schemas[side], depth));
-    judge(&old, &new, path).or_else(|| {
+    changed_shape(&old, &new, path).or_else(|| {
         let new = children(&new);
         children(&old).into_iter().find_map(|(name, old)| {
             let path = format!("{path}/{name}");
-            compare(judge, roots, [old, new.get(name)?], &path, depth + 1)
+            compare(roots, [old, new.get(name)?], &path, depth + 1)
         })
     })
 }
@@ -60,15 +51,145 @@ fn changed_shape(old: &[&Value], new: &[&Value], path: &str) -> Option<String> {
     })
 }
 
-fn lost_member(old: &[&Value], new: &[&Value], path: &str) -> Option<String> {
-    let kept = children(new);
-    if let Some(field) = children(old).keys().find(|it| !kept.contains_key(*it)) {
-        return Some(format!("the field `{path}/{field}`"));
-    }
-    let [old, new] = [old, new].map(|it| &texts(it, "enum") | &texts(it, "const"));
+fn lost_value_at(
+    roots: [&Value; 2],
+    schemas: [Vec<&Value>; 2],
+    path: &str,
+    depth: usize,
+) -> Option<String> {
+    let members = [0, 1].map(|side| {
+        Vec::from_iter(
+            schemas[side]
+                .iter()
+                .flat_map(|it| alternatives(roots[side], it, depth)),
+        )
+    });
+    let [old, new] = members
+        .each_ref()
+        .map(|it| &texts(it, "enum") | &texts(it, "const"));
     // Without any, every text is allowed.
-    let value = old.difference(&new).next().filter(|_| !new.is_empty())?;
-    Some(format!("the value `{value}` of `{path}`"))
+    if let Some(value) = old.difference(&new).next().filter(|_| !new.is_empty()) {
+        return Some(format!("the value `{value}` of `{path}`"));
+    }
+    children(&members[0]).into_keys().find_map(|name| {
+        let inner = members
+            .each_ref()
+            .map(|all| Vec::from_iter(all.iter().filter_map(|it| children(&[it]).remove(name))));
+        lost_value_at(roots, inner, &format!("{path}/{name}"), depth + 2)
+    })
+}
+
+/// Whether `new` has every field of `old` as it was, and at most more optional fields or members of unions.
+pub(super) fn widens(old: &Value, new: &Value) -> bool {
+    old == new || widens_at([old, new], [old, new], 0)
+}
+
+fn widens_at(roots: [&Value; 2], schemas: [&Value; 2], depth: usize) -> bool {
+    let [old, new] = [0, 1].map(|side| alternatives(roots[side], schemas[side], depth));
+    let keeps = |old: &Value, new: &Value| {
+        let inner: BTreeMap<_, _> = inner_schemas(new).collect();
+        texts(&[old], "type").is_subset(&texts(&[new], "type"))
+            && texts(&[old], "required") == texts(&[new], "required")
+            && new.get("const").is_none_or(|it| *it == old["const"])
+            && inner_schemas(old).all(|(at, old)| {
+                inner
+                    .get(&at)
+                    .is_some_and(|new| widens_at(roots, [old, new], depth + 1))
+            })
+    };
+    // Unlike those of a union, a further member of `allOf` narrows.
+    let conditions = |all: &[&Value]| {
+        all.iter()
+            .filter_map(|it| it["allOf"].as_array())
+            .flatten()
+            .count()
+    };
+    let is_wrapper = |it: &Value| {
+        ["type", "properties", "required", "const"]
+            .iter()
+            .all(|key| it.get(key).is_none())
+    };
+    conditions(&old) == conditions(&new)
+        && texts(&old, "type").is_empty() == texts(&new, "type").is_empty()
+        && old
+            .iter()
+            .all(|old| is_wrapper(old) || new.iter().any(|new| keeps(old, new)))
+}
+
+/// The schemas of what a value contains, each after its keyword and its name there.
+fn inner_schemas(schema: &Value) -> impl Iterator<Item = ((&str, String), &Value)> {
+    let named = ["properties", "patternProperties"]
+        .into_iter()
+        .flat_map(|keyword| {
+            (schema[keyword].as_object().into_iter().flatten())
+                .map(move |(name, it)| ((keyword, name.clone()), it))
+        });
+    let tuple = schema["prefixItems"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .enumerate();
+    let rest = ["items", "additionalProperties"]
+        .map(|keyword| ((keyword, String::new()), &schema[keyword]));
+    named
+        .chain(tuple.map(|(at, it)| (("prefixItems", at.to_string()), it)))
+        .chain(rest.into_iter().filter(|(_, it)| says_anything(it)))
+}
+
+fn says_anything(schema: &Value) -> bool {
+    schema.as_object().is_some_and(|it| !it.is_empty())
+}
+
+/// The first field of `data` that `old` describes and `new` does not.
+pub(super) fn lost_field(old: &Value, new: &Value, data: &Value) -> Option<String> {
+    lost_field_at([old, new], [vec![old], vec![new]], data)
+}
+
+fn lost_field_at(roots: [&Value; 2], schemas: [Vec<&Value>; 2], data: &Value) -> Option<String> {
+    let (own, parts): (_, Vec<(String, &Value)>) = match data {
+        Value::Object(fields) => (
+            "properties",
+            fields.iter().map(|(name, it)| (name.clone(), it)).collect(),
+        ),
+        Value::Array(items) => (
+            "prefixItems",
+            (0_usize..).map(|at| at.to_string()).zip(items).collect(),
+        ),
+        _ => return None,
+    };
+    // A member of a union counts only for the data that has its tag.
+    let has_tag = |schema: &&Value| {
+        let mut properties = schema["properties"].as_object().into_iter().flatten();
+        properties.all(|(name, it)| {
+            it.get("const")
+                .zip(data.get(name))
+                .is_none_or(|(tag, value)| tag == value)
+        })
+    };
+    let inner = [0, 1].map(|side| {
+        let members = schemas[side]
+            .iter()
+            .flat_map(|it| alternatives(roots[side], it, 0));
+        Vec::from_iter(members.filter(has_tag).flat_map(inner_schemas))
+    });
+    parts.into_iter().find_map(|(name, value)| {
+        let is_named = |(keyword, at): &(&str, String)| *keyword == own && *at == name;
+        let is_any =
+            |(keyword, _): &(&str, String)| !["properties", "prefixItems"].contains(keyword);
+        let [old, new] = inner.each_ref().map(|all| {
+            Vec::from_iter(
+                all.iter()
+                    .filter(|(at, _)| is_named(at) || is_any(at))
+                    .map(|(_, it)| *it),
+            )
+        });
+        let rest = match (old.is_empty(), new.is_empty()) {
+            (true, _) => return None,
+            (false, true) => String::new(),
+            (false, false) => lost_field_at(roots, [old, new], value)?,
+        };
+        Some(format!("/{name}{rest}"))
+    })
 }
 
 /// The first required field that `data` lacks, or the first that has another type.
@@ -112,7 +233,11 @@ fn misfit_at(
     };
     also.find_map(against).or_else(|| match data {
         Value::Object(fields) => {
-            (fields.iter()).find_map(|(name, it)| within(schema["properties"].get(name)?, it, name))
+            let others = schema
+                .get("additionalProperties")
+                .filter(|_| schema.get("patternProperties").is_none());
+            (fields.iter())
+                .find_map(|(name, it)| within(schema["properties"].get(name).or(others)?, it, name))
         }
         Value::Array(items) => {
             let prefix = members("prefixItems").map_or(0, Vec::len);
@@ -208,6 +333,28 @@ mod tests {
         let tree =
             json!({"type": "object", "properties": {"l": {"$ref": "#"}, "r": {"$ref": "#"}}});
         assert_eq!(difference(&tree, &tree), None);
+    }
+
+    #[test]
+    fn a_field_is_lost_only_for_the_member_of_a_union_that_had_it() {
+        let member = |tag: &str, field: &str| json!({"type": "object", "required": ["by"], "properties": {"by": {"const": tag}, field: {"type": "string"}}});
+        let record = |members: &[Value]| json!({"type": "object", "additionalProperties": {"oneOf": members}});
+        let old = record(&[member("card", "note"), member("cash", "note")]);
+        let wider = record(&[
+            member("bank", "iban"),
+            member("card", "note"),
+            member("cash", "note"),
+        ]);
+        let renamed = record(&[member("card", "memo"), member("cash", "note")]);
+        assert!(widens(&old, &wider) && !widens(&wider, &old) && !widens(&old, &renamed));
+        for (data, lost) in [
+            (json!({"a": {"by": "card", "note": "x"}}), Some("/a/note")),
+            (json!({"a": {"by": "cash", "note": "x"}}), None),
+            (json!({"a": {"by": "card", "undeclared": "x"}}), None),
+        ] {
+            assert_eq!(lost_field(&old, &renamed, &data).as_deref(), lost, "{data}");
+            assert_eq!(lost_field(&old, &wider, &data), None, "{data}");
+        }
     }
 
     #[test]

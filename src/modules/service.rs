@@ -13,8 +13,10 @@ use phalanx_cluster::routing::{LeaderService, command_request};
 use serde::{Deserialize, Serialize};
 
 use super::Modules;
+use super::background::Progress;
 use super::log;
 use super::sample::{Findings, Trial};
+use super::search::{Searched, Step};
 
 /// How long a node may take to install a revision, with a restart of its views.
 pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(7);
@@ -26,6 +28,12 @@ pub(super) enum Request {
     Try(Argument<Trial, Reply<Findings, Json>>),
     /// Install this revision. A leader then marks its shard. The reply is empty, not JSON.
     Adopt(Argument<u64, Reply<()>>),
+    /// Search a part of the shard's log. Release 0.3.0 has neither this nor the following.
+    Search(Argument<Step, Reply<Searched, Json>>),
+    /// How far the shard is with the background check of this revision.
+    Progress(Argument<u64, Reply<Progress, Json>>),
+    /// The same for all shards, of the head's leader.
+    Sum(Argument<u64, Reply<Progress, Json>>),
 }
 
 /// The only argument of a call, with its reply. A variant of two fields would be an array in JSON.
@@ -69,6 +77,15 @@ impl LeaderService for Modules {
                     self.mark(&term, revision).await?;
                     reply.with(())
                 }
+                Request::Search(Argument(step, reply)) => {
+                    reply.with(self.search_shard(&term, step).await?)
+                }
+                Request::Progress(Argument(revision, reply)) => {
+                    reply.with(self.checks.progress(Some(term.shard()), revision))
+                }
+                Request::Sum(Argument(revision, reply)) => {
+                    reply.with(self.checks.progress(None, revision))
+                }
                 Request::Try(Argument(trial, reply)) => {
                     reply.with(self.try_on_shard(&term, trial).await?)
                 }
@@ -83,7 +100,7 @@ impl LeaderService for Modules {
                     self.reach(revision, INSTALL_TIMEOUT).await?;
                     reply.with(())
                 }
-                Request::Try(_) => Err(internal("only a leader tries a module")),
+                _ => Err(internal("only a leader checks a module")),
             }
         })
     }

@@ -102,6 +102,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'phalanx_state_differences_total{job="phalanx-bad"}', values: 0x10 1x50 }
+      - { series: 'phalanx_state_differences_total{job="phalanx-ok"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxStatesChanged",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_unverified_aggregates{job="phalanx-bad"}', values: 2x60 }
+      - { series: 'phalanx_unverified_aggregates{job="phalanx-ok"}', values: 0x25 2x35 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxStatesUnverified",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'phalanx_overloaded_total{job="phalanx-bad"}', values: 0+1x60 }
       - { series: 'phalanx_overloaded_total{job="phalanx-ok"}', values: 0x26 1x34 }
     promql_expr_test:

@@ -1,5 +1,5 @@
 //! The stored forms of modules: their events, and the hidden streams that hold their code. All are format 3,
-//! except a manifest that names a later one.
+//! except a manifest or an index that names a later one.
 //!
 //! ```text
 //! event    0xFE | revision, name (bincode) | data (JSON)
@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `code.<SHA-256>` | a source, a manifest or an index. These are in the shard of the head, and stand before it |
 //! | `code.head` | the newest revision, with the hash of its index |
+//! | `code.check` | the newest revision whose background check has ended, with its results |
 //! | one in each shard | its *marker*: the oldest revision with which the shard's leaders may decide |
 
 use schemars::JsonSchema;
@@ -36,6 +37,12 @@ const CODE_PREFIX: &[u8] = b"_modules\0code.";
 #[must_use]
 pub fn head_stream() -> StreamName {
     StreamName::new(MODULES_TYPE, HEAD_ID).expect("a valid id")
+}
+
+/// The stream with the results of background checks.
+#[must_use]
+pub fn check_stream() -> StreamName {
+    StreamName::new(MODULES_TYPE, "code.check").expect("a valid id")
 }
 
 /// The stream of a text with this SHA-256.
@@ -118,6 +125,20 @@ pub fn revision_of(record: &Record) -> Option<u64> {
     Some(ModuleEvent::read(event.bytes).ok()?.revision)
 }
 
+/// The name, version and JSON of each event in a record of a module's aggregate, as they are stored.
+///
+/// # Errors
+/// For any other record.
+pub fn stored_events(record: &Record) -> Result<Vec<(&str, u16, &str)>, CodecError> {
+    let mut events = Vec::new();
+    for stored in RecordView::open(&record.bytes)?.events() {
+        let stored = stored?;
+        let event = ModuleEvent::read(stored.bytes)?;
+        events.push((event.name, stored.version, event.data));
+    }
+    Ok(events)
+}
+
 /// What a stream of [`ModuleLog`] holds as of this record; `None` for any other record.
 #[must_use]
 pub fn content_of(record: &Record) -> Option<Content> {
@@ -130,7 +151,7 @@ pub fn content_of(record: &Record) -> Option<Content> {
     Some(Content { revision, text })
 }
 
-/// Whether a record holds a manifest with keys that the releases of format 3 would ignore.
+/// Whether a record holds a manifest or an index with keys that the releases of format 3 would ignore.
 pub(super) fn needs_format_4(record: &Record) -> bool {
     content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":4,"#))
 }

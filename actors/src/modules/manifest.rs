@@ -8,8 +8,13 @@
     reason = "the fields are those of a module, which the manual describes"
 )]
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+/// By retired event: the versions of the events that its `replace` returns, where those are not the current ones.
+pub type Pins = BTreeMap<String, BTreeMap<String, u16>>;
 
 #[derive(Debug, Default, Deserialize)]
 #[non_exhaustive]
@@ -17,6 +22,9 @@ pub struct Manifest {
     /// The data format that it needs, where that is later than 3.
     #[serde(default)]
     pub format: u32,
+    /// By aggregate type. A deployment adds them.
+    #[serde(default)]
+    pub pins: BTreeMap<String, Pins>,
     pub description: String,
     pub aggregates: Vec<AggregateManifest>,
     pub views: Vec<ViewManifest>,
@@ -101,6 +109,9 @@ pub struct Variant {
     /// Of an event: the hash of the own text of the functions that fold it.
     #[serde(default)]
     pub code_hash: u32,
+    /// The same without `evolve`. Release 0.3.0 has not stored it.
+    #[serde(default)]
+    pub upcast_hash: Option<u32>,
 }
 
 fn first_version() -> u16 {

@@ -1,6 +1,5 @@
 //! One version of a module, prepared to be part of revisions.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -10,12 +9,13 @@ use super::manifest::{AggregateManifest, JustificationManifest, Manifest, Varian
 use super::names::intern;
 use super::readers::publication::PublicationCode;
 use super::readers::view::ViewCode;
-use super::request::Script;
+use super::request::{Script, ScriptError};
 use super::rules::Scripted;
 use crate::api::aggregate::Justification;
+use crate::api::names::hash_name;
 use crate::api::projection::ProjectionError;
 use crate::format::variant::{self, Mismatch};
-use crate::replay::builds::Builds;
+use crate::replay::builds::{Builds, Maker};
 use crate::runtime::types::{
     CommandSchemas, DeployedType, PROBLEM_FIELDS, SchemaError, TypeDescription, VariantDescription,
 };
@@ -34,14 +34,14 @@ pub struct Activation {
     pub manifest: Arc<Manifest>,
     /// Its code.
     pub script: Arc<dyn Script>,
-    /// The version under which each view is built.
-    pub view_versions: BTreeMap<String, u32>,
+    /// The states that were recorded before this revision need not be those that it gives.
+    pub refolded: u64,
     /// Whether no state of another version is trusted, and each command may be repeated.
     pub is_development: bool,
 }
 
 impl Activation {
-    /// Activates version 1, with the declared view versions and development mode off.
+    /// Activates version 1, with development mode off.
     #[must_use]
     pub fn new(
         name: String,
@@ -55,7 +55,7 @@ impl Activation {
             revision,
             manifest,
             script,
-            view_versions: BTreeMap::new(),
+            refolded: 0,
             is_development: false,
         }
     }
@@ -67,11 +67,28 @@ pub(super) struct Code {
     pub(super) name: String,
     pub(super) version: u64,
     /// Decides which snapshots are used, as for the builds of a Rust program.
-    pub(super) lineage: Builds,
+    lineage: Builds,
+    pub(super) refolded: u64,
     pub(super) revision: u64,
     pub(super) manifest: Arc<Manifest>,
     pub(super) script: Arc<dyn Script>,
     pub(super) is_development: bool,
+}
+
+impl Code {
+    /// What its snapshots say of their maker: the hash of the module's name, above its version.
+    pub(super) fn signature(&self) -> u64 {
+        hash_name(self.name.as_bytes()) << 32 | self.version
+    }
+
+    pub(super) fn maker(&self, signature: u64) -> Maker {
+        // Release 0.3.0 wrote only the version.
+        match [0, self.signature() >> 32].contains(&(signature >> 32)) {
+            true => self.lineage.maker(signature & u64::from(u32::MAX)),
+            // The type has moved here.
+            false => Maker::Earlier,
+        }
+    }
 }
 
 /// A module declares something that cannot be served.
@@ -113,7 +130,7 @@ impl Module {
             revision,
             manifest,
             script,
-            view_versions,
+            refolded,
             is_development,
         } = activation;
         let version = lineage.last().copied().unwrap_or(1);
@@ -122,6 +139,7 @@ impl Module {
             name,
             version,
             lineage,
+            refolded,
             revision,
             manifest,
             script,
@@ -134,10 +152,8 @@ impl Module {
                 Scripted::new(&code, index)?,
             ))
         });
-        let views = manifest.views.iter().enumerate().map(|(index, view)| {
-            let version = view_versions.get(&view.reader.name).copied();
-            ViewCode::new(&code, index, version.unwrap_or(view.reader.version.into())).map(Arc::new)
-        });
+        let views =
+            (0..manifest.views.len()).map(|index| ViewCode::new(&code, index).map(Arc::new));
         let publications = (0..manifest.publications.len())
             .map(|index| PublicationCode::new(&code, index).map(Arc::new));
         Ok(Self {
@@ -152,6 +168,31 @@ impl Module {
     #[must_use]
     pub fn manifest(&self) -> &Manifest {
         &self.code.manifest
+    }
+
+    /// What the `replace` of a retired event returns for these stored records, before any upcasting. It blocks.
+    ///
+    /// # Errors
+    /// See [`ScriptError`].
+    pub fn replacements(
+        &self,
+        kind: &str,
+        event: &str,
+        records: &[Vec<u8>],
+    ) -> Result<Vec<Value>, ScriptError> {
+        let mut parts = Vec::new();
+        if let Some(index) = self
+            .manifest()
+            .aggregates
+            .iter()
+            .position(|it| it.name == kind)
+        {
+            let rules = Scripted::new(&self.code, index).map_err(ScriptError::failed)?;
+            for record in records {
+                parts.extend(rules.replacements(event, record)?);
+            }
+        }
+        Ok(parts)
     }
 
     /// The revision that activated it.

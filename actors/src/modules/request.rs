@@ -8,11 +8,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::manifest::Pins;
 use crate::api::aggregate::Context;
 use crate::api::projection::{EventMeta, HandlerError};
 use crate::api::request::{Failure, FailureKind};
+use crate::format::codec::CodecError;
+use crate::format::record::RecordView;
 use crate::replay::fold::{LoadError, Postponed};
-use crate::replay::history::RecordedEvent;
+
 use crate::replay::ports::JournalError;
 
 /// One version of a module's code.
@@ -125,6 +128,11 @@ pub(super) enum Request<'a> {
         r#type: &'a str,
         event: EventRef<'a>,
     },
+    /// What `replace` itself returns for a retired event.
+    Replace {
+        r#type: &'a str,
+        event: EventRef<'a>,
+    },
     Check {
         r#type: &'a str,
         /// `commands` or `events`.
@@ -195,6 +203,12 @@ pub(super) struct EventRef<'a> {
     /// `None` for the current one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) version: Option<u16>,
+    /// For its upcasters and its `replace`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) meta: Option<ScriptMeta<'a>>,
+    /// Those of its type, if it is retired.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) pins: Option<&'a Pins>,
 }
 
 impl<'a> EventRef<'a> {
@@ -203,6 +217,8 @@ impl<'a> EventRef<'a> {
             r#type: name,
             data,
             version: None,
+            meta: None,
+            pins: None,
         }
     }
 }
@@ -252,7 +268,7 @@ impl<'a> From<&Context<'a>> for ScriptContext<'a> {
     }
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ScriptMeta<'a> {
     id: &'a str,
@@ -263,14 +279,15 @@ pub(super) struct ScriptMeta<'a> {
 }
 
 impl<'a> ScriptMeta<'a> {
-    pub(super) fn of_recorded(id: &'a str, event: &'a RecordedEvent) -> Self {
-        Self {
-            id,
-            sequence: event.sequence_number,
-            time: event.time.as_millisecond(),
-            principal: Some(event.principal.as_str()).filter(|it| !it.is_empty()),
-            occurred_at: event.occurred_at.map(Timestamp::as_millisecond),
-        }
+    pub(super) fn of_stored(record: &RecordView<'a>, sequence: u64) -> Result<Self, CodecError> {
+        let metadata = record.metadata()?;
+        Ok(Self {
+            id: record.head.stream.split_once('\0').map_or("", |(_, id)| id),
+            sequence,
+            time: record.head.time_us / 1000,
+            principal: Some(metadata.principal).filter(|it| !it.is_empty()),
+            occurred_at: metadata.occurred_at().map(Timestamp::as_millisecond),
+        })
     }
 }
 

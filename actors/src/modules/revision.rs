@@ -8,18 +8,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
-use serde_json::Value;
+
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 
+use super::fences::Fences;
 use super::module::Module;
-use super::readers::view::ViewCode;
-use crate::api::names::StreamName;
-use crate::api::projection::ProjectionRegistry;
+use super::readers::view::{CodeSource, ViewCode};
+
+use crate::api::projection::{ProjectionDefinition, ProjectionRegistry};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::erasure;
 use crate::format::modules::revision_of;
 use crate::format::record::Record;
-use crate::replay::history::RecordedEvent;
+
 use crate::runtime::publications::PublicationRegistry;
 use crate::runtime::types::TypeRegistry;
 
@@ -84,18 +85,25 @@ pub struct Revision {
 }
 
 impl Revision {
-    /// The keys and rows that a module's view would hold if these were the only events. It may block.
+    /// A module's view with the code of this revision, whichever is installed.
     #[must_use]
-    pub fn preview(
-        &self,
-        view: &str,
-        stream: &StreamName,
-        events: &[RecordedEvent],
-    ) -> Vec<(Value, Value)> {
-        let code = self.views.get(view);
-        code.map(|it| it.preview(stream, events))
-            .unwrap_or_default()
+    pub fn fixed_view(self: &Arc<Self>, name: &str) -> Option<Arc<ProjectionDefinition>> {
+        let (code, version) = (self.views.get(name)?, self.projections.get(name)?.version);
+        Some(Arc::new(code.definition(
+            CodeSource::Fixed(Arc::clone(self)),
+            version,
+            &self.types,
+        )))
     }
+}
+
+/// How a revision builds a module's view.
+#[derive(Debug, Clone, Copy)]
+pub struct ViewVersion {
+    /// The version of its rows.
+    pub version: u32,
+    /// The revision that has kept rows which its code would not give.
+    pub kept: Option<u64>,
 }
 
 /// What the program itself has.
@@ -124,6 +132,8 @@ pub struct Revisions {
     /// module has the type.
     unknown_types: Mutex<BTreeMap<String, bool>>,
     behind: Notify,
+    /// What deployments keep from being stored.
+    pub fences: Fences,
 }
 
 impl Revisions {
@@ -156,6 +166,11 @@ impl Revisions {
         revisions
     }
 
+    /// The types in Rust.
+    pub fn program_types(&self) -> Option<Arc<TypeRegistry>> {
+        Some(Arc::clone(&self.program.get()?.types))
+    }
+
     pub(crate) fn is_followed(&self) -> bool {
         self.program.get().is_some()
     }
@@ -181,6 +196,7 @@ impl Revisions {
         self: &Arc<Self>,
         number: u64,
         modules: &[Arc<Module>],
+        version_of: impl Fn(&str) -> ViewVersion,
     ) -> Result<Revision, Vec<Conflict>> {
         let Some(program) = self.program.get() else {
             return Err(Vec::new());
@@ -202,7 +218,10 @@ impl Revisions {
         let mut views = BTreeMap::new();
         for module in modules {
             for view in &module.views {
-                projections.insert(view.definition(Arc::downgrade(self), &types));
+                let ViewVersion { version, kept } = version_of(view.name());
+                let definition =
+                    view.definition(CodeSource::Installed(Arc::downgrade(self)), version, &types);
+                projections.insert(definition.with_kept_rows(kept));
                 views.insert(view.name(), Arc::clone(view));
             }
             for publication in &module.publications {

@@ -6,16 +6,18 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::manifest::{AggregateManifest, Variant};
+use super::manifest::AggregateManifest;
 use super::module::{Code, InvalidModule, VariantSchemas};
 use super::names::intern;
-use super::request::{EventRef, Invalid, NewEvent, Request, ScriptError};
+use super::request::{EventRef, Invalid, NewEvent, Request, ScriptError, ScriptMeta};
 use super::state::{self, Event, State};
 use crate::api::evolution::Upcast;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::{self, CodecError};
-use crate::format::modules::ModuleEvent;
+use crate::format::erasure;
+use crate::format::modules::{ModuleEvent, revision_of};
 use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
+use crate::format::state_hash::StateHash;
 use crate::format::variant::{self, Mismatch};
 use crate::replay::builds::Maker;
 use crate::replay::fold::{LoadError, Replayed};
@@ -111,7 +113,13 @@ impl Scripted {
         .send(&*self.0.code.script)
     }
 
-    fn read<'a>(&self, stored: &StoredEvent<'a>) -> Result<(EventRef<'a>, &Variant), Unreadable> {
+    /// It has `meta` exactly if it must be upcast.
+    fn read<'a>(
+        &'a self,
+        record: &RecordView<'a>,
+        sequence: u64,
+        stored: &StoredEvent<'a>,
+    ) -> Result<EventRef<'a>, Unreadable> {
         let ModuleEvent {
             revision,
             name,
@@ -130,28 +138,79 @@ impl Scripted {
         let declared = declared.ok_or_else(|| CodecError::decoding(missing()))?;
         let data = serde_json::from_str(data).map_err(CodecError::decoding)?;
         let version = (version != declared.version).then_some(version);
-        Ok((
-            EventRef {
-                r#type: name,
-                data,
-                version,
-            },
-            declared,
-        ))
+        let is_current = version.is_none() && !declared.is_retired;
+        let meta = (!is_current)
+            .then(|| ScriptMeta::of_stored(record, sequence))
+            .transpose()?;
+        let pins = self
+            .0
+            .code
+            .manifest
+            .pins
+            .get(self.0.name)
+            .filter(|_| declared.is_retired);
+        Ok(EventRef {
+            r#type: name,
+            data,
+            version,
+            meta,
+            pins,
+        })
     }
 
     /// Adds the events of a record up to sequence number `until`.
     fn read_record<'a>(
-        &self,
-        record: &'a Record,
+        &'a self,
+        record: &RecordView<'a>,
         until: u64,
         events: &mut Vec<EventRef<'a>>,
     ) -> Result<(), Unreadable> {
-        let view = RecordView::open(&record.bytes)?;
-        for (_, stored) in (record.first_sequence..=until).zip(view.events()) {
-            events.push(self.read(&stored?)?.0);
+        for (sequence, stored) in (record.head.first_sequence..=until).zip(record.events()) {
+            events.push(self.read(record, sequence, &stored?)?);
         }
         Ok(())
+    }
+
+    /// What `replace` itself returns for each of a record's events of this name.
+    pub(super) fn replacements(
+        &self,
+        name: &str,
+        record: &[u8],
+    ) -> Result<Vec<Value>, ScriptError> {
+        let (record, mut events) = (
+            RecordView::open(record).map_err(ScriptError::failed)?,
+            Vec::new(),
+        );
+        self.read_record(&record, u64::MAX, &mut events)
+            .map_err(ScriptError::failed)?;
+        let mut parts = Vec::new();
+        for event in events.into_iter().filter(|it| it.r#type == name) {
+            let request = Request::Replace {
+                r#type: self.0.name,
+                event,
+            };
+            parts.extend(request.send::<Vec<Value>>(&*self.0.code.script)?);
+        }
+        Ok(parts)
+    }
+
+    fn upcast(&self, event: EventRef<'_>) -> Result<Upcast<DynEvent>, CodecError> {
+        if event.meta.is_none() {
+            let (name, data) = (self.static_name(event.r#type), event.data.to_owned().into());
+            return Ok(Upcast::One(DynEvent::new(Event { name, data })));
+        }
+        let upcasted = Request::Upcast {
+            r#type: self.0.name,
+            event,
+        }
+        .send(&*self.0.code.script);
+        let Upcasted { events } = upcasted.map_err(CodecError::decoding)?;
+        let events: Vec<_> = events.into_iter().map(|it| self.event(it)).collect();
+        Ok(match <[DynEvent; 1]>::try_from(events) {
+            Ok([event]) => Upcast::One(event),
+            Err(none) if none.is_empty() => Upcast::Dropped("its `replace` returns no event"),
+            Err(parts) => Upcast::Parts(parts),
+        })
     }
 
     fn advance(
@@ -189,17 +248,30 @@ impl Rules for Scripted {
     }
 
     fn initial(&self) -> DynState {
-        DynState::new(State::new(self.0.code.version, Arc::clone(&self.0.initial)))
+        DynState::new(State::new(
+            self.0.code.signature(),
+            Arc::clone(&self.0.initial),
+        ))
     }
 
     fn maker_of(&self, state: &DynState) -> Maker {
-        self.0.code.lineage.maker(state.get::<State>().made_by)
+        self.0.code.maker(state.get::<State>().made_by)
+    }
+
+    fn revision(&self) -> Option<u64> {
+        Some(self.0.code.revision)
+    }
+
+    fn recorded_hash(&self, record: &Record) -> Option<StateHash> {
+        revision_of(record).filter(|it| *it >= self.0.code.refolded)?;
+        RecordView::open(&record.bytes).ok()?.state_hash()
     }
 
     fn fold(&self, state: &mut DynState, records: &[Record], until: u64) -> Result<(), LoadError> {
         let mut events = Vec::with_capacity(records.len());
         for record in records {
-            let error = match self.read_record(record, until, &mut events) {
+            let view = RecordView::open(&record.bytes).map_err(Unreadable::from);
+            let error = match view.and_then(|view| self.read_record(&view, until, &mut events)) {
                 Ok(()) => continue,
                 Err(newer @ Unreadable::Newer(_)) => ScriptError::Unavailable(newer.to_string()),
                 Err(Unreadable::Codec(error)) => ScriptError::failed(error),
@@ -255,7 +327,7 @@ impl Rules for Scripted {
         let json = self
             .json(snapshot.state.get())
             .map_err(CodecError::encoding)?;
-        let stored = snapshot.with_state((self.0.code.version, json.get()));
+        let stored = snapshot.with_state((self.0.code.signature(), json.get()));
         codec::append(out, &stored)
     }
 
@@ -320,24 +392,13 @@ impl Rules for Scripted {
         )
     }
 
-    fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<DynEvent>, CodecError> {
-        let (event, declared) = self.read(stored).map_err(CodecError::decoding)?;
-        if event.version.is_none() && !declared.is_retired {
-            let (name, data) = (self.static_name(event.r#type), event.data.to_owned().into());
-            return Ok(Upcast::One(DynEvent::new(Event { name, data })));
+    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, CodecError> {
+        let mut events = Vec::new();
+        if !erasure::is_erased_version(view.event_schema_version) {
+            self.read_record(view, u64::MAX, &mut events)
+                .map_err(CodecError::decoding)?;
         }
-        let upcasted = Request::Upcast {
-            r#type: self.0.name,
-            event,
-        }
-        .send(&*self.0.code.script);
-        let Upcasted { events } = upcasted.map_err(CodecError::decoding)?;
-        let events: Vec<_> = events.into_iter().map(|it| self.event(it)).collect();
-        Ok(match <[DynEvent; 1]>::try_from(events) {
-            Ok([event]) => Upcast::One(event),
-            Err(none) if none.is_empty() => Upcast::Dropped("its `replace` returns no event"),
-            Err(parts) => Upcast::Parts(parts),
-        })
+        events.into_iter().map(|event| self.upcast(event)).collect()
     }
 
     fn identify(&self, stored: &StoredEvent<'_>) -> Option<(&'static str, u16)> {

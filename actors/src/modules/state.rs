@@ -48,7 +48,7 @@ struct Held {
 
 #[derive(Debug)]
 pub(crate) struct State {
-    /// The version of the module that began to fold it, or that made its snapshot.
+    /// The signature of the code that began to fold it, or that made its snapshot.
     pub(super) made_by: u64,
     held: Mutex<Held>,
 }

@@ -114,9 +114,6 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// Encodes events, and replaces each by what replay will read. An error has the index of its event.
     fn encode(&self, events: &mut [DynEvent]) -> Result<EncodedEvents, (usize, CodecError)>;
 
-    /// Decodes a stored event and upcasts it to its current form.
-    fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<DynEvent>, CodecError>;
-
     /// A stored event's name and version; `None` for an unknown type.
     fn identify(&self, stored: &StoredEvent<'_>) -> Option<(&'static str, u16)>;
 
@@ -126,10 +123,8 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
         stored: &StoredEvent<'_>,
     ) -> Result<(&'static str, Box<RawValue>), RuleError>;
 
-    /// One entry for each stored event of a record, in order. A stub or a tombstone has none.
-    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, CodecError> {
-        decode_each(view, |event| self.decode(event))
-    }
+    /// Each stored event of a record in its current form, in order. A stub or a tombstone has none.
+    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, CodecError>;
 }
 
 /// Decodes the stored events of a record, in order. A stub or a tombstone has none.

@@ -72,6 +72,7 @@ export function start(module, cacheBytes, nextEvent) {
     fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, seal(state, "the state"), events, reconsiders) }),
     erase: ({ type, state, context }) => runner.erase(type, seal(state, "the state"), context),
     upcast: ({ type, event }) => ({ events: runner.upcast(type, event) }),
+    replace: ({ type, event }) => runner.replacement(type, event),
     check({ type, kind, name, data }) {
       const checked = runner.check(type, kind, name, data);
       if (checked.invalid) return checked;

@@ -26,9 +26,10 @@ export function describe(definition) {
   for (const type of aggregates) {
     type.views = views.filter((it) => it.sources.some((/** @type {any} */ source) => source.name === type.name)).map((it) => it.name);
   }
+  const readsMeta = aggregates.some((type) => type.events.some((/** @type {any} */ it) => it.readsMeta));
   return {
     // First, because the log tells by this beginning which releases can read the manifest.
-    ...(views.some((it) => it.isScoped) && { format: 4 }),
+    ...((views.some((it) => it.isScoped) || readsMeta) && { format: 4 }),
     description: description(module, "the default export"),
     aggregates,
     views,
@@ -129,12 +130,15 @@ function event(value, path) {
   const steps = Array.from({ length: current - 1 }, (_, index) => String(index + 1));
   const upcast = fields(it.upcast ?? {}, `${path}.upcast`, steps);
   for (const step of steps) callable(upcast[step], `${path}.upcast[${step}], which turns version ${step} into the next,`);
+  const upcasters = [...Object.values(upcast), ...(isRetired ? [it.replace] : [])];
   return {
     description: description(it, path),
     ...describeFields(it.schema, "output", `${path}.schema`),
     version: current,
     isRetired,
     codeHash: hash([it.evolve, it.replace, ...Object.values(upcast)].join()),
+    upcastHash: hash(upcasters.join()),
+    ...(upcasters.some((upcaster) => upcaster.length > 1) && { readsMeta: true }),
   };
 }
 

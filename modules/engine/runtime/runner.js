@@ -7,6 +7,10 @@ import { Table, nullableColumns, storedRow } from "./rows.js";
 import { conform, validate } from "./schema.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
+/**
+ * `pins` has, by retired event, the versions that its `replace` was written for.
+ * @typedef {Event & {meta?: object, pins?: Record<string, Record<string, number>>}} StoredEvent
+ */
 /** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
 /** @typedef {import("./rows.js").Change} Change */
 
@@ -140,25 +144,59 @@ export class Runner {
   /**
    * What a stored event is in this version of the module. Without a version, it is of the current one.
    * @param {string} type
-   * @param {Event} stored
+   * @param {StoredEvent} stored
+   * @param {string[]} [replaced] The retired events that have led to it.
    * @returns {Event[]}
    */
-  upcast(type, stored) {
+  upcast(type, stored, replaced) {
     const aggregate = this.module.aggregates[type];
-    const definition = aggregate.events[stored.type];
+    if (aggregate.events[stored.type].replace === undefined) return [{ type: stored.type, data: this.#currentData(type, stored) }];
+    if (replaced?.includes(stored.type)) throw new ContractError(`the event \`${stored.type}\` is retired, and is replaced by itself`);
+    return this.replacement(type, stored).flatMap(({ type: name, data, version: stated }) => {
+      this.#enter(type, stored.type, "replace");
+      const definition = own(aggregate.events, name);
+      const current = definition?.version ?? 1;
+      const version = stated ?? own(own(stored.pins, stored.type), name) ?? current;
+      if (!Number.isInteger(version) || version < 1 || version > current) throw new ContractError(`the event \`${name}\` has no version ${version}`);
+      if (version === current && definition?.replace === undefined) return [this.#newEvent(aggregate, { type: name, data })];
+      return this.upcast(type, { ...stored, type: name, data, version }, [...(replaced ?? []), stored.type]);
+    });
+  }
+
+  /**
+   * What `replace` itself returns for a retired event.
+   * @param {string} type
+   * @param {StoredEvent} stored
+   * @returns {Event[]}
+   */
+  replacement(type, stored) {
+    const data = this.#currentData(type, stored);
+    this.#enter(type, stored.type, "replace");
+    const parts = this.module.aggregates[type].events[stored.type].replace(data, stored.meta);
+    if (!Array.isArray(parts)) throw new ContractError(`it must return an array of events, but returned ${kindOf(parts)}`);
+    return parts.map((returned) => {
+      const part = fields(returned, "an event", [...EVENT_KEYS, "version"]);
+      return { type: text(part.type, "`type` of an event"), data: part.data ?? {}, version: part.version };
+    });
+  }
+
+  /**
+   * An event's data after its upcasters.
+   * @param {string} type
+   * @param {StoredEvent} stored
+   * @returns {Record<string, any>}
+   */
+  #currentData(type, stored) {
+    const definition = this.module.aggregates[type].events[stored.type];
     const current = definition.version ?? 1;
     let data = seal(stored.data, "the event");
     for (let version = stored.version ?? current; version < current; version++) {
       this.#enter(type, stored.type, `upcast[${version}]`);
-      const next = definition.upcast[version](data);
+      const next = definition.upcast[version](data, stored.meta);
       if (next === undefined) throw new ContractError("it must return the event's data, but returned undefined");
       data = sealObject(next, "the result");
     }
-    if (definition.replace === undefined) return [{ type: stored.type, data }];
-    this.#enter(type, stored.type, "replace");
-    const parts = definition.replace(data);
-    if (!Array.isArray(parts)) throw new ContractError(`it must return an array of events, but returned ${kindOf(parts)}`);
-    return parts.map((part) => this.#newEvent(aggregate, part));
+    return data;
   }
 
   /**

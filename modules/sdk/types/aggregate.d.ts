@@ -1,5 +1,6 @@
 // Aggregates: their definition, and the types that follow from it.
 
+import type { Meta } from "./readers.js";
 import type { Fields, FieldsSchema, Frozen, Input, Json, JsonSchema, Literals } from "./schema.js";
 import type { OneEvent, Output, Outputs, Returns, StandardSchema } from "./schema.js";
 
@@ -103,7 +104,7 @@ interface StoredEvent<Schema> {
   schema?: Schema & FieldsSchema;
   version?: number;
   /** For each earlier version, a function from its data to that of the next. */
-  upcast?: Record<number, (old: any) => object>;
+  upcast?: Record<number, (old: any, meta: Meta) => object>;
 }
 
 interface LiveEvent<S, Data, Effects, Names> {
@@ -116,8 +117,8 @@ interface LiveEvent<S, Data, Effects, Names> {
 }
 
 interface RetiredEvent<Data, Events, Names> {
-  /** The events as which this one is read. */
-  replace: (data: NoInfer<Data>) => Returns<Names, readonly Events[]>;
+  /** The events as which this one is read. One with an earlier `version` passes through its upcasters. */
+  replace: (data: NoInfer<Data>, meta: Meta) => Returns<Names, readonly (Events | { type: string; version: number; data?: object })[]>;
   evolve?: never;
 }
 

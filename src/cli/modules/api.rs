@@ -1,16 +1,19 @@
 //! The requests to `/v1/modules`. All of them are safe to repeat.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::bundle::ModuleSource;
 use crate::cli::client::{self, AskError};
 
 /// What is percent-encoded in a path segment.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
-/// A deployment replays a sample of the history and waits for every shard.
+/// A deployment may have to search the whole log.
+const DEPLOY_TIMEOUT: Duration = Duration::from_secs(600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request is repeated while the answer is 503 or 504.
 const RETRY_PERIOD: Duration = Duration::from_secs(30);
@@ -26,6 +29,41 @@ pub(super) struct Failure {
     pub(super) may_have_applied: bool,
 }
 
+/// The flags of a deployment.
+#[derive(Debug, Clone, Copy, Default, Args)]
+#[command(about = None, long_about = None)]
+pub(super) struct DeployFlags {
+    /// Only check that the cluster would accept it
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Accept a schema that lacks a field which stored events have
+    #[arg(long)]
+    accept_loss: bool,
+    /// Rebuild no view for a change of its code
+    #[arg(long)]
+    keep_rows: bool,
+    /// Accept that stored events give other states, and fold them all again
+    #[arg(long)]
+    refold: bool,
+}
+
+impl DeployFlags {
+    /// It names only those that are set, which an earlier release may not know.
+    fn query(self) -> String {
+        let flags = [
+            ("dry_run", self.dry_run),
+            ("accept_loss", self.accept_loss),
+            ("keep_rows", self.keep_rows),
+            ("refold", self.refold),
+        ];
+        let mut query = String::new();
+        for (name, _) in flags.into_iter().filter(|(_, is_set)| *is_set) {
+            query.extend([if query.is_empty() { "?" } else { "&" }, name, "=true"]);
+        }
+        query
+    }
+}
+
 /// The modules of the node at this URL.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Api<'a>(pub(super) &'a str);
@@ -39,18 +77,44 @@ impl Api<'_> {
         read(|| client::get(self.0, &path(name), REQUEST_TIMEOUT))
     }
 
-    pub(super) fn deploy(self, module: &ModuleSource, dry_run: bool) -> Result<Vec<u8>, Failure> {
-        let path = path(&module.name) + if dry_run { "?dry_run=true" } else { "" };
+    pub(super) fn deploy(
+        self,
+        module: &ModuleSource,
+        flags: DeployFlags,
+    ) -> Result<Vec<u8>, Failure> {
+        let path = path(&module.name) + &flags.query();
         let headers = [("content-type", "text/javascript")];
-        let put = || client::put_with(self.0, &path, &headers, &module.text, REQUEST_TIMEOUT);
-        repeat(RETRY_PERIOD, !dry_run, put)
+        let put = || client::put_with(self.0, &path, &headers, &module.text, DEPLOY_TIMEOUT);
+        repeat(RETRY_PERIOD, !flags.dry_run, put)
     }
 
-    pub(super) fn activate(self, name: &str, version: u32) -> Result<Vec<u8>, Failure> {
-        let path = path(name) + "/activate";
-        let body = json!({"version": version}).to_string();
-        let post = || client::post(self.0, &path, &body, REQUEST_TIMEOUT);
-        repeat(RETRY_PERIOD, true, post)
+    pub(super) fn deploy_all(
+        self,
+        modules: &[ModuleSource],
+        flags: DeployFlags,
+    ) -> Result<Vec<u8>, Failure> {
+        let sources: BTreeMap<_, _> = modules.iter().map(|it| (&it.name, &it.text)).collect();
+        self.post("/v1/modules", &json!({"modules": sources}), flags)
+    }
+
+    pub(super) fn activate(
+        self,
+        name: &str,
+        version: u32,
+        flags: DeployFlags,
+    ) -> Result<Vec<u8>, Failure> {
+        self.post(
+            &(path(name) + "/activate"),
+            &json!({"version": version}),
+            flags,
+        )
+    }
+
+    fn post(self, path: &str, body: &Value, flags: DeployFlags) -> Result<Vec<u8>, Failure> {
+        let (path, body) = (path.to_owned() + &flags.query(), body.to_string());
+        repeat(RETRY_PERIOD, !flags.dry_run, || {
+            client::post(self.0, &path, &body, DEPLOY_TIMEOUT)
+        })
     }
 }
 

@@ -15,9 +15,9 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand, ValueHint};
 use serde::de::DeserializeOwned;
 
-use self::api::{Api, Failure};
-use self::bundle::BundleError;
-use self::report::{Deployment, Module, Modules};
+use self::api::{Api, DeployFlags, Failure};
+use self::bundle::{BundleError, ModuleSource};
+use self::report::{Deployment, Deployments, Module, Modules};
 use super::client::NodeUrl;
 use super::{output, refusal, settings};
 
@@ -51,26 +51,48 @@ struct Connection {
 pub(crate) struct Deploy {
     #[command(flatten)]
     module: ModuleFile,
-    /// Only check that the cluster would accept it
-    #[arg(long)]
-    dry_run: bool,
+    /// Further modules to activate in the same step; types and views may move between them
+    #[arg(value_hint = ValueHint::FilePath, conflicts_with = "name")]
+    more: Vec<PathBuf>,
+    #[command(flatten)]
+    flags: DeployFlags,
     #[command(flatten)]
     connection: Connection,
 }
 
 impl Deploy {
     pub(super) fn run(self) -> ExitCode {
-        let module = match bundle::source_of(&self.module.file, self.module.name.as_deref()) {
-            Ok(module) => module,
-            Err(
-                error @ (BundleError::Name { .. }
-                | BundleError::FileName { .. }
-                | BundleError::Unreadable { .. }),
-            ) => return output::unusable(&error),
-            Err(error) => return output::failed(&error),
-        };
-        let answer = Api(&self.connection.node.url).deploy(&module, self.dry_run);
-        self.connection.show_deployment(answer, self.dry_run)
+        let mut modules: Vec<ModuleSource> = Vec::new();
+        for file in std::iter::once(&self.module.file).chain(&self.more) {
+            let module = match bundle::source_of(file, self.module.name.as_deref()) {
+                Ok(module) => module,
+                Err(
+                    error @ (BundleError::Name { .. }
+                    | BundleError::FileName { .. }
+                    | BundleError::Unreadable { .. }),
+                ) => return output::unusable(&error),
+                Err(error) => return output::failed(&error),
+            };
+            if modules.iter().any(|it| it.name == module.name) {
+                return output::unusable(&format_args!(
+                    "two files give the module name `{}`",
+                    module.name
+                ));
+            }
+            modules.push(module);
+        }
+        let (api, flags) = (Api(&self.connection.node.url), self.flags);
+        match &modules[..] {
+            [module] => self
+                .connection
+                .show_deployment(api.deploy(module, flags), flags.dry_run),
+            _ => self
+                .connection
+                .show(api.deploy_all(&modules, flags), |all: &Deployments| {
+                    all.warn();
+                    all.text(flags.dry_run)
+                }),
+        }
     }
 }
 
@@ -87,7 +109,7 @@ pub(crate) struct Arguments {
 enum Command {
     /// List the modules with their active versions and what those define
     List,
-    /// Show one module with its versions
+    /// Show one module with its versions, and the background check of its deployment
     Show {
         /// Name of the module
         name: String,
@@ -98,6 +120,8 @@ enum Command {
         name: String,
         /// Number of the version
         version: u32,
+        #[command(flatten)]
+        flags: DeployFlags,
     },
 }
 
@@ -108,9 +132,11 @@ impl Arguments {
         match &self.command {
             Command::List => connection.show(api.list(), Modules::text),
             Command::Show { name } => connection.show(api.show(name), Module::text),
-            Command::Activate { name, version } => {
-                connection.show_deployment(api.activate(name, *version), false)
-            }
+            Command::Activate {
+                name,
+                version,
+                flags,
+            } => connection.show_deployment(api.activate(name, *version, *flags), flags.dry_run),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Renders the responses of `/v1/modules` as text.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
@@ -18,6 +19,8 @@ pub(super) struct Deployment {
     load_ms: f64,
     heap_bytes: f64,
     sampled: u64,
+    #[serde(default)]
+    rebuilds: Vec<String>,
     warnings: Vec<String>,
 }
 
@@ -27,6 +30,20 @@ impl Deployment {
     }
 
     pub(super) fn text(&self, is_dry_run: bool) -> String {
+        self.summary(is_dry_run) + &self.rebuilds()
+    }
+
+    fn rebuilds(&self) -> String {
+        match self.rebuilds.is_empty() {
+            true => String::new(),
+            false => format!(
+                "  views to rebuild: {}\n",
+                printable(&joined(&self.rebuilds))
+            ),
+        }
+    }
+
+    fn summary(&self, is_dry_run: bool) -> String {
         let outcome = match is_dry_run {
             true => "would be accepted; nothing was stored",
             false => "is active",
@@ -42,6 +59,27 @@ impl Deployment {
 
     pub(super) fn warn(&self) {
         for warning in &self.warnings {
+            crate::cli::settings::warn(&printable(warning));
+        }
+    }
+}
+
+/// The answer to a deployment of several modules. Each repeats what concerns them all.
+#[derive(Debug, Deserialize)]
+pub(super) struct Deployments {
+    modules: Vec<Deployment>,
+}
+
+impl Deployments {
+    pub(super) fn text(&self, is_dry_run: bool) -> String {
+        let summaries = self.modules.iter().map(|it| it.summary(is_dry_run));
+        summaries
+            .chain(self.modules.first().map(Deployment::rebuilds))
+            .collect()
+    }
+
+    pub(super) fn warn(&self) {
+        for warning in BTreeSet::from_iter(self.modules.iter().flat_map(|it| &it.warnings)) {
             crate::cli::settings::warn(&printable(warning));
         }
     }
@@ -86,6 +124,40 @@ pub(super) struct Module {
     views: Vec<String>,
     publications: Vec<String>,
     versions: Vec<u32>,
+    check: Option<Check>,
+}
+
+/// The background check of a deployment.
+#[derive(Debug, Deserialize)]
+struct Check {
+    state: String,
+    percent: u64,
+    aggregates: u64,
+    differing: u64,
+    findings: Vec<String>,
+    views: Vec<String>,
+}
+
+impl Check {
+    fn fields(&self) -> Vec<(&'static str, String)> {
+        let counts = format!(
+            "{} aggregates replayed, {} differ",
+            self.aggregates, self.differing
+        );
+        let state = match &*self.state {
+            "done" => format!("done: {counts}"),
+            "running" => format!("running, {} %: {counts}", self.percent),
+            other => other.to_owned(),
+        };
+        let mut fields = vec![("check", state)];
+        fields.extend(self.findings.iter().map(|it| ("", it.clone())));
+        fields.extend(
+            self.views
+                .iter()
+                .map(|it| ("", format!("the view {it} has other rows under this code"))),
+        );
+        fields
+    }
 }
 
 impl Module {
@@ -112,7 +184,7 @@ impl Module {
             Some(principal) => format!("{:.0} by {principal}", self.deployed_at),
             None => format!("{:.0}", self.deployed_at),
         };
-        let fields = [
+        let mut fields = vec![
             ("name", self.name.clone()),
             ("description", self.description.clone().unwrap_or_default()),
             ("versions", joined(&versions)),
@@ -122,6 +194,7 @@ impl Module {
             ("views", joined(&self.views)),
             ("publications", joined(&self.publications)),
         ];
+        fields.extend(self.check.iter().flat_map(Check::fields));
         let mut text = String::new();
         for (label, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
             // Writing to a string cannot fail.

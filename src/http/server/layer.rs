@@ -91,10 +91,12 @@ pub(super) async fn serve(
             .is_some_and(|method| !method.is_safe())
         {
             // Also where the handler ignores it: nothing is done for a request that is over a limit or breaks off.
-            let modules = app
-                .modules
-                .as_ref()
-                .filter(|_| rules.permission == Permission::Deploy);
+            let modules = app.modules.as_ref().filter(|_| {
+                matches!(
+                    rules.permission,
+                    Permission::Deploy | Permission::SomeDeploy
+                )
+            });
             content = body::read_up_to(
                 modules.map_or(app.limits.max_body_bytes, |it| it.max_source_bytes),
                 app,

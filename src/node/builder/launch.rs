@@ -100,7 +100,10 @@ impl NodeBuilder {
         let outbox = outbox::start(&settings, &mut launch.core, journal, publications, sinks);
         let services = launch.core.services();
         let backup = launch.start_backup(backup_store);
-        launch.keep(modules.start(Arc::clone(&read_side) as Arc<dyn ViewRunner>));
+        launch.keep(modules.start(
+            Arc::clone(&read_side) as Arc<dyn ViewRunner>,
+            Arc::clone(&feed),
+        ));
         launch.start_erasure(&backup, &read_side);
         launch.keep(members.listen(services));
         let refusals = launch.start_checks(outsiders);

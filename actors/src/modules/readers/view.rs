@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use serde::Deserialize;
-use serde_json::Value as Json;
-use serde_json::value::RawValue;
 
-use super::batch::{Change, Projected, ViewEvent};
+use super::batch::ViewEvent;
 use super::check_exact;
 use super::prefetch::Prefetch;
 use super::rows::{self, Fields, Layout};
-use crate::api::names::{ShardId, StreamName};
+use crate::api::names::ShardId;
 use crate::api::projection::{
     Body, DecodedEvent, EventMeta, Handled, Handler, HandlerError, Origin, ProjectionDefinition,
     Row, RowOfState, Rows, Scope, StateHandler, missing_field, state_identity,
@@ -20,13 +18,11 @@ use crate::format::record::Record;
 use crate::modules::manifest::ViewManifest;
 use crate::modules::module::{Code, InvalidModule};
 use crate::modules::names::intern;
-use crate::modules::request::{EventRef, Request, ScriptMeta, ViewInput};
+use crate::modules::request::{Request, ScriptMeta};
 use crate::modules::revision::{Conflict, Revision, Revisions};
 use crate::replay::history::RecordedEvent;
 use crate::replay::rules::{DynState, Rules};
 use crate::runtime::types::TypeRegistry;
-
-const MAX_ROWS_PREVIEWED: usize = 50;
 
 /// One view of one version of a module.
 #[derive(Debug)]
@@ -42,11 +38,7 @@ pub(in crate::modules) struct ViewCode {
 
 impl ViewCode {
     /// Of the view at this index of the manifest.
-    pub(in crate::modules) fn new(
-        code: &Arc<Code>,
-        index: usize,
-        version: u32,
-    ) -> Result<Self, InvalidModule> {
+    pub(in crate::modules) fn new(code: &Arc<Code>, index: usize) -> Result<Self, InvalidModule> {
         let manifest = &code.manifest.views[index];
         let reader = &manifest.reader;
         let (name, description) = (intern(&reader.name), intern(&reader.description));
@@ -59,7 +51,7 @@ impl ViewCode {
             index,
             definition: ProjectionDefinition::new(
                 name,
-                version,
+                reader.version.into(),
                 description,
                 vec![rows::table(manifest)],
             )?,
@@ -108,17 +100,16 @@ impl ViewCode {
         })
     }
 
-    /// Its handlers use the code of whichever revision is current, so only another version or other tables need a
-    /// restart.
     pub(in crate::modules) fn definition(
         &self,
-        revisions: Weak<Revisions>,
+        source: CodeSource,
+        version: u32,
         types: &TypeRegistry,
     ) -> ProjectionDefinition {
         let handler: Arc<dyn Handler> = Arc::new(ViewHandler {
-            revisions,
+            source,
             view: self.name(),
-            version: self.definition.version,
+            version,
         });
         let sources = || self.manifest().reader.sources.iter();
         let handlers = sources().map(|source| (intern(&source.name), Arc::clone(&handler)));
@@ -132,74 +123,36 @@ impl ViewCode {
             let rules = &types.erased(&source.name)?.rules;
             (rules.revision().is_none()).then(|| Arc::clone(rules) as Arc<dyn Rules>)
         });
-        let definition = self
+        let mut definition = self
             .scoped(state)
             .map(|it| it.with_compiled_sources(compiled.collect()))
             .expect("the scope was checked with the module");
+        definition.version = version;
         (definition.of_module().with_handlers(handlers.collect()))
             .with_code(revisions.fold(self.code.revision, u64::max))
     }
+}
 
-    /// What the handlers write for these events of one aggregate, in an empty table, until one of them fails.
-    pub(in crate::modules) fn preview(
-        &self,
-        stream: &StreamName,
-        events: &[RecordedEvent],
-    ) -> Vec<(Json, Json)> {
-        let (kind, manifest) = (stream.aggregate_type(), self.manifest());
-        let source = manifest.reader.source(kind);
-        let is_handled =
-            |event: &&RecordedEvent| source.is_some_and(|it| it.handles(&event.event_type));
-        let mut rows: Vec<(Json, Option<Box<RawValue>>)> = Vec::new();
-        'events: for event in events.iter().filter(is_handled) {
-            let events = &[ViewInput {
-                r#type: kind,
-                parts: vec![EventRef::current(&event.event_type, &event.data)],
-                meta: ScriptMeta::of_recorded(stream.id(), event),
-            }];
-            let changes = loop {
-                let request = Request::Project {
-                    view: self.name(),
-                    events,
-                    rows: &rows,
-                };
-                let mut projected: Projected = request.send(&*self.code.script).unwrap_or_default();
-                match (projected.done.pop(), projected.needs.pop()) {
-                    (Some(changes), _) => break changes,
-                    (_, Some((_, key))) if rows.len() < MAX_ROWS_PREVIEWED => {
-                        rows.push((key, None))
-                    }
-                    _ => break 'events,
-                }
-            };
-            for change in changes {
-                let (key, row) = match change {
-                    Change::Put(row) => {
-                        let key = row
-                            .get(&manifest.key)
-                            .and_then(|key| key.get().parse().ok());
-                        (
-                            key.unwrap_or_default(),
-                            serde_json::value::to_raw_value(&row).ok(),
-                        )
-                    }
-                    Change::Delete(key) => (key, None),
-                };
-                rows.retain(|(other, _)| *other != key);
-                rows.push((key, row));
-            }
+/// The revision whose code a view's handlers use.
+#[derive(Debug)]
+pub(in crate::modules) enum CodeSource {
+    /// Whichever is current, so that only another version or other tables need a restart.
+    Installed(Weak<Revisions>),
+    Fixed(Arc<Revision>),
+}
+
+impl CodeSource {
+    fn get(&self) -> Option<Arc<Revision>> {
+        match self {
+            Self::Installed(revisions) => revisions.upgrade()?.current(),
+            Self::Fixed(revision) => Some(Arc::clone(revision)),
         }
-        let parsed =
-            |(key, row): (Json, Option<Box<RawValue>>)| Some((key, row?.get().parse().ok()?));
-        let mut rows: Vec<(Json, Json)> = rows.into_iter().filter_map(parsed).collect();
-        rows.sort_by_cached_key(|(key, _)| key.to_string());
-        rows
     }
 }
 
 #[derive(Debug)]
 struct ViewHandler {
-    revisions: Weak<Revisions>,
+    source: CodeSource,
     view: &'static str,
     version: u32,
 }
@@ -208,13 +161,14 @@ impl ViewHandler {
     /// `None` once a deployment has replaced the view.
     fn current<'a>(&self, revision: &'a Revision) -> Option<(&'a TypeRegistry, &'a Arc<ViewCode>)> {
         let code = revision.views.get(self.view)?;
-        (code.definition.version == self.version).then_some((&*revision.types, code))
+        (revision.projections.get(self.view)?.version == self.version)
+            .then_some((&*revision.types, code))
     }
 }
 
 impl Handler for ViewHandler {
     fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
-        let revision = self.revisions.upgrade().and_then(|it| it.current());
+        let revision = self.source.get();
         let kind = record.stream.aggregate_type();
         let failed = |body| {
             let sequence = record.first_sequence.max(from);
@@ -268,7 +222,7 @@ impl Handler for ViewHandler {
     }
 
     fn erasure(&self, aggregate_type: &str) -> Option<Box<dyn Body>> {
-        let revision = self.revisions.upgrade().and_then(|it| it.current());
+        let revision = self.source.get();
         let Some((_, code)) = revision.as_deref().and_then(|it| self.current(it)) else {
             return Some(Box::new(Replaced));
         };

@@ -167,8 +167,10 @@ impl<A: Aggregate> Rules for Native<A> {
         EncodedEvents::of(events, |event| self.schema.version_of(event.get()), append)
     }
 
-    fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<DynEvent>, CodecError> {
-        Ok(self.schema.decode(stored)?.map(DynEvent::new))
+    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, CodecError> {
+        decode_each(view, |event| {
+            Ok(self.schema.decode(event)?.map(DynEvent::new))
+        })
     }
 
     fn identify(&self, stored: &StoredEvent<'_>) -> Option<(&'static str, u16)> {

@@ -36,7 +36,8 @@ export class Given {
   /** @param {Event[]} stored */
   given(...stored) {
     const [module, stream] = [this.#module, this.stream()];
-    const events = stored.flatMap((event) => module.read(stream.type, event));
+    const meta = { id: stream.id, time: 0, principal: null, occurredAt: null };
+    const events = stored.flatMap((event, index) => module.read(stream.type, event, { ...meta, sequence: stream.sequence + index + 1 }));
     const state = module.run((runner) => runner.fold(stream.type, stream.state, events, false));
     return new Given(module, { ...stream, sequence: stream.sequence + stored.length, state });
   }

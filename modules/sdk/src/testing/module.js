@@ -116,9 +116,10 @@ export class LoadedModule {
    * What a stored event is read as. A node trusts what upcasters return, so a test must not.
    * @param {string} type
    * @param {Event} stored
+   * @param {object} meta
    * @returns {Event[]}
    */
-  read(type, { type: name, data, version }) {
+  read(type, { type: name, data, version }, meta) {
     const event = { type: name, data: sealObject(data, `the given event \`${name}\``), version };
     if (!this.has(type)) return [event];
     const aggregate = this.aggregate(type);
@@ -127,7 +128,7 @@ export class LoadedModule {
       throw new ContractError(`\`${name}\` of ${type} has no version ${version}: its newest is ${current}`);
     }
     if ((version ?? current) === current) this.conform(aggregate, "events", name, event.data);
-    const events = this.run((runner) => runner.upcast(type, event));
+    const events = this.run((runner) => runner.upcast(type, { ...event, meta }));
     for (const it of events) this.conform(aggregate, "events", it.type, it.data);
     return events;
   }

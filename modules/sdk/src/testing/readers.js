@@ -104,7 +104,7 @@ class ReaderTest {
         if (source?.handlesErasure || (source && reader.isScoped)) yield { type, event: null, meta, state: null };
         continue;
       }
-      for (const event of module.read(type, stored)) {
+      for (const event of module.read(type, stored, meta)) {
         if (folds) stream.state = module.run((runner) => runner.fold(type, stream.state, [event], false));
         if (!source || !(reader.isOfState || source.events.includes(event.type))) continue;
         if (needsState && !folds) stream.state = seal(recorded.state, `the \`state\` that is given for ${type}`);

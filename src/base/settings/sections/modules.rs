@@ -35,9 +35,10 @@ pub struct ModuleSettings {
     ///
     /// Default 4194304, range 1024 to 67108864.
     pub max_source_bytes: usize,
-    /// Aggregates of each type that a new version must replay before it is activated, within five seconds.
+    /// The most aggregates of each type that a new version replays before it is activated, within four seconds. The
+    /// others are checked afterwards.
     ///
-    /// Default 1000, range 0 to 1000000.
+    /// Default 1000000, range 0 to 1000000.
     pub verify_sample: usize,
 }
 
@@ -64,7 +65,7 @@ impl Default for ModuleSettings {
             cpu_limit_ms: 250,
             heap_bytes: 128 << 20,
             max_source_bytes: 4 << 20,
-            verify_sample: 1000,
+            verify_sample: 1_000_000,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::client_types::ClientTypes;
 use super::say;
 use super::watch::Watch;
-use crate::cli::modules::api::{Api, Failure};
+use crate::cli::modules::api::{Api, DeployFlags, Failure};
 use crate::cli::modules::bundle::{self, ModuleSource};
 use crate::cli::modules::report::{self, Deployment};
 use crate::cli::{output, refusal};
@@ -93,7 +93,7 @@ impl Reloader {
 
     /// Whether the node has taken it.
     fn deploy(&mut self, url: &str, module: &ModuleSource, saved_at: Instant) -> bool {
-        let answer = match Api(url).deploy(module, false) {
+        let answer = match Api(url).deploy(module, DeployFlags::default()) {
             Ok(answer) => answer,
             Err(failure) => {
                 self.explain(&failure);

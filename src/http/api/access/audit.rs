@@ -125,13 +125,14 @@ pub(crate) fn begin(
         Permission::Operate | Permission::OperateOnData | Permission::OperateOrOwn
     );
     let erases = permission == Permission::Erase;
-    let deploys = permission == Permission::Deploy;
+    let deploys = matches!(permission, Permission::Deploy | Permission::SomeDeploy);
     let caller =
         caller(parts).filter(|it| erases || deploys || (takes_operate && it.may(Need::Operate)))?;
     let (time, method) = (Timestamp::now().to_string(), parts.method.as_str());
     // The trail is never purged, and the body of an erasure could name the person. A module's source is
     // stored anyway.
-    let is_source = deploys && parts.method == http::Method::PUT;
+    let is_source =
+        permission == Permission::SomeDeploy || (deploys && parts.method == http::Method::PUT);
     let text = std::str::from_utf8(body)
         .ok()
         .filter(|_| !erases && !is_source);

@@ -1,5 +1,6 @@
 //! `/v1/modules`: deploys JavaScript modules, rolls them back and shows them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -8,13 +9,15 @@ use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, HeaderValue, StatusCode, request};
 use phalanx_actors::format::variant::as_utf8;
 use phalanx_auth::Need;
-use phalanx_modules::{Candidate, DeployError, Deployed, Deployment, Installed, Modules};
+use phalanx_modules::{
+    Candidate, CheckStatus, DeployError, DeployOptions, Deployed, Deployment, Installed, Modules,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::api::Endpoint;
-use crate::api::access::caller;
+use crate::api::access::{caller, require};
 use crate::api::app::App;
 use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
 use crate::api::segments::decode;
@@ -29,14 +32,23 @@ const JAVASCRIPT: &str = "text/javascript";
 /// What the OpenAPI document names for a source, because generators of clients refuse the other.
 const BYTES: &str = "application/octet-stream";
 
+/// The parameters of a deployment.
+const OPTIONS: [(&str, &str); 4] = [
+    ("dry_run", "Only checks."),
+    (
+        "accept_loss",
+        "Accepts a schema that lacks a field which stored events have.",
+    ),
+    ("keep_rows", "Rebuilds no view for a change of its code."),
+    (
+        "refold",
+        "Accepts that stored events give other states within one `stateVersion`.",
+    ),
+];
+
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let dry_run = || {
-        [operation::query(
-            "dry_run",
-            "Only checks.",
-            json!({"type": "boolean"}),
-        )]
-    };
+    let options =
+        || OPTIONS.map(|(name, text)| operation::query(name, text, json!({"type": "boolean"})));
     let refusals = [403, 409, 422, 500, 503, 504, 507];
     vec![
         Endpoint::get("/v1/modules", list)
@@ -44,6 +56,15 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe("listModules", Tag::MODULES, "List the modules")
             .reply::<Listed>(200, "Those that the caller may deploy.")
             .problems(&[400, 503]),
+        Endpoint::post("/v1/modules", deploy_all)
+            .access(Permission::SomeDeploy, NodeRole::Any)
+            .describe("deployModules", Tag::MODULES, "Deploy several modules in one step")
+            .details("All become active, or none. Types, views and publications may move between them.")
+            .parameters(options())
+            .body::<Sources>()
+            .reply::<AllDeployed>(201, "They are active, and at least one is new.")
+            .reply::<AllDeployed>(200, "They were stored before, and are active; or a dry run.")
+            .problems(&refusals),
         Endpoint::get("/v1/modules/{module}", show)
             .access(Permission::Deploy, NodeRole::Any)
             .describe("readModule", Tag::MODULES, "Show a module")
@@ -57,7 +78,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Check, store and activate a module",
             )
             .details("The body is the source, also as `text/javascript`. After a success, every later command is decided by this version.")
-            .parameters(dry_run())
+            .parameters(options())
             .body_file(BYTES)
             .reply::<Deployed>(201, "The new version is active.")
             .reply::<Deployed>(
@@ -72,7 +93,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::MODULES,
                 "Activate a stored version, with the checks of a deployment",
             )
-            .parameters(dry_run())
+            .parameters(options())
             .body::<Activate>()
             .reply::<Deployed>(200, "The version is active.")
             .problems(&[404])
@@ -113,6 +134,27 @@ struct ActiveModule {
     publications: Vec<String>,
     /// All that are stored.
     versions: Vec<u64>,
+    /// Not in the list of modules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    check: Option<CheckStatus>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+struct Sources {
+    /// The source of each module, by its name.
+    modules: BTreeMap<String, String>,
+}
+
+impl RequestBody for Sources {
+    const EXPECTED: &str = r#"{"modules": {<name>: <its source>}}"#;
+}
+
+/// Modules that have passed their checks together.
+#[derive(Debug, Serialize, JsonSchema)]
+struct AllDeployed {
+    modules: Vec<Deployed>,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -154,7 +196,8 @@ fn describe(installed: &Installed, name: &str) -> Option<ActiveModule> {
             .iter()
             .map(|it| it.reader.name.clone())
             .collect(),
-        versions: (1..=entry.versions.len() as u64).collect(),
+        versions: (1..=entry.latest_number()).collect(),
+        check: None,
     })
 }
 
@@ -171,11 +214,10 @@ async fn list(State(app): AppState, _: NoQuery, parts: request::Parts) -> Answer
 
 async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
     let installed = newest(&app).await?;
-    rendered(
-        &decode(&name)
-            .and_then(|name| describe(&installed, &name))
-            .ok_or_else(unknown)?,
-    )
+    let module = decode(&name).and_then(|name| describe(&installed, &name));
+    let mut module = module.ok_or_else(unknown)?;
+    module.check = Some(Box::pin(find(&app)?.check_status(&installed, &module.name)).await);
+    rendered(&module)
 }
 
 async fn source(
@@ -208,7 +250,7 @@ async fn deploy(
             format!("the source is not UTF-8: {error}"),
         )
     })?;
-    run(&app, &parts, &name, Candidate::Source(source)).await
+    run_one(&app, &parts, &name, Candidate::Source(source)).await
 }
 
 async fn activate(
@@ -217,39 +259,83 @@ async fn activate(
     parts: request::Parts,
     JsonBody(Activate { version }): JsonBody<Activate>,
 ) -> Answered {
-    run(&app, &parts, &name, Candidate::Version(version)).await
+    run_one(&app, &parts, &name, Candidate::Version(version)).await
 }
 
-async fn run(app: &App, parts: &request::Parts, name: &str, candidate: Candidate) -> Answered {
+async fn deploy_all(
+    State(app): AppState,
+    parts: request::Parts,
+    JsonBody(Sources { modules }): JsonBody<Sources>,
+) -> Answered {
+    if modules.is_empty() {
+        return Err(Box::new(Problem::new(
+            Code::ModuleInvalid,
+            "`modules` names no module",
+        )));
+    }
+    let mut candidates = BTreeMap::new();
+    for (name, source) in modules {
+        require(&app, &parts, Need::Deploy(&name))?;
+        candidates.insert(
+            name,
+            Candidate::Source(source.trim_start_matches('\u{feff}').into()),
+        );
+    }
+    let modules = run(&app, &parts, candidates).await?;
+    answer(modules.iter().any(|it| it.is_new), &AllDeployed { modules })
+}
+
+async fn run_one(app: &App, parts: &request::Parts, name: &str, candidate: Candidate) -> Answered {
+    let name = decode(name).unwrap_or_default().into_owned();
+    let deployed = run(app, parts, [(name, candidate)].into()).await?;
+    answer(deployed[0].is_new, &deployed[0])
+}
+
+fn answer(is_new: bool, body: &impl Serialize) -> Answered {
+    let mut reply = rendered(body)?;
+    if is_new {
+        *reply.status_mut() = StatusCode::CREATED;
+    }
+    Ok(reply)
+}
+
+async fn run(
+    app: &App,
+    parts: &request::Parts,
+    candidates: BTreeMap<String, Candidate>,
+) -> Result<Vec<Deployed>, Box<Problem>> {
     let modules = find(app)?;
     if !modules.allows_deployments {
         let detail = "this node takes no deployments; they need `[auth]` or a listener on loopback, or else \
                       `[modules] allow_deploy = true`";
         return Err(Box::new(Problem::new(Code::Forbidden, detail)));
     }
-    let [dry_run] = query::parse(parts.uri.query(), ["dry_run"])?;
-    let dry_run = dry_run.map_or(Ok(false), |it| query::boolean("dry_run", &it))?;
-    let name = decode(name).unwrap_or_default().into_owned();
-    if matches!(candidate, Candidate::Source(_)) {
-        phalanx_modules::check_name(&name)
-            .map_err(|error| Problem::new(Code::ModuleInvalid, error.to_string()))?;
+    let values = query::parse(parts.uri.query(), OPTIONS.map(|(name, _)| name))?;
+    let flag = |at: usize| {
+        values[at]
+            .as_ref()
+            .map_or(Ok(false), |it| query::boolean(OPTIONS[at].0, it))
+    };
+    let options = DeployOptions {
+        dry_run: flag(0)?,
+        accept_loss: flag(1)?,
+        keep_rows: flag(2)?,
+        refold: flag(3)?,
+    };
+    for (name, candidate) in &candidates {
+        if matches!(candidate, Candidate::Source(_)) {
+            phalanx_modules::check_name(name)
+                .map_err(|error| Problem::new(Code::ModuleInvalid, error.to_string()))?;
+        }
     }
     let principal = caller(parts).map(|it| it.principal().to_owned());
     let deployment = Deployment {
-        name,
-        candidate,
-        dry_run,
+        candidates,
+        options,
         principal,
     };
-    let deployed = Arc::clone(modules)
-        .deploy(deployment, app.outbox.clone())
-        .await;
-    let deployed = deployed.map_err(refusal)?;
-    let mut reply = rendered(&deployed)?;
-    if deployed.is_new {
-        *reply.status_mut() = StatusCode::CREATED;
-    }
-    Ok(reply)
+    let deployed = Arc::clone(modules).deploy(deployment, app.outbox.clone());
+    Ok(deployed.await.map_err(refusal)?)
 }
 
 fn refusal(error: DeployError) -> Problem {

@@ -157,7 +157,11 @@ impl Live {
         term: &ShardTerm,
     ) -> Option<CachedState> {
         // Requests for ids that do not exist, and the texts of modules, must not displace states.
-        if self.is_stale || self.folded.is_unverified || self.folded.sequence == 0 || is_text(stream) {
+        if self.is_stale
+            || self.folded.is_unverified
+            || self.folded.sequence == 0
+            || is_text(stream)
+        {
             return None;
         }
         let services = term.services();

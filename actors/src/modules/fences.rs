@@ -1,0 +1,71 @@
+//! Keeps the active version from storing what a candidate could not read, between the last look at the log and
+//! the candidate's activation.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tokio::time::Instant;
+
+use super::state::Event;
+use crate::api::request::{Failure, FailureKind};
+use crate::replay::rules::{DynEvent, Rules};
+
+/// Ends the fence of a deployment that has died. It exceeds the time in which leaders install a revision.
+const LIFETIME: Duration = Duration::from_secs(20);
+
+/// Some events of modules.
+pub trait EventFilter: Debug + Send + Sync {
+    /// Whether this event is among them. Its data is JSON.
+    fn matches(&self, aggregate_type: &str, name: &str, version: u16, data: &str) -> bool;
+}
+
+#[derive(Debug)]
+struct Fence {
+    id: String,
+    revision: u64,
+    until: Instant,
+    events: Box<dyn EventFilter>,
+}
+
+/// The fences of one node.
+#[derive(Debug, Default)]
+pub struct Fences(RwLock<Vec<Fence>>);
+
+impl Fences {
+    /// Keeps the code up to `revision` from storing these events. It replaces the fence with this id.
+    pub fn set(&self, id: String, revision: u64, events: Box<dyn EventFilter>) {
+        let (mut all, now) = (self.0.write(), Instant::now());
+        all.retain(|it| it.id != id && it.until > now);
+        all.push(Fence {
+            id,
+            revision,
+            until: now + LIFETIME,
+            events,
+        });
+    }
+
+    pub(crate) fn check(&self, rules: &dyn Rules, events: &[DynEvent]) -> Result<(), Failure> {
+        let Some(revision) = rules.revision() else {
+            return Ok(());
+        };
+        let all = self.0.read();
+        for fence in all
+            .iter()
+            .filter(|it| revision <= it.revision && it.until > Instant::now())
+        {
+            for Event { name, data } in events.iter().map(DynEvent::get::<Event>) {
+                if fence
+                    .events
+                    .matches(rules.name(), name, rules.event_version(name), data.get())
+                {
+                    let detail = format!(
+                        "a version that cannot read this `{name}` is being activated; nothing was stored"
+                    );
+                    return Err(Failure::new(FailureKind::NotReady, detail));
+                }
+            }
+        }
+        Ok(())
+    }
+}

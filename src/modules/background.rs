@@ -1,0 +1,309 @@
+//! The background check: after a deployment, every aggregate and view is compared under the former and the new code.
+//!
+//! Each shard's leader compares its streams (`streams`). The leader of the head's shard collects their results,
+//! compares the views with shared rows (`shared_rows`), has the views that differ rebuilt, and stores the result.
+//!
+//! Invariant: the index lists every revision whose rows have not been compared with a later one, as a *baseline*. So
+//! a check that is interrupted, also by a deployment, simply begins again.
+
+mod pace;
+mod progress;
+mod shared_rows;
+mod streams;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all, try_join_all};
+use parking_lot::Mutex;
+use phalanx_actors::format::modules::{check_stream, head_stream};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::{BoxFuture, Feed};
+use phalanx_actors::request::{Failure, Precondition};
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_base::util::Backoff;
+use phalanx_cluster::routing::calls::{Limit, internal};
+
+pub use self::progress::CheckStatus;
+pub(super) use self::progress::Progress;
+use self::progress::{CheckState, Report};
+use super::Modules;
+use super::comparison::Comparison;
+use super::error::{LoadError, not_ready};
+use super::index::{Baseline, Texts, add_text};
+use super::loader::Installed;
+use super::log::{self, REQUEST_TIMEOUT};
+use super::service::{Argument, INSTALL_TIMEOUT, Request};
+
+/// With more deployments than this during a check, a rebuild is cheaper than comparing with each.
+const MAX_BASELINES: usize = 8;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+/// How long a status waits for a leader.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a node holds of the checks that it takes part in.
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    /// By shard; `None` for the sum.
+    progress: Mutex<BTreeMap<Option<ShardId>, Progress>>,
+    /// Its shards take turns, so that the pace holds for the node.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Checks {
+    /// Of the check of this revision.
+    pub(super) fn progress(&self, shard: Option<ShardId>, revision: u64) -> Progress {
+        let known = self.progress.lock().get(&shard).cloned();
+        known
+            .filter(|it| it.revision == revision)
+            .unwrap_or_default()
+    }
+
+    fn publish(&self, shard: Option<ShardId>, progress: &Progress) {
+        self.progress.lock().insert(shard, progress.clone());
+    }
+}
+
+/// A check that is due.
+struct Due {
+    term: Leadership,
+    active: Arc<Installed>,
+    baselines: Vec<Baseline>,
+    /// Of the checks before, by module.
+    reports: BTreeMap<String, Report>,
+}
+
+impl Modules {
+    /// Does this node's part of every check, until it is dropped.
+    pub(super) async fn run_checks(self: Arc<Self>, feed: Arc<dyn Feed>) {
+        let (this, feed, shards) = (&*self, &*feed, self.router.shards());
+        let mut parts = Vec::new();
+        for shard in 0..shards {
+            parts.push(this.router.while_leading(shard, move |term| {
+                this.when_due(term, move |due| Box::pin(this.check_streams(due)))
+            }));
+        }
+        let sum = move |term| this.when_due(term, move |due| Box::pin(this.conclude(due, feed)));
+        join(
+            join_all(parts),
+            this.router.while_leading(head_stream().shard(shards), sum),
+        )
+        .await;
+    }
+
+    /// Repeats some work for each deployment until it has succeeded, or the next one comes.
+    async fn when_due<'a>(
+        &'a self,
+        term: Leadership,
+        work: impl Fn(Due) -> BoxFuture<'a, Result<(), Failure>>,
+    ) {
+        let (mut installed, mut backoff) = (self.installed.subscribe(), BACKOFF);
+        loop {
+            let active = self.installed();
+            let deployed = active.index.deployed();
+            let attempt = async {
+                if let Some(due) = Box::pin(self.due(&term, active)).await? {
+                    work(due).await?;
+                }
+                std::future::pending::<Result<(), Failure>>().await
+            };
+            let replaced = async {
+                drop(
+                    installed
+                        .wait_for(|it| it.index.deployed() != deployed)
+                        .await,
+                )
+            };
+            tokio::select! {
+                () = replaced => backoff.reset(),
+                Err(failure) = attempt => {
+                    phalanx_base::debug!(%failure, "the check of a deployment begins again");
+                    tokio::time::sleep(backoff.next()).await;
+                }
+            }
+        }
+    }
+
+    async fn due(&self, term: &Leadership, active: Arc<Installed>) -> Result<Option<Due>, Failure> {
+        if active.index.baselines.is_empty() {
+            return Ok(None);
+        }
+        if !self.router.accepts_format(4).await {
+            return Err(not_ready("some members are of an earlier release"));
+        }
+        let (baselines, reports) = self.unchecked(&active, REQUEST_TIMEOUT).await?;
+        Ok((!baselines.is_empty()).then(|| Due {
+            term: term.clone(),
+            active,
+            baselines,
+            reports,
+        }))
+    }
+
+    /// The baselines that no finished check has covered, and the stored reports.
+    async fn unchecked(
+        &self,
+        active: &Installed,
+        within: Duration,
+    ) -> Result<(Vec<Baseline>, BTreeMap<String, Report>), Failure> {
+        let (_, checked) = log::read(&self.router, &check_stream(), within).await?;
+        let mut baselines = active.index.baselines.clone();
+        baselines.retain(|it| it.revision >= checked.revision);
+        Ok((
+            baselines,
+            serde_json::from_str(&checked.text).unwrap_or_default(),
+        ))
+    }
+
+    /// The baselines of a candidate, and the views that can no longer be checked.
+    pub(super) async fn baselines(
+        &self,
+        before: &Installed,
+        next: &Installed,
+        keeps_rows: bool,
+    ) -> Result<(Vec<Baseline>, BTreeSet<String>), LoadError> {
+        let (mut baselines, _) = self.unchecked(before, REQUEST_TIMEOUT).await?;
+        let mut unchecked = BTreeSet::new();
+        if baselines.len() >= MAX_BASELINES {
+            unchecked = views_since(before, &baselines[0]);
+            baselines.clear();
+        }
+        if !self.loader.is_development && !self.compare(before, next)?.kinds().is_empty() {
+            baselines.push(Baseline {
+                revision: before.index.revision,
+                index: before.sha256.clone(),
+                keeps_rows,
+            });
+        }
+        // What differs from an earlier one may be this deployment's doing.
+        baselines
+            .iter_mut()
+            .for_each(|it| it.keeps_rows |= keeps_rows);
+        Ok((baselines, unchecked))
+    }
+
+    /// `None` if the baseline's code is lost, or no longer fits the program.
+    async fn compare_with(
+        &self,
+        baseline: &Baseline,
+        active: &Installed,
+    ) -> Result<Option<Comparison>, Failure> {
+        let comparison = self.fetch(&baseline.index, active).await.and_then(|texts| {
+            let old = self.loader.load_quietly(&baseline.index, &texts, active)?;
+            self.compare(
+                &old,
+                &self.loader.load_quietly(&active.sha256, &texts, active)?,
+            )
+        });
+        match comparison {
+            Err(LoadError::Request(failure)) => Err(failure),
+            comparison => Ok(comparison.ok()),
+        }
+    }
+
+    /// The part of the head's leader.
+    async fn conclude(&self, mut due: Due, feed: &dyn Feed) -> Result<(), Failure> {
+        let (revision, mut backoff) = (due.active.index.deployed(), BACKOFF);
+        let (mut sum, ends) = loop {
+            tokio::time::sleep(backoff.next()).await;
+            let calls = self.router.ask_all(
+                |reply| Request::Progress(Argument(revision, reply)),
+                Limit::Each(REQUEST_TIMEOUT),
+            );
+            let shards = try_join_all(calls).await?;
+            let sum = Progress::sum(revision, &shards);
+            self.checks.publish(None, &sum);
+            self.outdate_views(&sum).await?;
+            if let Some(ends) = shards.iter().map(|it| it.end).collect::<Option<Vec<_>>>() {
+                break (sum, ends);
+            }
+        };
+        for baseline in &due.baselines {
+            let active = self.installed();
+            let differing = match self.compare_with(baseline, &active).await? {
+                Some(comparison) => {
+                    shared_rows::compare(&comparison, feed, &ends, &self.model).await?
+                }
+                None => views_since(&active, baseline),
+            };
+            sum.note_views(differing, baseline, &active);
+            self.checks.publish(None, &sum);
+            self.outdate_views(&sum).await?;
+        }
+        for (name, entry) in &due.active.index.modules {
+            if entry.revision > due.baselines[0].revision {
+                due.reports.insert(name.clone(), sum.report(name));
+            }
+        }
+        let result = log::store(
+            revision,
+            &serde_json::to_string(&due.reports).map_err(internal)?,
+        );
+        self.router
+            .send(&check_stream(), &result, Precondition::Any, REQUEST_TIMEOUT)
+            .await?;
+        Ok(())
+    }
+
+    /// Makes a revision that rebuilds the views which differ, or says that they keep their rows.
+    async fn outdate_views(&self, progress: &Progress) -> Result<(), Failure> {
+        if progress.outdating(&self.installed()).is_none() {
+            return Ok(());
+        }
+        let _alone = self.deploying.lock().await;
+        let (sequence, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
+        let active = self.reach(head.revision, INSTALL_TIMEOUT).await?;
+        let Some(index) = progress.outdating(&active) else {
+            return Ok(());
+        };
+        let mut texts = Texts::new();
+        let hash = add_text(
+            &mut texts,
+            serde_json::to_string(&index).map_err(internal)?.into(),
+        );
+        log::write_texts(&self.router, &texts).await?;
+        let is_current = active.index.deployed() == progress.revision;
+        if !is_current || !log::write_head(&self.router, sequence, index.revision, &hash).await? {
+            return Err(not_ready("a deployment came first"));
+        }
+        self.spread(index.revision).await.map(drop)
+    }
+
+    /// How far the check of a module's active version is.
+    pub async fn check_status(&self, active: &Installed, module: &str) -> CheckStatus {
+        let Ok((baselines, mut reports)) = self.unchecked(active, STATUS_TIMEOUT).await else {
+            return CheckStatus::new(CheckState::Unknown, 0, Report::default());
+        };
+        if baselines.is_empty() {
+            return CheckStatus::new(
+                CheckState::Done,
+                100,
+                reports.remove(module).unwrap_or_default(),
+            );
+        }
+        let call = |reply| Request::Sum(Argument(active.index.deployed(), reply));
+        match self
+            .router
+            .ask(
+                head_stream().shard(self.router.shards()),
+                call,
+                STATUS_TIMEOUT,
+            )
+            .await
+        {
+            Ok(sum) => {
+                CheckStatus::new(CheckState::Running, sum.percent.min(99), sum.report(module))
+            }
+            Err(_) => CheckStatus::new(CheckState::Unknown, 0, Report::default()),
+        }
+    }
+}
+
+/// The views whose code may have changed since a baseline.
+fn views_since(active: &Installed, baseline: &Baseline) -> BTreeSet<String> {
+    let views = active.views().map(|(_, it)| it.reader.name.clone());
+    views
+        .filter(|view| active.view_code(view) > baseline.revision)
+        .collect()
+}

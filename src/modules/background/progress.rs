@@ -1,0 +1,142 @@
+//! What a background check has found so far, in one shard or in all.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::index::{Baseline, Index};
+use crate::loader::Installed;
+
+const MAX_FINDINGS: usize = 20;
+
+/// The comparison of all aggregates and views under a module's former and active code.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct CheckStatus {
+    state: CheckState,
+    /// An estimate.
+    percent: u64,
+    #[serde(flatten)]
+    report: Report,
+}
+
+impl CheckStatus {
+    pub(super) fn new(state: CheckState, percent: u64, report: Report) -> Self {
+        Self {
+            state,
+            percent,
+            report,
+        }
+    }
+}
+
+/// `unknown` while its leader does not answer.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum CheckState {
+    Running,
+    Done,
+    Unknown,
+}
+
+// It is stored and never purged, so it must quote no event.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub(super) struct Report {
+    /// Those replayed so far.
+    pub(super) aggregates: u64,
+    /// Those that no longer replay, or have another state within one `stateVersion`.
+    pub(super) differing: u64,
+    /// Names some of them.
+    pub(super) findings: Vec<String>,
+    /// The views that it has found to differ. They are rebuilt, unless the deployment keeps their rows.
+    views: BTreeSet<String>,
+}
+
+impl Report {
+    pub(super) fn add(&mut self, other: &Self) {
+        self.aggregates += other.aggregates;
+        self.differing += other.differing;
+        self.findings.extend_from_slice(&other.findings);
+        self.findings.truncate(MAX_FINDINGS);
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// The deployment that is checked.
+    pub(super) revision: u64,
+    pub(super) percent: u64,
+    /// Once a shard is done: the position up to which former code may have read it.
+    pub(super) end: Option<u64>,
+    pub(super) modules: BTreeMap<String, Report>,
+    pub(super) views: BTreeSet<DifferingView>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct DifferingView {
+    name: String,
+    /// Of the rows that differ.
+    version: u32,
+    keeps_rows: bool,
+}
+
+impl Progress {
+    pub(super) fn sum(revision: u64, shards: &[Self]) -> Self {
+        let percent = shards.iter().map(|it| it.percent).sum::<u64>() / shards.len().max(1) as u64;
+        let mut sum = Self {
+            revision,
+            percent,
+            ..Self::default()
+        };
+        for shard in shards {
+            sum.views.extend(shard.views.iter().cloned());
+            for (module, report) in &shard.modules {
+                sum.modules.entry(module.clone()).or_default().add(report);
+            }
+        }
+        sum
+    }
+
+    pub(super) fn report(&self, module: &str) -> Report {
+        let views = self.views.iter().map(|it| it.name.clone()).collect();
+        Report {
+            views,
+            ..self.modules.get(module).cloned().unwrap_or_default()
+        }
+    }
+
+    pub(super) fn note_views(
+        &mut self,
+        views: BTreeSet<String>,
+        baseline: &Baseline,
+        active: &Installed,
+    ) {
+        self.views
+            .extend(views.into_iter().map(|name| DifferingView {
+                version: active.index.view_version(&name).version,
+                name,
+                keeps_rows: baseline.keeps_rows,
+            }));
+    }
+
+    /// The index that follows from the differing views; `None` if `active` has dealt with them all.
+    pub(super) fn outdating(&self, active: &Installed) -> Option<Index> {
+        let mut index = active.index.clone();
+        for DifferingView {
+            name,
+            version,
+            keeps_rows,
+        } in &self.views
+        {
+            let (built, code) = (index.view_version(name), active.view_code(name));
+            match keeps_rows {
+                _ if built.version != *version => continue,
+                true if built.kept == Some(code) => continue,
+                true => index.keep_rows(name, code),
+                false => index.rebuild(name),
+            }
+            index.revision = active.index.revision + 1;
+        }
+        (index.revision > active.index.revision).then_some(index)
+    }
+}

@@ -1,0 +1,93 @@
+//! Compares views with shared rows over the whole log, in the order of time.
+//!
+//! Single streams would not do: a total or a join shows a changed rule only with the events of other aggregates.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use phalanx_actors::CommandModel;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::replay::ports::{Feed, FeedCursor};
+use phalanx_actors::request::Failure;
+
+use super::pace::paced;
+use crate::comparison::Comparison;
+use crate::error::not_ready;
+
+const PAGE_BYTES: usize = 64 << 10;
+const BATCH_RECORDS: usize = 1024;
+/// A node that only takes commands never gets the shards of which it has no replica.
+const FEED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The unread part of a shard.
+struct Source {
+    cursor: FeedCursor,
+    end: u64,
+    records: VecDeque<Record>,
+}
+
+/// The views that differ up to these positions, or that cannot be compared here.
+pub(super) async fn compare(
+    comparison: &Comparison,
+    feed: &dyn Feed,
+    ends: &[u64],
+    model: &CommandModel,
+) -> Result<BTreeSet<String>, Failure> {
+    let shared: Vec<_> = comparison.views.iter().filter(|it| !it.is_scoped).collect();
+    let types = &comparison.revisions[1].types;
+    let kinds: Vec<_> = shared
+        .iter()
+        .flat_map(|it| &it.sources)
+        .filter_map(|it| Some(types.get(it)?.name))
+        .collect();
+    let mut sources: Vec<_> = (0..)
+        .zip(ends)
+        .map(|(shard, &end)| Source {
+            cursor: FeedCursor::after(shard, 0),
+            end,
+            records: VecDeque::new(),
+        })
+        .collect();
+    let (mut previews, mut differing) = (comparison.previews(|it| !it.is_scoped), BTreeSet::new());
+    let (mut batch, mut is_at_end) = (Vec::new(), false);
+    while !is_at_end && !previews.is_empty() {
+        for Source {
+            cursor,
+            end,
+            records,
+        } in &mut sources
+        {
+            while records.is_empty() && cursor.position() < *end {
+                let arrived = feed.wait_committed(cursor.shard(), cursor.position());
+                if tokio::time::timeout(FEED_TIMEOUT, arrived).await.is_err() {
+                    return Ok(shared.iter().map(|it| it.name.clone()).collect());
+                }
+                records.extend(
+                    feed.fetch_types(cursor, &kinds, PAGE_BYTES)
+                        .await
+                        .map_err(not_ready)?,
+                );
+                records.retain(|it| {
+                    kinds.contains(&it.stream.aggregate_type()) && comparison.covers(it)
+                });
+                tokio::task::yield_now().await;
+            }
+        }
+        let oldest = sources
+            .iter_mut()
+            .min_by_key(|it| it.records.front().map_or(i64::MAX, |it| it.time_us));
+        let next = oldest.and_then(|it| Some((it.cursor.shard(), it.records.pop_front()?)));
+        is_at_end = next.is_none();
+        batch.extend(next);
+        if is_at_end || batch.len() >= BATCH_RECORDS {
+            let batch = std::mem::take(&mut batch);
+            let apply = paced(model, move |pause| {
+                previews.apply(&batch, &mut differing)?;
+                pause();
+                Ok::<_, Failure>((previews, differing))
+            });
+            (previews, differing) = apply.await?;
+        }
+    }
+    Ok(differing)
+}

@@ -1,0 +1,144 @@
+//! A shard's part of the background check: the states and the scoped views of all its streams.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::ports::Feed as _;
+use phalanx_actors::replay::refresh::{SHORT_STREAM_EVENTS, count_state_difference};
+use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_journal::Journal;
+
+use super::pace::paced;
+use super::progress::{Progress, Report};
+use super::{BACKOFF, Due};
+use crate::Modules;
+use crate::comparison::{Comparison, Verdict};
+use crate::error::not_ready;
+
+const PAGE_STREAMS: usize = 128;
+
+/// Streams with their lengths.
+type Page = Vec<(StreamName, u64)>;
+
+impl Modules {
+    pub(super) async fn check_streams(&self, due: Due) -> Result<(), Failure> {
+        let Due {
+            term,
+            active,
+            baselines,
+            ..
+        } = &due;
+        let (_turn, shard) = (self.checks.turn.lock().await, term.shard());
+        term.decided().await;
+        term.barrier().await?;
+        let end = self.journal.committed_position(shard);
+        let mut progress = Progress {
+            revision: active.index.deployed(),
+            ..Progress::default()
+        };
+        let (mut events, all_events) = (0, end.max(1) * baselines.len() as u64);
+        for baseline in baselines {
+            // Another shard may have had a view rebuilt meanwhile, which then needs no comparison.
+            let active = self.installed();
+            let Some(mut comparison) = self.compare_with(baseline, &active).await? else {
+                continue;
+            };
+            comparison.views.retain(|it| it.is_scoped);
+            let (comparison, mut views) = (Arc::new(comparison), BTreeSet::new());
+            for kind in comparison.kinds() {
+                let module = active
+                    .aggregate(&kind)
+                    .filter(|_| comparison.has_changed(&kind));
+                let mut page = self.list(shard, &kind, None).await?;
+                while let Some((last, _)) = page.last().cloned() {
+                    let report = self
+                        .compare_page(&comparison, shard, &page, &mut views)
+                        .await?;
+                    progress.note_views(views.clone(), baseline, &active);
+                    events += page.iter().map(|(_, length)| length).sum::<u64>();
+                    progress.percent = 100.min(100 * events / all_events);
+                    if let Some((module, _)) = module {
+                        progress
+                            .modules
+                            .entry(module.to_owned())
+                            .or_default()
+                            .add(&report);
+                    }
+                    self.checks.publish(Some(shard), &progress);
+                    replace_snapshots(term, page).await?;
+                    page = self.list(shard, &kind, Some(last)).await?;
+                }
+            }
+        }
+        (progress.percent, progress.end) = (100, Some(end));
+        self.checks.publish(Some(shard), &progress);
+        Ok(())
+    }
+
+    async fn list(
+        &self,
+        shard: ShardId,
+        kind: &str,
+        after: Option<StreamName>,
+    ) -> Result<Page, Failure> {
+        let kind = kind.to_owned();
+        let list = move |journal: &Journal| {
+            journal.list_streams(shard, &kind, "", after.as_ref(), PAGE_STREAMS)
+        };
+        self.journal.read_blocking(list).await.map_err(not_ready)
+    }
+
+    async fn compare_page(
+        &self,
+        comparison: &Arc<Comparison>,
+        shard: ShardId,
+        page: &Page,
+        views: &mut BTreeSet<String>,
+    ) -> Result<Report, Failure> {
+        let (comparison, journal, page, mut differing) = (
+            Arc::clone(comparison),
+            self.journal.clone(),
+            page.clone(),
+            views.clone(),
+        );
+        let compare = paced(&self.model, move |goes_on| {
+            let mut report = Report::default();
+            for listed @ (stream, _) in &page {
+                if !goes_on() {
+                    break;
+                }
+                report.aggregates += 1;
+                report.findings.push(match comparison.stream(&journal, shard, listed, &mut differing, goes_on)? {
+                    Verdict::Expected => continue,
+                    Verdict::Differs(sequence) => format!("{stream} has another state after event {sequence} than the former code gave it"),
+                    Verdict::Fails(sequence, _) => format!("{stream} no longer replays: event {sequence} fails"),
+                });
+                report.differing += 1;
+                count_state_difference();
+            }
+            Ok::<_, Failure>((report, differing))
+        });
+        let (report, differing) = compare.await?;
+        *views = differing;
+        Ok(report)
+    }
+}
+
+/// Waits until none of these streams would be served from a snapshot of former code.
+async fn replace_snapshots(term: &Leadership, mut page: Page) -> Result<(), Failure> {
+    page.retain(|(_, length)| *length > SHORT_STREAM_EVENTS);
+    let mut backoff = BACKOFF;
+    loop {
+        for listed in std::mem::take(&mut page) {
+            if !term.verify(&listed.0).await.map_err(not_ready)? {
+                page.push(listed);
+            }
+        }
+        if page.is_empty() {
+            return Ok(());
+        }
+        tokio::time::sleep(backoff.next()).await;
+    }
+}

@@ -1,0 +1,256 @@
+//! Runs streams through two revisions, and tells which states and views differ.
+//!
+//! A stream counts only as far as the earlier revision has seen it: that is where its states and rows were handed over.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use phalanx_actors::format::erasure;
+use phalanx_actors::format::modules::revision_of;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::modules::{Replay, Revision};
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::projection::Preview;
+use phalanx_actors::replay::fold::LoadError as FoldError;
+use phalanx_actors::replay::ports::Journal as _;
+use phalanx_actors::request::Failure;
+use phalanx_journal::Journal;
+
+use super::Modules;
+use super::error::{LoadError, not_ready};
+use super::loader::Installed;
+
+/// Records that are folded at once.
+const CHUNK: usize = 256;
+/// A view with more rows in one comparison counts as differing: its rebuild needs no such memory.
+const MAX_PREVIEW_BYTES: usize = 32 << 20;
+
+/// What may differ between two revisions.
+#[derive(Debug)]
+pub(super) struct Comparison {
+    /// The earlier one first.
+    pub(super) revisions: [Arc<Revision>; 2],
+    types: Vec<ChangedType>,
+    /// Those with other code that have not been rebuilt in between.
+    pub(super) views: Vec<ChangedView>,
+}
+
+#[derive(Debug)]
+struct ChangedType {
+    name: String,
+    /// Other states are no surprise.
+    is_announced: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct ChangedView {
+    pub(super) name: String,
+    pub(super) sources: Vec<String>,
+    pub(super) is_scoped: bool,
+    is_of_state: bool,
+    /// It has handlers or a `row`.
+    has_code: bool,
+}
+
+/// How the later code folds a stream.
+#[derive(Debug)]
+pub(super) enum Verdict {
+    /// As the earlier one, or differently on purpose.
+    Expected,
+    /// To another state, after this many events.
+    Differs(u64),
+    /// Only it fails, at this event. The reason may quote the event.
+    Fails(u64, String),
+}
+
+/// Views under both revisions.
+#[derive(Debug)]
+pub(super) struct Previews(Vec<(String, [Preview; 2])>);
+
+impl Previews {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Moves the views that differ behind these records to `differing`. It blocks.
+    pub(super) fn apply(
+        &mut self,
+        records: &[(ShardId, Record)],
+        differing: &mut BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        for (view, [old, new]) in &mut self.0 {
+            old.apply(records)?;
+            new.apply(records)?;
+            if old.digest() != new.digest() || new.bytes() > MAX_PREVIEW_BYTES {
+                differing.insert(view.clone());
+            }
+        }
+        self.0.retain(|(view, _)| !differing.contains(view));
+        Ok(())
+    }
+}
+
+impl Modules {
+    pub(super) fn compare(
+        &self,
+        old: &Installed,
+        new: &Installed,
+    ) -> Result<Comparison, LoadError> {
+        let (revisions, is_development) = (self.model.revisions(), self.loader.is_development);
+        let has_changed = |before: &str, after: &str| {
+            before != after || old.entry(before).active_number() != new.entry(after).active_number()
+        };
+        let mut types = Vec::new();
+        for (module, after) in new.aggregates() {
+            if let Some((_, before)) = old
+                .aggregate(&after.name)
+                .filter(|(it, _)| has_changed(it, module))
+            {
+                let is_refolded = new.entry(module).refolded > Some(old.index.revision);
+                let is_announced =
+                    is_development || is_refolded || before.state_version != after.state_version;
+                types.push(ChangedType {
+                    name: after.name.clone(),
+                    is_announced,
+                });
+            }
+        }
+        let mut views = Vec::new();
+        for (module, view) in new.views() {
+            let name = view.reader.name.clone();
+            let sources: Vec<_> = view
+                .reader
+                .sources
+                .iter()
+                .map(|it| it.name.clone())
+                .collect();
+            if let Some((before, _)) = old.views().find(|(_, it)| it.reader.name == name)
+                && old.index.view_version(&name).version == new.index.view_version(&name).version
+                && (has_changed(before, module)
+                    || types.iter().any(|it| sources.contains(&it.name)))
+            {
+                let (is_scoped, is_of_state) = (view.is_scoped, view.is_of_state);
+                views.push(ChangedView {
+                    name,
+                    sources,
+                    is_scoped,
+                    is_of_state,
+                    has_code: !is_of_state || view.has_row,
+                });
+            }
+        }
+        let revisions = [old.assemble(revisions)?, new.assemble(revisions)?].map(Arc::new);
+        Ok(Comparison {
+            revisions,
+            types,
+            views,
+        })
+    }
+}
+
+impl Comparison {
+    /// The aggregate types whose streams can show a difference.
+    pub(super) fn kinds(&self) -> BTreeSet<String> {
+        let sources = self
+            .views
+            .iter()
+            .filter(|it| it.has_code)
+            .flat_map(|it| &it.sources);
+        sources
+            .chain(self.types.iter().map(|it| &it.name))
+            .cloned()
+            .collect()
+    }
+
+    pub(super) fn has_changed(&self, kind: &str) -> bool {
+        self.types.iter().any(|it| it.name == kind)
+    }
+
+    /// Whether the earlier revision may have folded a record.
+    pub(super) fn covers(&self, record: &Record) -> bool {
+        revision_of(record).is_none_or(|it| it <= self.revisions[0].number)
+    }
+
+    /// Some of the views, without rows.
+    pub(super) fn previews(&self, is_wanted: impl Fn(&ChangedView) -> bool) -> Previews {
+        let both = |view: &ChangedView| {
+            let [old, new] = self
+                .revisions
+                .each_ref()
+                .map(|it| it.fixed_view(&view.name));
+            Some((view.name.clone(), [old?, new?].map(Preview::new)))
+        };
+        Previews(
+            self.views
+                .iter()
+                .filter(|it| it.has_code && is_wanted(it))
+                .filter_map(both)
+                .collect(),
+        )
+    }
+
+    /// Compares a stream while `goes_on` says so, and adds the views that differ to `differing`. It blocks.
+    pub(super) fn stream(
+        &self,
+        journal: &Journal,
+        shard: ShardId,
+        (stream, length): &(StreamName, u64),
+        differing: &mut BTreeSet<String>,
+        goes_on: &mut dyn FnMut() -> bool,
+    ) -> Result<Verdict, Failure> {
+        let kind = stream.aggregate_type();
+        let reads = |view: &ChangedView| view.sources.iter().any(|it| it == kind);
+        let mut previews = self.previews(|it| reads(it) && !differing.contains(&it.name));
+        let changed = self.types.iter().find(|it| it.name == kind);
+        let [old, new] = self
+            .revisions
+            .each_ref()
+            .map(|it| Replay::new(&it.types, &changed?.name));
+        let (mut replays, mut sequence, mut verdict) = (old.zip(new), 0, Verdict::Expected);
+        while sequence < *length && (replays.is_some() || !previews.is_empty()) {
+            let mut records = journal
+                .peek_stream(shard, stream, sequence + 1, CHUNK)
+                .map_err(not_ready)?;
+            records.truncate(
+                records
+                    .iter()
+                    .take_while(|it| self.covers(it) && !erasure::is_erased(it))
+                    .count(),
+            );
+            let Some(last) = records.last() else { break };
+            sequence = last.first_sequence + u64::from(last.event_count) - 1;
+            if let Some((old, new)) = &mut replays {
+                old.fold(&records)?;
+                new.fold(&records)?;
+                if old.hash() != new.hash() {
+                    // Such a view keeps whole states, also where its columns agree.
+                    differing.extend(
+                        self.views
+                            .iter()
+                            .filter(|it| it.is_of_state && reads(it))
+                            .map(|it| it.name.clone()),
+                    );
+                    verdict = match (old.failure(), new.failure(), verdict) {
+                        (None, Some(FoldError::Fold { sequence, reason }), _) => {
+                            Verdict::Fails(*sequence, reason.clone())
+                        }
+                        (None, None, Verdict::Expected)
+                            if changed.is_some_and(|it| !it.is_announced) =>
+                        {
+                            Verdict::Differs(sequence)
+                        }
+                        (.., so_far) => so_far,
+                    };
+                }
+            }
+            previews.apply(
+                &Vec::from_iter(records.into_iter().map(|it| (shard, it))),
+                differing,
+            )?;
+            if !goes_on() {
+                break;
+            }
+        }
+        Ok(verdict)
+    }
+}

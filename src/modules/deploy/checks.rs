@@ -1,0 +1,231 @@
+//! Decides whether a candidate fits the cluster, and which views it rebuilds.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use phalanx_actors::modules::{Conflict, Revision};
+use phalanx_actors::request::Failure;
+use phalanx_cluster::routing::calls::Limit;
+use phalanx_outbox::Outbox;
+
+use super::DeployOptions;
+use crate::Modules;
+use crate::compatibility::{self, Reason, ReasonCode};
+use crate::error::{DeployError, LoadError, not_ready};
+use crate::loader::{Installed, NewVersion};
+use crate::log::REQUEST_TIMEOUT;
+use crate::sample::{Findings, Trial};
+use crate::search::{Hit, Search, Wanted};
+use crate::service::{Argument, Request};
+
+/// The time for the samples of all shards.
+const SAMPLE_TIME: Duration = Duration::from_secs(4);
+/// Shards that try a candidate at once. They take engines from commands.
+const CONCURRENT_TRIALS: u32 = 2;
+/// Reasons and warnings in one answer.
+pub(super) const MAX_LISTED: usize = 20;
+
+/// The events that a candidate could not read, of which none has been found so far.
+#[derive(Debug)]
+pub(super) struct Unreadable {
+    pub(super) search: Search,
+    /// By query.
+    reasons: Vec<Reason>,
+}
+
+impl Unreadable {
+    pub(super) fn reasons(&self, hits: &[Hit]) -> Vec<Reason> {
+        let reasons = self
+            .reasons
+            .iter()
+            .enumerate()
+            .filter_map(|(query, reason)| {
+                let hit = hits.iter().find(|it| it.query == query)?;
+                Some(reason.code.because(format!("{reason} ({})", hit.detail)))
+            });
+        reasons.collect()
+    }
+}
+
+pub(super) fn refuse(mut reasons: Vec<Reason>) -> Result<(), DeployError> {
+    reasons.dedup();
+    reasons.truncate(MAX_LISTED);
+    if reasons.is_empty() {
+        Ok(())
+    } else {
+        Err(DeployError::Incompatible(reasons))
+    }
+}
+
+impl Modules {
+    /// The checks that replay nothing.
+    pub(super) async fn check(
+        &self,
+        before: &Installed,
+        next: &Installed,
+        versions: &[NewVersion],
+        options: DeployOptions,
+        outbox: Option<&Outbox>,
+    ) -> Result<Unreadable, DeployError> {
+        let is_upgraded = self.router.accepts_format(4).await;
+        let is_new = versions.len() > 1
+            || options.refold
+            || options.keep_rows
+            || next.manifests().any(|(_, it)| it.format > 3);
+        if is_new && !is_upgraded {
+            let detail = "this deployment needs data format 4, which is written only after every member of the cluster \
+                          reads it; start or upgrade the others";
+            return Err(not_ready(detail).into());
+        }
+        let is_rollback = |module: &str| {
+            (before.index.modules.get(module))
+                .is_some_and(|it| next.entry(module).active_number() < it.active_number())
+        };
+        let (mut reasons, mut if_stored) =
+            compatibility::of_events(before, next, options.accept_loss, is_rollback);
+        if !is_upgraded {
+            let unknown = "members of an earlier release cannot tell whether one is stored";
+            reasons.extend(
+                if_stored
+                    .drain(..)
+                    .map(|(_, it)| it.code.because(format!("{it} ({unknown})"))),
+            );
+        }
+        let (queries, if_stored): (Vec<_>, _) = if_stored.into_iter().unzip();
+        // A version could read all events of its types when it was active.
+        let since = match versions {
+            [only]
+                if is_rollback(&only.name)
+                    && !queries.iter().any(|it| matches!(it.wanted, Wanted::Any)) =>
+            {
+                only.known.as_ref().and_then(|it| it.activated)
+            }
+            _ => None,
+        };
+        let search = Search::new(
+            &self.router,
+            queries,
+            before.index.revision,
+            since.unwrap_or(0),
+        );
+        let mut unreadable = Unreadable {
+            search,
+            reasons: if_stored,
+        };
+        let hits = unreadable.search.run().await?;
+        reasons.extend(unreadable.reasons(&hits));
+        let is_deployed = |module: &str| versions.iter().any(|it| it.name == module);
+        match next.assemble(self.model.revisions()) {
+            Ok(revision) => {
+                check_tables(next, &revision)?;
+                reasons.extend(compatibility::of_readers(next, &revision.types));
+            }
+            Err(LoadError::Conflicts(conflicts)) => {
+                for conflict in conflicts {
+                    let code = match &conflict {
+                        Conflict::NoSource { module, .. } | Conflict::NoField { module, .. }
+                            if !is_deployed(module) =>
+                        {
+                            ReasonCode::InUse
+                        }
+                        Conflict::NoField { .. } => {
+                            return Err(DeployError::Invalid(conflict.to_string()));
+                        }
+                        Conflict::NoSource { .. } if reasons.is_empty() => {
+                            return Err(DeployError::Invalid(conflict.to_string()));
+                        }
+                        Conflict::NoSource { .. } => continue,
+                        _ => ReasonCode::NameTaken,
+                    };
+                    reasons.push(code.because(conflict.to_string()));
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+
+        reasons.extend(subscribers(outbox, before, next).await?);
+        refuse(reasons).map(|()| unreadable)
+    }
+
+    /// The views whose tables change with the states that they hold.
+    pub(super) fn views_of_other_states(
+        &self,
+        before: &Installed,
+        next: &Installed,
+    ) -> Result<BTreeSet<String>, LoadError> {
+        let [old, new] = [before, next].map(|it| it.assemble(self.model.revisions()));
+        let (old, new) = (old?.projections, new?.projections);
+        let changed = new.iter().filter(|new| {
+            old.get(new.name)
+                .is_some_and(|old| old.tables != new.tables)
+        });
+        Ok(changed.map(|it| it.name.to_owned()).collect())
+    }
+
+    pub(super) async fn try_on_shards(
+        &self,
+        name: &str,
+        before: &Installed,
+        next: &Installed,
+    ) -> Result<Findings, Failure> {
+        let shards = self.router.shards();
+        let trial = Trial {
+            module: name.to_owned(),
+            base: before.index.revision,
+            index: next.sha256.clone(),
+            texts: next.texts_beyond(before),
+            streams: self.verify_sample.div_ceil(shards as usize),
+            time: SAMPLE_TIME / shards.div_ceil(CONCURRENT_TRIALS),
+        };
+        let call = |reply| Request::Try(Argument(trial, reply));
+        let limit = Limit::Each(SAMPLE_TIME + REQUEST_TIMEOUT);
+        let calls = self.router.ask_all(call, limit);
+        let answers = stream::iter(calls).buffered(CONCURRENT_TRIALS as usize);
+        let mut all = Findings::default();
+        for found in answers.try_collect::<Vec<_>>().await? {
+            all.sampled += found.sampled;
+            all.reasons.extend(found.reasons);
+            all.warnings.extend(found.warnings);
+            all.views.extend(found.views);
+        }
+        Ok(all)
+    }
+}
+
+fn check_tables(next: &Installed, revision: &Revision) -> Result<(), DeployError> {
+    let views = next.manifests().flat_map(|(_, it)| &it.views);
+    for view in views.filter_map(|it| revision.projections.get(&it.reader.name)) {
+        phalanx_projection::check_for_any_store(view)
+            .map_err(|error| DeployError::Invalid(error.to_string()))?;
+    }
+    Ok(())
+}
+
+/// The subscriptions to publications that `next` no longer has.
+async fn subscribers(
+    outbox: Option<&Outbox>,
+    before: &Installed,
+    next: &Installed,
+) -> Result<Vec<Reason>, Failure> {
+    let [old, new] = [before, next].map(|modules| {
+        let publications = modules.manifests().flat_map(|(_, it)| &it.publications);
+        BTreeSet::from_iter(publications.map(|it| it.reader.name.clone()))
+    });
+    let removed = &old - &new;
+    let Some(outbox) = outbox.filter(|_| !removed.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    let mut all = Box::pin(outbox.operations.list(None))
+        .await
+        .map_err(not_ready)?;
+    all.retain(|it| removed.contains(&it.publication));
+    let reasons = all.into_iter().map(|it| {
+        let detail = format!(
+            "the subscription `{}` needs the publication `{}`; delete it first",
+            it.name, it.publication
+        );
+        ReasonCode::InUse.because(detail)
+    });
+    Ok(reasons.collect())
+}

@@ -1,0 +1,194 @@
+//! Finds out which versions of other events the `replace` of a retired event returns.
+//!
+//! It was written for the versions of its day. When one of them is raised, `replace` may have been updated too, if
+//! only in a helper. So both versions of it run on stored events, and what has not changed is *pinned* to its version.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use phalanx_actors::modules::ScriptError;
+use phalanx_actors::modules::manifest::{Manifest, Pins};
+use phalanx_base::util::blocking;
+use serde_json::Value;
+
+use crate::Modules;
+use crate::compatibility::ReasonCode;
+use crate::error::{DeployError, LoadError, not_ready};
+use crate::loader::{Installed, NewVersion};
+use crate::search::{Query, Search, Wanted};
+
+/// Versions by event.
+type Versions = BTreeMap<String, u16>;
+
+/// An event that is retired both in the active version and in a candidate.
+struct Retired<'a> {
+    /// The active module that has it.
+    module: &'a str,
+    kind: &'a str,
+    name: &'a str,
+    has_same_text: bool,
+    /// The active pins.
+    pinned: Versions,
+    /// Those that keep the meaning of an unchanged `replace`.
+    unchanged: Versions,
+}
+
+fn retired<'a>(before: &'a Installed, candidate: &'a Manifest) -> Vec<Retired<'a>> {
+    let mut all = Vec::new();
+    for (module, manifest) in before.manifests() {
+        for old in &manifest.aggregates {
+            let Some(new) = candidate.aggregate(&old.name) else {
+                continue;
+            };
+            for event in old.events.iter().filter(|it| it.is_retired) {
+                let Some(kept) = new.event(&event.name).filter(|it| it.is_retired) else {
+                    continue;
+                };
+                let pinned = manifest
+                    .pins
+                    .get(&old.name)
+                    .and_then(|it| it.get(&event.name));
+                let pinned = pinned.cloned().unwrap_or_default();
+                let mut unchanged: Versions = old
+                    .events
+                    .iter()
+                    .map(|it| (it.name.clone(), it.version))
+                    .collect();
+                unchanged.extend(pinned.clone());
+                unchanged.retain(|name, version| {
+                    new.event(name).is_some_and(|it| it.version > *version)
+                });
+                let has_same_text = event.code_hash == kept.code_hash;
+                all.push(Retired {
+                    module,
+                    kind: &old.name,
+                    name: &event.name,
+                    has_same_text,
+                    pinned,
+                    unchanged,
+                });
+            }
+        }
+    }
+    all
+}
+
+/// A candidate's pins by the text of each `replace` alone, by aggregate type.
+pub(crate) fn assumed(before: &Installed, candidate: &Manifest) -> BTreeMap<String, Pins> {
+    let mut pins = BTreeMap::<String, Pins>::new();
+    for mut event in retired(before, candidate) {
+        event
+            .unchanged
+            .retain(|name, _| event.has_same_text || event.pinned.contains_key(name));
+        pins.entry(event.kind.to_owned())
+            .or_default()
+            .insert(event.name.to_owned(), event.unchanged);
+    }
+    pins
+}
+
+/// A manifest's JSON with these pins.
+pub(crate) fn add(manifest: &str, pins: BTreeMap<String, Pins>) -> serde_json::Result<Arc<str>> {
+    if pins.values().flat_map(Pins::values).all(Versions::is_empty) {
+        return Ok(manifest.into());
+    }
+    let fields = manifest
+        .trim_start_matches('{')
+        .trim_start_matches(r#""format":4,"#);
+    Ok(format!(
+        r#"{{"format":4,"pins":{},{fields}"#,
+        serde_json::to_string(&pins)?
+    )
+    .into())
+}
+
+impl Modules {
+    /// Adds the pins to a new version's manifest. Returns warnings.
+    pub(super) async fn pin(
+        &self,
+        before: &Installed,
+        new: &mut NewVersion,
+    ) -> Result<Vec<String>, DeployError> {
+        let manifest: Manifest = serde_json::from_str(&new.manifest).map_err(LoadError::from)?;
+        let (mut all, mut warnings) = (assumed(before, &manifest), Vec::new());
+        for event in retired(before, &manifest) {
+            let is_settled = event.unchanged.is_empty()
+                || (event.has_same_text && event.unchanged == event.pinned);
+            if is_settled || !self.router.accepts_format(4).await {
+                continue;
+            }
+            let (parts, Retired { kind, name, .. }) =
+                (self.replacements(before, new, &event).await?, &event);
+            let pins = all
+                .entry((*kind).to_owned())
+                .or_default()
+                .entry((*name).to_owned())
+                .or_default();
+            for (target, version) in &event.unchanged {
+                let is_unstated =
+                    |part: &&Value| part["type"] == **target && part["version"].is_null();
+                let [old, new] = parts
+                    .each_ref()
+                    .map(|it| Vec::from_iter(it.iter().filter(is_unstated)));
+                let subject = format!("the `replace` of `{name}` of `{kind}`");
+                if new.is_empty() {
+                    continue;
+                } else if old == new {
+                    pins.insert(target.clone(), *version);
+                    warnings.push(format!(
+                        "{subject} still returns version {version} of `{target}`, so that is upcast; return \
+                         `version: {version}` beside its `type` for the test kit to do the same"
+                    ));
+                } else if event.pinned.contains_key(target) {
+                    return Err(DeployError::Incompatible(vec![ReasonCode::SchemaChanged.because(format!(
+                        "{subject} returned version {version} of `{target}`, and has changed; say which it returns \
+                         now, with `version` beside its `type`"
+                    ))]));
+                } else {
+                    pins.remove(target);
+                }
+            }
+        }
+        new.manifest = add(&new.manifest, all).map_err(LoadError::from)?;
+        Ok(warnings)
+    }
+
+    /// What the active and the new `replace` return for some stored events.
+    async fn replacements(
+        &self,
+        before: &Installed,
+        new: &NewVersion,
+        event: &Retired<'_>,
+    ) -> Result<[Vec<Value>; 2], DeployError> {
+        let (kind, name, base) = (
+            event.kind.to_owned(),
+            event.name.to_owned(),
+            before.index.revision,
+        );
+        let query = Query {
+            kind: kind.clone(),
+            wanted: Wanted::Event {
+                name: name.clone(),
+                above: 0,
+            },
+        };
+        let hits = Search::new(&self.router, vec![query], base, 0)
+            .run()
+            .await?;
+        let records: Vec<_> = hits.into_iter().map(|hit| hit.record).collect();
+        let (index, texts) =
+            self.loader
+                .propose(before, base + 1, std::slice::from_ref(new), None)?;
+        let next = self.loader.quiet().load_index(&index, texts, before)?;
+        let modules = [&before.active[event.module], &next.active[&new.name]].map(Arc::clone);
+        let run = move || {
+            modules.map(|module| match module.replacements(&kind, &name, &records) {
+                Err(ScriptError::Unavailable(reason)) => Err(not_ready(reason)),
+                // The replay reports a failure.
+                parts => Ok(parts.unwrap_or_default()),
+            })
+        };
+        let [old, new] = blocking::run(run).await;
+        Ok([old?, new?])
+    }
+}

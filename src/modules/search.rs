@@ -1,0 +1,304 @@
+//! Searches the whole log for certain events, at the shards' leaders.
+//!
+//! A search that has found nothing can be *sealed*: each leader then refuses to store such events, and reads what
+//! it has stored meanwhile.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::{join_all, try_join_all};
+use phalanx_actors::format::erasure;
+use phalanx_actors::format::modules::{self, stored_events};
+use phalanx_actors::format::record::Record;
+use phalanx_actors::modules::{EventFilter, is_unavailable};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::{Feed as _, FeedCursor, Journal as _};
+use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_base::util::blocking;
+use phalanx_cluster::routing::Router;
+use phalanx_cluster::routing::calls::{Asking, internal};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::error::not_ready;
+use super::log::REQUEST_TIMEOUT;
+use super::service::{Argument, INSTALL_TIMEOUT, Request};
+use super::{Modules, schemas};
+
+/// How long one call reads.
+const STEP_TIME: Duration = Duration::from_secs(1);
+const PAGE_BYTES: usize = 256 << 10;
+/// Records that one call returns.
+const MAX_HITS: usize = 8;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Query {
+    /// The aggregate type.
+    pub(super) kind: String,
+    pub(super) wanted: Wanted,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Wanted {
+    /// Any record, also of an erased aggregate.
+    Any,
+    /// An event that is stored under this name, in a later version.
+    Event { name: String, above: u16 },
+    /// An event that is read under this name, and fits only the first schema.
+    Misfit {
+        name: String,
+        schemas: [Value; 2],
+        /// Also one with a field that only the first has.
+        counts_loss: bool,
+    },
+}
+
+impl Query {
+    /// What there is to say of an event, if it is wanted.
+    fn judge(&self, event: &str, version: u16, data: &str) -> Option<String> {
+        match &self.wanted {
+            Wanted::Any => Some(String::new()),
+            Wanted::Event { name, above } => (name == event && version > *above).then(String::new),
+            Wanted::Misfit { name, .. } if name != event => None,
+            Wanted::Misfit {
+                schemas: [old, new],
+                counts_loss,
+                ..
+            } => {
+                let data = serde_json::from_str(data).ok()?;
+                if *counts_loss && let Some(path) = schemas::lost_field(old, new, &data) {
+                    return Some(format!(", with the field `{path}`"));
+                }
+                let misfit = schemas::misfit(new, &data)?;
+                schemas::misfit(old, &data)
+                    .is_none()
+                    .then(|| format!(", where {misfit}"))
+            }
+        }
+    }
+
+    /// The same for a record. It may block.
+    fn judge_record(
+        &self,
+        types: &TypeRegistry,
+        shard: ShardId,
+        record: &Record,
+    ) -> Result<Option<String>, Failure> {
+        Ok(match &self.wanted {
+            _ if record.stream.aggregate_type() != self.kind => None,
+            Wanted::Any => Some(String::new()),
+            _ if erasure::is_erased(record) => None,
+            Wanted::Event { .. } => {
+                let mut events = stored_events(record).map_err(internal)?.into_iter();
+                events.find_map(|(name, version, data)| self.judge(name, version, data))
+            }
+            Wanted::Misfit { .. } => match types.events(shard, record) {
+                Ok(events) => events
+                    .iter()
+                    .find_map(|it| self.judge(&it.event_type, it.schema_version, it.data.get())),
+                Err(reason) if is_unavailable(&reason) => return Err(not_ready(reason)),
+                // What the active version cannot read is no loss.
+                Err(_) => None,
+            },
+        })
+    }
+}
+
+/// One call of a search.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Step {
+    queries: Vec<Query>,
+    /// The active revision.
+    base: u64,
+    /// No wanted event is older than this revision.
+    since: u64,
+    /// The position up to which the shard has been read.
+    after: u64,
+    /// Sets the fence of this id first.
+    fence: Option<String>,
+}
+
+impl EventFilter for Step {
+    fn matches(&self, aggregate_type: &str, name: &str, version: u16, data: &str) -> bool {
+        (self.queries.iter())
+            .any(|it| it.kind == aggregate_type && it.judge(name, version, data).is_some())
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Searched {
+    position: u64,
+    is_at_end: bool,
+    hits: Vec<Hit>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Hit {
+    /// The index of its query.
+    pub(super) query: usize,
+    /// Names the aggregate, and what it has.
+    pub(super) detail: String,
+    pub(super) record: Vec<u8>,
+}
+
+/// A search, as the deploying node holds it.
+#[derive(Debug)]
+pub(super) struct Search {
+    router: Router,
+    step: Step,
+    /// By shard.
+    positions: Vec<u64>,
+}
+
+impl Search {
+    /// See [`Step`].
+    pub(super) fn new(router: &Router, queries: Vec<Query>, base: u64, since: u64) -> Self {
+        let shards = if queries.is_empty() {
+            0
+        } else {
+            router.shards()
+        };
+        Self {
+            router: router.clone(),
+            step: Step {
+                queries,
+                base,
+                since,
+                after: 0,
+                fence: None,
+            },
+            positions: vec![0; shards as usize],
+        }
+    }
+
+    /// Reads on until it has found something, or has reached the end of every shard.
+    pub(super) async fn run(&mut self) -> Result<Vec<Hit>, Failure> {
+        loop {
+            let answers = try_join_all(self.calls()).await?;
+            self.positions = answers.iter().map(|it| it.position).collect();
+            let is_at_end = answers.iter().all(|it| it.is_at_end);
+            let hits: Vec<_> = answers.into_iter().flat_map(|it| it.hits).collect();
+            if is_at_end || !hits.is_empty() {
+                return Ok(hits);
+            }
+        }
+    }
+
+    /// If this finds nothing, no such event is stored in the next seconds either.
+    pub(super) async fn seal(&mut self, id: &str) -> Result<Vec<Hit>, Failure> {
+        self.step.fence = Some(id.to_owned());
+        self.run().await
+    }
+
+    /// Lifts the fences. One that stays expires.
+    pub(super) async fn unseal(&mut self) {
+        self.step.queries.clear();
+        join_all(self.calls()).await;
+    }
+
+    fn calls(&self) -> Vec<Asking<Searched>> {
+        let call = |(shard, &after): (ShardId, &u64)| {
+            let step = Step {
+                after,
+                ..self.step.clone()
+            };
+            self.router.ask(
+                shard,
+                |reply| Request::Search(Argument(step, reply)),
+                REQUEST_TIMEOUT,
+            )
+        };
+        (0..).zip(&self.positions).map(call).collect()
+    }
+}
+
+impl Modules {
+    pub(super) async fn search_shard(
+        &self,
+        term: &Leadership,
+        step: Step,
+    ) -> Result<Searched, Failure> {
+        self.reach(step.base, INSTALL_TIMEOUT).await?;
+        if let Some(id) = step.fence.clone() {
+            self.model
+                .revisions()
+                .fences
+                .set(id, step.base, Box::new(step.clone()));
+            term.decided().await;
+        }
+        term.barrier().await?;
+        let (shard, began, types) = (term.shard(), Instant::now(), self.model.current_types());
+        let kinds: Vec<_> = step
+            .queries
+            .iter()
+            .filter_map(|it| Some(types.get(&it.kind)?.name))
+            .collect();
+        let start = step
+            .after
+            .max(self.position_before(shard, step.since).await?);
+        let (mut cursor, end) = (
+            FeedCursor::after(shard, start),
+            self.journal.committed_position(shard),
+        );
+        let mut hits = Vec::new();
+        while cursor.position() < end && hits.is_empty() && began.elapsed() < STEP_TIME {
+            let records = self
+                .journal
+                .fetch_types(&mut cursor, &kinds, PAGE_BYTES)
+                .await
+                .map_err(not_ready)?;
+            let (queries, types) = (step.queries.clone(), types.clone());
+            hits = blocking::run(move || find(&queries, &types, shard, &records)).await?;
+        }
+        Ok(Searched {
+            position: cursor.position(),
+            is_at_end: cursor.position() >= end,
+            hits,
+        })
+    }
+
+    /// The position of the shard's last marker before a revision. It spares a rollback the older log.
+    async fn position_before(&self, shard: ShardId, revision: u64) -> Result<u64, Failure> {
+        let stream = modules::marker_stream(shard, self.router.shards()).map_err(internal)?;
+        let (mut position, mut next) = (0, 1);
+        loop {
+            let markers = self
+                .journal
+                .fetch_stream(shard, &stream, next, 256)
+                .await
+                .map_err(not_ready)?;
+            let is_before =
+                |it: &&Record| modules::content_of(it).is_some_and(|it| it.revision < revision);
+            let Some(last) = markers.iter().rfind(is_before) else {
+                return Ok(position);
+            };
+            (position, next) = (last.first_position, last.first_sequence + 1);
+        }
+    }
+}
+
+fn find(
+    queries: &[Query],
+    types: &TypeRegistry,
+    shard: ShardId,
+    records: &[Record],
+) -> Result<Vec<Hit>, Failure> {
+    let mut hits = Vec::new();
+    for record in records {
+        for (query, it) in queries.iter().enumerate() {
+            if hits.len() < MAX_HITS
+                && let Some(what) = it.judge_record(types, shard, record)?
+            {
+                let detail = format!("stored in {}{what}", record.stream);
+                hits.push(Hit {
+                    query,
+                    detail,
+                    record: record.bytes.to_vec(),
+                });
+            }
+        }
+    }
+    Ok(hits)
+}
