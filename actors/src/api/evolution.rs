@@ -30,6 +30,7 @@ use crate::format::catalog::{DeclaredEvent, Fields};
 use crate::format::codec::{self, CodecError};
 use crate::format::payload::{self, Encoding, StoredFields, Unstorable};
 use crate::format::record::{RecordView, StoredEvent};
+use crate::format::shape::defaults::{self, Sampler};
 use crate::format::shape::{Shape, trace};
 use crate::format::variant;
 use crate::replay::fold::guarded;
@@ -88,6 +89,7 @@ type Decode<T> = Box<dyn Fn(StoredFields<'_>) -> Result<T, CodecError> + Send + 
 struct OldVersion {
     show: fn(StoredFields<'_>) -> Result<Box<RawValue>, String>,
     trace: fn() -> Shape,
+    sampler: Sampler,
 }
 
 impl OldVersion {
@@ -95,6 +97,7 @@ impl OldVersion {
         Self {
             show: show::<T>,
             trace: trace::of::<T>,
+            sampler: |input| defaults::sample::<T>(input, |_| String::new()),
         }
     }
 }
@@ -199,6 +202,8 @@ impl<E> Upcasters<E> {
     /// Replaces one recorded shape of the event type `name` by this build's, without a check. The refusal at
     /// start names the `fingerprint`. Use it only if no event of that shape is stored, or this build reads
     /// those as they were meant, and stop the builds that write it first. It has no effect afterwards.
+    ///
+    /// The fingerprint of a changed default replaces only that default: events without the field get the new one.
     #[must_use]
     pub fn accept(mut self, name: &'static str, fingerprint: &'static str) -> Self {
         self.accepted.push((name, fingerprint));
@@ -346,7 +351,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         &self.accepted
     }
 
-    /// Traces every version of every event type.
+    /// Traces every version of every event type, and the defaults of the old ones.
     pub(crate) fn declare(&self) -> Vec<DeclaredEvent> {
         let fields = |shape| Fields {
             shape: match shape {
@@ -360,13 +365,17 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
             let old = known.history.iter().flat_map(|history| &history.versions);
             // `Retired` asks for nothing.
             let current = Some(trace::of_variant::<E>(index)).filter(|it| *it != Shape::Unknown);
+            let trace = |old: &OldVersion| {
+                let mut shape = (old.trace)();
+                (defaults::of_struct(&mut shape, old.sampler), shape)
+            };
+            let (defaults, old): (_, Vec<_>) = old.map(trace).unzip();
             DeclaredEvent {
                 name: known.name,
                 names: known.names,
                 current: current.is_some().then(|| known.version()),
-                versions: (old.map(|old| (old.trace)()).chain(current))
-                    .map(fields)
-                    .collect(),
+                defaults,
+                versions: old.into_iter().chain(current).map(fields).collect(),
             }
         };
         (0..).zip(&self.types).map(declare).collect()

@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::shape::Shape;
 use super::shape::compare::{self, Mismatch};
+use super::shape::default_value::{DefaultValue, FieldDefault};
+use super::shape::defaults;
 use super::shape::outline::Outline;
 
 /// The shapes of all aggregate types, by name.
@@ -23,7 +25,7 @@ use super::shape::outline::Outline;
 pub struct Catalog(pub(crate) BTreeMap<String, TypeShapes>);
 
 impl Catalog {
-    /// Whether it has everything that `other` has.
+    /// Whether it has every shape that `other` has.
     #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
         let has = |(name, theirs)| self.0.get(name).is_some_and(|ours| ours.includes(theirs));
@@ -35,8 +37,12 @@ impl Catalog {
         for (name, theirs) in &local.0 {
             let ours = self.0.entry(name.clone()).or_default();
             if theirs.includes(ours) && !ours.includes(theirs) {
-                ours.clone_from(theirs);
+                let shared = std::mem::replace(ours, theirs.clone());
+                ours.events = theirs.without_defaults();
+                ours.copy_defaults(&shared);
             }
+            // Release 0.3.0 drops the defaults when it writes the catalog.
+            ours.copy_defaults(theirs);
         }
     }
 }
@@ -62,6 +68,9 @@ pub(crate) struct Layout {
     is_unused: bool,
     #[serde(flatten)]
     pub(crate) fields: Fields,
+    /// What its events get for the fields that they lack, by path.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    defaults: BTreeMap<String, DefaultValue>,
 }
 
 /// The fields of one version of an event type.
@@ -118,6 +127,8 @@ pub(crate) struct DeclaredEvent {
     pub(crate) names: &'static [&'static str],
     /// From version 1. A retired variant has only those of its upcasters.
     pub(crate) versions: Vec<Fields>,
+    /// For each of the versions.
+    pub(crate) defaults: Vec<Vec<FieldDefault>>,
     /// The version in which it is written; `None` if it is retired.
     pub(crate) current: Option<u16>,
 }
@@ -125,6 +136,10 @@ pub(crate) struct DeclaredEvent {
 impl DeclaredEvent {
     pub(crate) fn fields(&self, version: u16) -> Option<&Fields> {
         self.versions.get(usize::from(version).checked_sub(1)?)
+    }
+
+    fn defaults(&self, version: u16) -> Option<&Vec<FieldDefault>> {
+        self.defaults.get(usize::from(version).checked_sub(1)?)
     }
 
     fn owns(&self, layout: &Layout) -> bool {
@@ -152,6 +167,13 @@ pub(crate) enum Problem {
     NoVersion,
     #[error(transparent)]
     Fields(#[from] Mismatch),
+    #[error("the default of `{path}` was {recorded}, but in this build it is {declared}")]
+    Default {
+        path: String,
+        recorded: String,
+        declared: String,
+        fingerprint: String,
+    },
 }
 
 /// Events that may be stored, and that this build would misread.
@@ -173,6 +195,15 @@ impl Conflict {
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Layout { event, version, .. } = &self.layout;
+        if let Problem::Default { fingerprint, .. } = &self.problem {
+            return write!(
+                f,
+                "`{}`, event `{event}`, version {version}: {}, and events may be stored without that field. Undo \
+                 the edit, or keep the earlier default in an upcaster of `Aggregate::upcasters`. If no stored \
+                 event is affected, add `.accept(\"{event}\", \"{fingerprint}\")` there instead",
+                self.aggregate_type, self.problem,
+            );
+        }
         write!(
             f,
             "`{}`, event `{event}`, version {version}: {}. Undo the edit, or copy the earlier fields, and each \
@@ -200,6 +231,50 @@ impl Layout {
         Ok((index, stored.read_by(fields)?))
     }
 
+    /// Records the defaults that its events need, and returns those that the build has changed.
+    fn add_defaults(&mut self, declared: &Declared) -> Vec<Problem> {
+        let fields = declared
+            .owner(self)
+            .and_then(|(_, event)| event.defaults(self.version));
+        let stored = defaults::paths(&self.fields.shape, self.fields.outline.as_ref());
+        let mut problems = Vec::new();
+        for field in fields.into_iter().flatten() {
+            let known = field
+                .paths
+                .iter()
+                .find(|it| self.defaults.contains_key(*it));
+            let Some((path, recorded)) =
+                known.and_then(|it| Some((it, self.defaults.get_mut(it)?)))
+            else {
+                let path = field.paths.first().filter(|_| field.is_needed(&stored));
+                self.defaults
+                    .extend(path.cloned().zip(field.value.stable()));
+                continue;
+            };
+            let fingerprint = format!("{:08x}", hash(self.version, &(path, &*recorded)) >> 32);
+            match recorded.merged(&field.value, &field.shape) {
+                Some(merged) => *recorded = merged,
+                // The entry stays, or a node's copy would bring the earlier one back.
+                None if declared.accepted.contains(&(&self.event, &fingerprint)) => {
+                    *recorded = field.value.stable().unwrap_or(DefaultValue::Unstable);
+                }
+                None => problems.push(Problem::Default {
+                    path: path.clone(),
+                    recorded: recorded.to_string(),
+                    declared: field.value.to_string(),
+                    fingerprint,
+                }),
+            }
+        }
+        problems
+    }
+
+    /// An upcaster's struct has no outline, so that may be known on one side only.
+    fn is_same(&self, other: &Self) -> bool {
+        (self.tag, self.version, &self.event, &self.fields.shape)
+            == (other.tag, other.version, &other.event, &other.fields.shape)
+    }
+
     pub(crate) fn event(&self) -> &str {
         &self.event
     }
@@ -210,7 +285,7 @@ impl Layout {
     }
 }
 
-fn hash(version: u16, fields: &Fields) -> u64 {
+fn hash(version: u16, fields: &impl Serialize) -> u64 {
     // Shapes hold only strings and numbers, which always have a JSON form.
     xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(&(version, fields)).unwrap_or_default())
 }
@@ -225,13 +300,26 @@ pub(crate) enum Rollback {
 
 impl TypeShapes {
     fn includes(&self, other: &Self) -> bool {
-        // An upcaster's struct has no outline, so that may be known on one side only.
-        let is_same = |a: &Layout, b: &Layout| {
-            (a.tag, a.version, &a.event, &a.fields.shape)
-                == (b.tag, b.version, &b.event, &b.fields.shape)
-        };
-        let has = |theirs| self.events.iter().any(|ours| is_same(ours, theirs));
+        let has = |theirs| self.events.iter().any(|ours| ours.is_same(theirs));
         other.events.iter().all(has) && other.states.iter().all(|s| self.states.contains(s))
+    }
+
+    /// Adds the defaults that only `other` has.
+    fn copy_defaults(&mut self, other: &Self) {
+        for ours in &mut self.events {
+            if let Some(theirs) = other.events.iter().find(|theirs| ours.is_same(theirs)) {
+                let own = std::mem::replace(&mut ours.defaults, theirs.defaults.clone());
+                ours.defaults.extend(own);
+            }
+        }
+    }
+
+    pub(crate) fn without_defaults(&self) -> Vec<Layout> {
+        let bare = |layout: &Layout| Layout {
+            defaults: BTreeMap::new(),
+            ..layout.clone()
+        };
+        self.events.iter().map(bare).collect()
     }
 
     /// Adds the shapes of a build.
@@ -246,18 +334,19 @@ impl TypeShapes {
         self.apply_accepted(declared);
         let revision = self.add_events(declared);
         self.add_state(declared);
-        let must_be_read = |layout: &&Layout| {
-            !layout.is_unused && (rollback == Rollback::Refused || layout.revision <= revision)
-        };
-        let conflict = |layout: &Layout| {
-            Some(Conflict {
-                problem: layout.read_by(declared).err()?,
+        let mut conflicts = Vec::new();
+        for layout in self.events.iter_mut().filter(|layout| !layout.is_unused) {
+            let problems = match layout.read_by(declared) {
+                Ok(_) => layout.add_defaults(declared),
+                Err(_) if rollback == Rollback::Allowed && layout.revision > revision => continue,
+                Err(problem) => vec![problem],
+            };
+            conflicts.extend(problems.into_iter().map(|problem| Conflict {
                 aggregate_type: declared.aggregate_type,
                 layout: layout.clone(),
-            })
-        };
-        let conflicts = self.events.iter().filter(must_be_read).filter_map(conflict);
-        let conflicts: Vec<_> = conflicts.collect();
+                problem,
+            }));
+        }
         conflicts.is_empty().then_some(self).ok_or(conflicts)
     }
 
@@ -310,6 +399,7 @@ impl TypeShapes {
                         revision,
                         is_unused: false,
                         fields: fields.clone(),
+                        defaults: BTreeMap::new(),
                     });
                 }
             }

@@ -6,6 +6,8 @@
 //! Shapes are stored as JSON in the [catalog](super::catalog): never rename a variant or a field.
 
 pub(crate) mod compare;
+pub(crate) mod default_value;
+pub(crate) mod defaults;
 pub(crate) mod outline;
 mod probe;
 pub(crate) mod reader;
@@ -71,6 +73,9 @@ pub(crate) struct Member {
     /// Whether this build reads a struct without this field. It says nothing about stored bytes.
     #[serde(skip)]
     pub(crate) has_default: bool,
+    /// The catalog cannot record this build's default of the field, so no value may be left to it.
+    #[serde(skip)]
+    pub(crate) must_be_stored: bool,
     /// This build's Rust type of a field that [hides its own fields](Shape::is_opaque).
     #[serde(skip)]
     pub(crate) opaque_type: Option<&'static str>,

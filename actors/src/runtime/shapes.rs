@@ -14,7 +14,7 @@ use crate::api::evolution::translation::{Translation, TranslationSlot};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::catalog::{Catalog, Conflict, Declared, Fields, Rollback};
 use crate::format::shape::outline::{OpaqueTypes, Outline};
-use crate::format::shape::{Shape, trace};
+use crate::format::shape::{Shape, defaults, trace};
 
 /// Why a build must not read stored events.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -185,6 +185,15 @@ pub(crate) fn declare<A: Aggregate>() -> Declared {
     let versions = events.iter_mut().flat_map(|event| &mut event.versions);
     for fields in versions.filter(|fields| fields.outline.is_none()) {
         fields.outline = opaque_types.outline(&fields.shape);
+    }
+    let schemas = defaults::schemas::<A::Event>();
+    let sampler: defaults::Sampler =
+        |input| defaults::sample::<A::Event>(input, |event| format!("{event:?}"));
+    for (index, event) in (0..).zip(&mut events) {
+        if let Some(Fields { shape, .. }) = event.current.and(event.versions.last_mut()) {
+            let found = defaults::of_variant((index, event.name), shape, sampler, &schemas);
+            event.defaults.push(found);
+        }
     }
     let shape = trace::of::<A::State>();
     let outline = Outline::of(&shape, &schemars::schema_for!(A::State).to_value());

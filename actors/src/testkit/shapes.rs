@@ -26,7 +26,7 @@ enum Failed {
 ///
 /// # Panics
 /// When `A` would misread a recorded shape; the message names the field and the remedy. With the environment
-/// variable `CI` set, also when the file would change.
+/// variable `CI` set, also when the file lacks a shape; it is never changed then.
 #[track_caller]
 #[expect(clippy::panic, reason = "a test kit reports by panicking")]
 pub fn shapes<A: Aggregate>(path: impl AsRef<Path>) {
@@ -49,7 +49,9 @@ fn check<A: Aggregate>(path: &Path, may_write: bool) -> Result<(), Failed> {
         return Ok(());
     }
     if !may_write {
-        return Err(Failed::Outdated);
+        // Files of release 0.3.0 have no defaults.
+        let has_shapes = admitted.without_defaults() == recorded.without_defaults();
+        return has_shapes.then_some(()).ok_or(Failed::Outdated);
     }
     fs::create_dir_all(path.with_file_name("."))?;
     Ok(fs::write(path, admitted.events_as_json()?)?)

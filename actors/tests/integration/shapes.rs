@@ -50,6 +50,8 @@ macro_rules! build {
     };
 }
 
+mod defaults;
+
 /// Starts a build as a node does, with the catalog in its stored form.
 fn start<A: Aggregate>(catalog: &mut Catalog) -> Result<Installed, ShapeError> {
     let mut types = TypeRegistry::default();

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::Shape;
 use super::compare::{Mismatch, join};
+use super::default_value::{DefaultValue, Described, FieldDefault};
 
 /// Further schemas are not looked at. Definitions that refer to one another can unfold into very many.
 const MAX_SCHEMAS: usize = 50_000;
@@ -30,12 +31,7 @@ struct Place {
 impl Outline {
     /// `None` if the shape tells everything. `schema` holds its `$defs`.
     pub(crate) fn of(shape: &Shape, schema: &Value) -> Option<Self> {
-        let mut walk = Walk {
-            root: schema,
-            outline: Self::default(),
-            open: Vec::new(),
-            schemas: 0,
-        };
+        let mut walk = Walk::new(schema, None);
         match shape {
             _ if !shape.is_opaque() => return None,
             Shape::Struct(fields) if schema["properties"].is_object() => {
@@ -49,6 +45,10 @@ impl Outline {
             _ => walk.visit(schema, ""),
         }
         Some(walk.outline)
+    }
+
+    pub(super) fn paths(&self) -> impl Iterator<Item = String> {
+        self.0.keys().cloned()
     }
 
     /// Only the fields that `other` has too.
@@ -137,15 +137,36 @@ fn opaque_fields(shape: &Shape) -> impl Iterator<Item = (&String, &'static str)>
         .flat_map(|field| (field.names.iter()).filter_map(|name| Some((name, field.opaque_type?))))
 }
 
+/// The defaults within one variant, by the schema of what its enum writes.
+pub(super) fn defaults(root: &Value, variant: &str) -> Described {
+    let mut walk = Walk::new(root, Some(Described::new()));
+    if let Some(schema) = items(&root["oneOf"]).find_map(|it| it["properties"].get(variant)) {
+        walk.visit(schema, "");
+    }
+    walk.defaults.unwrap_or_default()
+}
+
 struct Walk<'a> {
     root: &'a Value,
     outline: Outline,
     /// The references that are being followed.
     open: Vec<&'a str>,
     schemas: usize,
+    /// `None` if only the outline is wanted.
+    defaults: Option<Described>,
 }
 
 impl<'a> Walk<'a> {
+    fn new(root: &'a Value, defaults: Option<Described>) -> Self {
+        Self {
+            root,
+            outline: Outline::default(),
+            open: Vec::new(),
+            schemas: 0,
+            defaults,
+        }
+    }
+
     fn visit(&mut self, schema: &'a Value, path: &str) {
         self.schemas += 1;
         if self.schemas > MAX_SCHEMAS {
@@ -163,6 +184,15 @@ impl<'a> Walk<'a> {
         }
         for (name, field) in schema["properties"].as_object().into_iter().flatten() {
             self.visit(field, &join(path, name));
+            self.note_default(schema, path, name);
+        }
+        // Recorded outlines lack the values of maps with numbers as keys.
+        let patterns = self
+            .defaults
+            .as_ref()
+            .and(schema["patternProperties"].as_object());
+        for value in patterns.into_iter().flat_map(Map::values) {
+            self.visit(value, &format!("{path}[]"));
         }
         for (index, element) in items(&schema["prefixItems"]).enumerate() {
             self.visit(element, &join(path, &index.to_string()));
@@ -191,6 +221,35 @@ impl<'a> Walk<'a> {
             };
             self.visit(alternative, &path);
         }
+    }
+
+    fn note_default(&mut self, object: &Value, parent: &str, name: &str) {
+        let Some(defaults) = &mut self.defaults else {
+            return;
+        };
+        let (path, stated) = (
+            join(parent, name),
+            object["properties"][name].get("default"),
+        );
+        let is_option = self
+            .outline
+            .0
+            .get(&path)
+            .is_some_and(|it| it.types.contains("null"));
+        let is_omitted = stated.is_none() && !items(&object["required"]).any(|it| it == name);
+        let field = FieldDefault {
+            parents: vec![parent.to_owned()],
+            paths: vec![path.clone()],
+            shape: Shape::Any,
+            value: match stated {
+                Some(value) => DefaultValue::Value(value.clone()),
+                None if is_option => DefaultValue::Value(Value::Null),
+                None if is_omitted => DefaultValue::Hidden,
+                None => DefaultValue::Missing,
+            },
+            is_omitted,
+        };
+        defaults.insert(path, field);
     }
 
     fn note(&mut self, schema: &Value, path: &str) {

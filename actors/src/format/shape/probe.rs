@@ -88,6 +88,8 @@ pub(super) enum Question {
     Complete(Vec<&'static str>),
     /// Does the type of a primitive take this sample?
     Accept(usize),
+    /// What is the whole value if the struct has only these fields? All else along the path gets samples.
+    Build(Vec<String>),
 }
 
 /// What one pass has found.
@@ -141,6 +143,21 @@ pub(super) fn ask(
         let findings = std::mem::take(&mut prober.findings);
         if !std::mem::take(&mut prober.has_new_choice) {
             return findings;
+        }
+    }
+}
+
+/// A sample in which the struct at `path` is given only these fields. The path names fields by their index.
+pub(super) fn build<T: DeserializeOwned>(path: &[Step], fields: &[String]) -> Option<T> {
+    let prober = &RefCell::new(Prober {
+        question: Question::Build(fields.to_vec()),
+        ..Prober::default()
+    });
+    loop {
+        let mode = Mode::Follow(path);
+        let built = T::deserialize(Probe { prober, mode }).ok();
+        if built.is_some() || !std::mem::take(&mut prober.borrow_mut().has_new_choice) {
+            return built;
         }
     }
 }
@@ -204,6 +221,10 @@ impl<'a> Probe<'a> {
 
     fn is_at_end(self) -> bool {
         matches!(self.mode, Mode::Follow([]))
+    }
+
+    fn is_building(self) -> bool {
+        matches!(self.prober.borrow().question, Question::Build(_))
     }
 
     fn note_type(self, name: &'static str) -> Self {
@@ -296,13 +317,16 @@ impl<'a> Probe<'a> {
 
     /// The elements of a tuple or a list, or the fields of a struct in order.
     fn elements(self, len: usize) -> Result<Items<'a>, Stop> {
-        let modes = match self.mode {
+        let mut modes = match self.mode {
             Mode::Follow([Step::Inner, rest @ ..]) => vec![Mode::Follow(rest)],
             Mode::Follow([Step::Element(index), rest @ ..]) => {
                 [vec![Mode::SAMPLE; *index], vec![Mode::Follow(rest)]].concat()
             }
             mode => vec![mode.deeper()?; len],
         };
+        if self.is_building() && modes.len() < len {
+            modes.resize(len, Mode::SAMPLE);
+        }
         Ok(self.items(modes.into_iter().map(|mode| (Key::Probed(mode), mode))))
     }
 
@@ -322,6 +346,13 @@ impl<'a> Probe<'a> {
             (Some(Question::Complete(names)), _) => {
                 let sample = |name: &&'static str| (Key::Name(name), Mode::SAMPLE);
                 names.iter().map(sample).collect()
+            }
+            (Some(Question::Build(names)), _) => {
+                let given = fields
+                    .iter()
+                    .filter(|it| names.iter().any(|name| name == *it));
+                let items = given.map(|name| (Key::Name(name), Mode::SAMPLE));
+                return visitor.visit_map(self.items(items));
             }
             (_, Mode::Follow([Step::Field(name), rest @ ..])) => {
                 vec![(Key::Name(name), Mode::Follow(rest))]
@@ -567,7 +598,9 @@ impl<'de> MapAccess<'de> for Items<'_> {
         key: K,
         value: V,
     ) -> Result<Option<(K::Value, V::Value)>, Stop> {
-        if let Some((Key::Probed(_), Mode::Follow(_))) = self.items.front() {
+        if let Some((Key::Probed(_), Mode::Follow(_))) = self.items.front()
+            && !self.probe.is_building()
+        {
             return self.next_value_seed(value).and(Err(STOP));
         }
         let key = self.next_key_seed(key)?;

@@ -187,6 +187,7 @@ fn member(names: &[&str], shape: Shape) -> Member {
         names: names.iter().map(|name| (*name).to_owned()).collect(),
         shape,
         has_default: false,
+        must_be_stored: false,
         opaque_type: None,
     }
 }

@@ -11,7 +11,7 @@ use crate::format::codec;
 /// [read](super::compare::check) `stored`.
 ///
 /// # Errors
-/// When the value has a variant that `stored` lacks, or a field that it lacks is not empty.
+/// When the value has a variant that `stored` lacks, or a field that it lacks is not empty or must be stored.
 pub(crate) fn rewrite(
     own: &Shape,
     stored: &Shape,
@@ -65,11 +65,10 @@ fn write(
                 let (field, mut bytes) = fields.swap_remove(found.ok_or_else(does_not_fit)?);
                 part(&field.shape, &target.shape, &mut bytes, out)?;
             }
-            // Only `None`, zero and the like. Any other default may be edited later, and the value with it.
+            // Only `None`, zero and the like. The caller checks that this is the default, and the catalog keeps it so.
             if fields
                 .iter()
-                .flat_map(|(_, bytes)| *bytes)
-                .any(|byte| *byte != 0)
+                .any(|(field, bytes)| field.must_be_stored || bytes.iter().any(|byte| *byte != 0))
             {
                 return Err(does_not_fit());
             }

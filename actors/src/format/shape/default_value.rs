@@ -1,0 +1,161 @@
+//! A field's default as the catalog records it, and whether a build still has the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::Shape;
+
+/// A time this close to the present is taken to come from a clock, as in "a year from today".
+const CLOCK_RANGE_S: f64 = 400.0 * 86_400.0;
+/// `serde_json` may parse a float to a neighbour of the one that it wrote.
+const FLOAT_TOLERANCE: f64 = 1e-13;
+
+/// This build's default of one field.
+#[derive(Debug, Clone)]
+pub(crate) struct FieldDefault {
+    /// The path of its struct, in every spelling that aliases allow.
+    pub(super) parents: Vec<String>,
+    /// Its own, likewise.
+    pub(crate) paths: Vec<String>,
+    pub(crate) shape: Shape,
+    pub(crate) value: DefaultValue,
+    /// This build writes events without the field.
+    pub(super) is_omitted: bool,
+}
+
+impl FieldDefault {
+    /// Whether an event may lack the field in a layout with these paths.
+    pub(crate) fn is_needed(&self, stored: &BTreeSet<String>) -> bool {
+        let has = |paths: &[String]| paths.iter().any(|path| stored.contains(path));
+        has(&self.parents) && (self.is_omitted || !has(&self.paths))
+    }
+}
+
+/// The defaults that a schema states, by path.
+pub(super) type Described = BTreeMap<String, FieldDefault>;
+
+/// Stored in the catalog: never rename a variant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DefaultValue {
+    Value(Value),
+    /// `skip_serializing_if` omits it, and no sample has revealed it.
+    Hidden,
+    /// It differs from call to call.
+    Unstable,
+    /// The field is required.
+    Missing,
+}
+
+impl fmt::Display for DefaultValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Value(value) => value.fmt(f),
+            Self::Hidden => f.write_str("a value that `skip_serializing_if` omits"),
+            Self::Unstable => f.write_str("different at each call"),
+            Self::Missing => f.write_str("missing"),
+        }
+    }
+}
+
+impl DefaultValue {
+    /// Itself, if the same build will have it after a restart.
+    pub(crate) fn stable(&self) -> Option<Self> {
+        match self {
+            Self::Value(value) if is_recent_time(value) => None,
+            Self::Value(_) | Self::Hidden => Some(self.clone()),
+            Self::Unstable | Self::Missing => None,
+        }
+    }
+
+    /// What to record in place of this once a build has `declared`; `None` if that is another default.
+    pub(crate) fn merged(&self, declared: &Self, shape: &Shape) -> Option<Self> {
+        match (self, declared) {
+            (Self::Unstable | Self::Missing, _) => declared.stable().or(Some(Self::Unstable)),
+            (_, Self::Unstable | Self::Missing) => None,
+            (_, Self::Hidden) => Some(self.clone()),
+            (Self::Hidden, Self::Value(value)) => {
+                let empty = ["null", "false", "0", "0.0", "\"\"", "[]", "{}"];
+                empty
+                    .contains(&&*value.to_string())
+                    .then(|| declared.clone())
+            }
+            (Self::Value(recorded), Self::Value(value)) => {
+                let mut recorded = recorded.clone();
+                merge(&mut recorded, value, shape).then_some(Self::Value(recorded))
+            }
+        }
+    }
+}
+
+/// Whether the two are the same but for aliases and added fields, which `recorded` gains.
+fn merge(recorded: &mut Value, declared: &Value, shape: &Shape) -> bool {
+    let shape = shape.unrestricted();
+    let members = match shape {
+        Shape::Option(inner) => return merge(recorded, declared, inner),
+        Shape::Struct(members) | Shape::Enum(members) | Shape::Tagged(members) => &members[..],
+        _ => &[],
+    };
+    let member = |name: &String| members.iter().find(|it| it.names.contains(name));
+    let is_same =
+        |a: &String, b: &String| a == b || member(a).is_some_and(|it| it.names.contains(b));
+    let item = |index: usize| match shape {
+        Shape::List(inner) | Shape::Map(_, inner) => &**inner,
+        Shape::Tuple(elements) => elements.get(index).unwrap_or(&Shape::Any),
+        // For the aliases of its tag.
+        Shape::Tagged(_) => shape,
+        _ => &Shape::Any,
+    };
+    match (recorded, declared) {
+        (Value::String(old), Value::String(new)) => is_same(old, new),
+        (Value::Number(old), Value::Number(new)) if old.is_f64() || new.is_f64() => {
+            let pair = old.as_f64().zip(new.as_f64());
+            pair.is_some_and(|(old, new)| (old - new).abs() <= old.abs() * FLOAT_TOLERANCE)
+        }
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
+            let mut pairs = old.iter_mut().zip(new).enumerate();
+            pairs.all(|(index, (old, new))| merge(old, new, item(index)))
+        }
+        (Value::Object(old), Value::Object(new)) => {
+            let is_struct = match shape {
+                Shape::Struct(_) => true,
+                Shape::Map(..) | Shape::Enum(_) => false,
+                _ => old.keys().any(|name| new.contains_key(name)),
+            };
+            (is_struct || old.len() == new.len())
+                && new.iter().all(|(name, new)| {
+                    let Some((_, old)) = old.iter_mut().find(|(key, _)| is_same(key, name)) else {
+                        old.insert(name.clone(), new.clone());
+                        return is_struct;
+                    };
+                    merge(old, new, member(name).map_or(item(0), |it| &it.shape))
+                })
+        }
+        (old, new) => old == new,
+    }
+}
+
+/// Whether it holds a date or a Unix time near the present. Calling a coarse clock again does not reveal it.
+fn is_recent_time(value: &Value) -> bool {
+    let seconds = |time: Timestamp| time.as_duration().as_secs_f64();
+    let is_recent = |time_s: f64| (time_s - seconds(Timestamp::now())).abs() < CLOCK_RANGE_S;
+    match value {
+        Value::Number(number) => (number.as_f64()).is_some_and(|time| {
+            [1.0, 1e3, 1e6, 1e9]
+                .iter()
+                .any(|unit| is_recent(time / unit))
+        }),
+        Value::String(text) => (text.get(..10))
+            .and_then(|date| date.parse::<Date>().ok()?.to_zoned(TimeZone::UTC).ok())
+            .is_some_and(|date| is_recent(seconds(date.timestamp()))),
+        Value::Array(items) => items.iter().any(is_recent_time),
+        Value::Object(fields) => fields.values().any(is_recent_time),
+        Value::Null | Value::Bool(_) => false,
+    }
+}
