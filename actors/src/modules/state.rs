@@ -12,6 +12,9 @@ use serde_json::value::RawValue;
 
 use super::request::{EventRef, Request, Script, ScriptError};
 
+/// A call takes no further event once their data has this size, because the engine's heap holds them all.
+const MAX_FOLD_BYTES: usize = 128 << 10;
+
 /// An event in its current version.
 #[derive(Debug, Clone)]
 pub(crate) struct Event {
@@ -67,6 +70,9 @@ struct Folded {
     /// A state may be `null` itself.
     #[serde(default, deserialize_with = "present")]
     state: Option<Box<RawValue>>,
+    /// The events that the engine had time for.
+    #[serde(default)]
+    count: usize,
 }
 
 /// Tells a field that is `null` from one that is absent.
@@ -140,6 +146,7 @@ impl State {
     }
 }
 
+/// Takes as many calls as it needs, so that the limits hold for each event and not for their sum.
 pub(super) fn fold(
     script: &dyn Script,
     aggregate_type: &str,
@@ -147,13 +154,31 @@ pub(super) fn fold(
     events: &[EventRef<'_>],
     reconsiders: bool,
 ) -> Result<Arc<RawValue>, ScriptError> {
-    let folded: Folded = Request::Fold {
-        r#type: aggregate_type,
-        state,
-        events,
-        reconsiders,
+    let (mut reached, mut done) = (None::<Box<RawValue>>, 0);
+    loop {
+        let (rest, mut bytes) = (&events[done..], 0);
+        let last = rest.iter().position(|event| {
+            bytes += event.data.get().len();
+            bytes >= MAX_FOLD_BYTES
+        });
+        let request = Request::Fold {
+            r#type: aggregate_type,
+            state: reached.as_deref().unwrap_or(state),
+            events: last.map_or(rest, |last| &rest[..=last]),
+            reconsiders,
+        };
+        let folded: Folded = request.send(script).map_err(|mut error| {
+            if let ScriptError::Failed { step, .. } = &mut error {
+                *step += done;
+            }
+            error
+        })?;
+        let next =
+            (folded.state).ok_or_else(|| ScriptError::failed("the fold has returned no state"))?;
+        done += folded.count;
+        if done >= events.len() {
+            return Ok(next.into());
+        }
+        reached = Some(next);
     }
-    .send(script)?;
-    let state = folded.state.map(Arc::from);
-    state.ok_or_else(|| ScriptError::failed("the fold has returned no state"))
 }

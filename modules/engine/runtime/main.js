@@ -60,7 +60,7 @@ export function start(module, cacheBytes, nextEvent) {
   /** @type {Record<string, (request: any) => object>} */
   const operations = {
     decide({ type, state, token, keep, command, body, context }) {
-      const before = token === undefined ? { state: seal(state, "the state") } : cache.get(token);
+      const before = token === undefined ? { state } : cache.get(token);
       if (!before) return NOT_CACHED;
       const reply = runner.decide(type, before.state, command, body, context);
       if (keep === undefined || !reply.events?.length) return reply;
@@ -69,8 +69,8 @@ export function start(module, cacheBytes, nextEvent) {
       return { events: reply.events, effects: reply.effects };
     },
     cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
-    fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, seal(state, "the state"), events, reconsiders) }),
-    erase: ({ type, state, context }) => runner.erase(type, seal(state, "the state"), context),
+    fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, state, events, reconsiders, nextEvent), count: runner.step }),
+    erase: ({ type, state, context }) => runner.erase(type, state, context),
     upcast: ({ type, event }) => ({ events: runner.upcast(type, event) }),
     replace: ({ type, event }) => runner.replacement(type, event),
     check({ type, kind, name, data }) {
@@ -79,7 +79,7 @@ export function start(module, cacheBytes, nextEvent) {
       return kind === "events" ? { data: seal(checked.value, "the event") } : {};
     },
     project: ({ view, events, rows }) => runner.project(view, events, rows, nextEvent),
-    row: ({ view, state, meta }) => ({ row: runner.row(view, seal(state, "the state"), meta) }),
+    row: ({ view, state, meta }) => ({ row: runner.row(view, state, meta) }),
     publish: ({ publication, type, event, meta, state }) => ({ event: runner.publish(publication, type, event, meta, state) }),
   };
 
@@ -87,7 +87,10 @@ export function start(module, cacheBytes, nextEvent) {
     manifest,
     /** @param {string} input */
     call(input) {
+      runner.step = 0;
       const request = JSON.parse(input);
+      if (request.state !== undefined && request.op !== "publish") request.state = seal(request.state, "the state");
+      nextEvent();
       const operation = /** @type {(request: any) => object} */ (operations[request.op]);
       return JSON.stringify(operation(request));
     },

@@ -204,9 +204,10 @@ export class Runner {
    * @param {unknown} state It must be sealed.
    * @param {Event[]} events
    * @param {boolean} reconsiders Whether each event is derived again from the state before it.
+   * @param {() => boolean} nextEvent Whether there is time for another event. `step` tells how many were folded.
    */
-  fold(type, state, events, reconsiders) {
-    for (this.step = 0; this.step < events.length; this.step++) {
+  fold(type, state, events, reconsiders, nextEvent = () => true) {
+    for (this.step = 0; this.step < events.length && (this.step === 0 || nextEvent()); this.step++) {
       for (const { type: name, data: recorded } of this.upcast(type, /** @type {Event} */ (events[this.step]))) {
         let data = recorded;
         const definition = this.module.aggregates[type].events[name];

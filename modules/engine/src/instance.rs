@@ -37,6 +37,8 @@ const MAX_STACK_BYTES: usize = 1 << 20;
 const CACHE_SHARE: usize = 4;
 /// A call for a view takes no further event after this time, so that it does not keep commands waiting.
 const BATCH_TIME: Duration = Duration::from_millis(10);
+/// A fold may use this many times the heap. Unlike a command, it also holds its first state and later events.
+const LONG_CALL_HEAPS: usize = 3;
 /// A message may quote a whole state.
 const MAX_MESSAGE_CHARS: usize = 1000;
 
@@ -51,7 +53,11 @@ struct Budget {
     /// Set when QuickJS first asks, after some thousand instructions. Most calls need no clock then.
     deadline: Cell<Option<Duration>>,
     is_exceeded: Cell<bool>,
-    /// When the running call began.
+    /// The limit once the input is read.
+    event_limit: Cell<Duration>,
+    /// The time after which the call takes no further event.
+    slice: Cell<Duration>,
+    /// When its first event began.
     began: Cell<Option<Instant>>,
 }
 
@@ -60,13 +66,26 @@ impl Budget {
         self.limit.set(limit);
         self.deadline.set(None);
         self.is_exceeded.set(false);
-        self.began.set(Some(Instant::now()));
     }
 
-    /// Gives the next event of a batch a limit of its own. Returns whether there is time for one.
+    /// Reading the input has the long limit, because a state may have grown in the cache.
+    fn begin_call(&self, limits: Limits, is_long: bool) {
+        self.begin(limits.cpu_of(true));
+        self.event_limit.set(limits.cpu_of(is_long));
+        // A slice and one more event stay well within the limits of the watchdog and of silence.
+        self.slice
+            .set(if is_long { limits.cpu } else { BATCH_TIME });
+        self.began.set(None);
+    }
+
+    /// Gives the next event or command a limit of its own. Returns whether there is time for one.
     fn next_event(&self) -> bool {
         self.deadline.set(None);
-        self.began.get().is_some_and(|at| at.elapsed() < BATCH_TIME)
+        self.limit.set(self.event_limit.get());
+        let now = Instant::now();
+        let began = self.began.get().unwrap_or(now);
+        self.began.set(Some(began));
+        now - began < self.slice.get()
     }
 
     fn check(&self) -> bool {
@@ -134,7 +153,10 @@ impl Instance {
 
     pub(crate) fn call(&mut self, input: &str, is_long: bool) -> Result<String, ScriptFailure> {
         let reporter = &self.reporter;
-        reporter.budget.begin(reporter.limits.cpu_of(is_long));
+        reporter.budget.begin_call(reporter.limits, is_long);
+        let heaps = if is_long { LONG_CALL_HEAPS } else { 1 };
+        let heap_bytes = reporter.limits.heap_bytes.saturating_mul(heaps);
+        self.context.runtime().set_memory_limit(heap_bytes);
         let result = self.context.with(|ctx| {
             let exports = self.exports.clone().restore(&ctx);
             let exports = exports.map_err(|error| (ScriptFailure::new(error.to_string()), true))?;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The exit code of an engine that has ended itself, because a call could not be interrupted.
 pub(crate) const EXIT_CPU_LIMIT: i32 = 70;
 
-/// Loading a module and folding a chunk of events may take this many times as long as another call.
+/// Loading a module and folding one event may take this many times as long as another call.
 const LONG_CALL_FACTOR: u32 = 10;
 
 /// What the code of a module may use.

@@ -18,6 +18,8 @@ const STACK_BYTES: usize = 8 << 20;
 const MAX_VERSIONS: usize = 3;
 /// Loaded modules in all. One that is dropped is loaded again when it is called.
 const MAX_LOADED: usize = 256;
+/// From this size on, the watchdog leaves a call extra time to read its input.
+const LARGE_INPUT_BYTES: usize = 64 << 10;
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves the node that has started this process, until it closes the socket on standard input.
@@ -109,6 +111,7 @@ struct Module {
     name: String,
     limits: Limits,
     instance: Instance,
+    was_called: bool,
     /// Kept in development, to load it afresh.
     source: Option<String>,
 }
@@ -161,6 +164,7 @@ impl Server {
             name: name.to_owned(),
             limits,
             instance,
+            was_called: false,
             source: limits.is_development.then(|| source.to_owned()),
         });
         Ok(Reply::Loaded(loaded))
@@ -177,9 +181,15 @@ impl Server {
             return Ok(Reply::NotLoaded);
         };
         let mut module = self.modules.remove(index);
-        let limit = module.limits.cpu_of(is_long);
+        let limit = module
+            .limits
+            .cpu_of(is_long || input.len() >= LARGE_INPUT_BYTES);
         let call = || module.instance.call(input, is_long);
         let mut output = Watchdog::watch(&mut self.watchdog, limit, call);
+        if std::mem::replace(&mut module.was_called, true) && module.instance.is_spent {
+            // Cached states may have filled the heap, so the call is repeated in a fresh instance.
+            return Ok(Reply::NotLoaded);
+        }
         if let (Ok(first), Some(source), true) = (&output, &module.source, is_command) {
             let repeat = || repeat(&module, source, input);
             let second = Watchdog::watch(&mut self.watchdog, module.limits.cpu_of(true), repeat);

@@ -23,11 +23,11 @@ pub struct ModuleSettings {
     ///
     /// Default 0, range 0 to 128.
     pub engines: usize,
-    /// CPU time of one call into a module, in milliseconds. Loading and replay get ten times as much.
+    /// CPU time of one call into a module, in milliseconds. Loading and each replayed event get ten times as much.
     ///
     /// Default 250, range 10 to 60000.
     pub cpu_limit_ms: u64,
-    /// Memory of one module in one engine, in bytes.
+    /// Memory of one module in one engine, in bytes. A replay gets three times as much.
     ///
     /// Default 134217728, range 8388608 to 2147483648.
     pub heap_bytes: usize,
