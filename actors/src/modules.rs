@@ -20,7 +20,7 @@ pub(crate) use self::effects::check_targets;
 pub use self::fences::{EventFilter, Fences};
 pub use self::module::{Activation, InvalidModule, Module};
 pub use self::replay::Replay;
-pub use self::request::{Script, ScriptCall, ScriptError};
+pub use self::request::{Script, ScriptCall, ScriptError, is_unavailable};
 pub(crate) use self::revision::not_installed;
 pub use self::revision::{Conflict, Revision, Revisions, ViewVersion};
 pub(crate) use self::rules::Scripted;

@@ -211,7 +211,10 @@ impl Mapper {
         } else {
             let internal = match self.model.current_types().events(self.shard, record) {
                 Ok(internal) => internal,
-                Err(reason) => return unmappable(reason),
+                Err(reason) => match LoadError::of_code(record.first_sequence, reason) {
+                    LoadError::Journal(error) => return Err(error),
+                    LoadError::Fold { reason, .. } => return unmappable(reason),
+                },
             };
             let Some(first) = internal.into_iter().next() else {
                 return unmappable("the record has no events".to_owned());

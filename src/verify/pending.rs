@@ -1,10 +1,13 @@
 //! Checks that the commands which an aggregate has yet to send still parse: they are stored data too.
 
+use std::sync::Arc;
+
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_actors::request::FailureKind;
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_cluster::effects::schedule::{self, Schedule};
 use phalanx_journal::{EffectRange, Journal};
@@ -20,6 +23,7 @@ pub(super) fn check(
     stream: &StreamName,
 ) -> Result<Option<String>, JournalError> {
     let (mut named, mut unnamed) = (Vec::new(), 0);
+    let mut outage = None;
     let mut parse = |what: &str, target: &StreamName, command: &JsonCommand| {
         let (name, body) = (&command.name, command.body.as_bytes());
         let checked = match target.aggregate_type() {
@@ -28,6 +32,7 @@ pub(super) fn check(
         };
         match checked {
             Ok(()) => {}
+            Err(failure) if failure.kind == FailureKind::Overloaded => outage = Some(failure),
             Err(_) if named.len() >= MAX_NAMED => unnamed += 1,
             Err(failure) => named.push(format!(
                 "{what}, `{name}` for {target}, does not parse: {}",
@@ -50,6 +55,9 @@ pub(super) fn check(
         && let Some((target, command)) = schedule::command_of(journal, shard, stream)?
     {
         parse("the scheduled command", &target, &command);
+    }
+    if let Some(failure) = outage {
+        return Err(JournalError::Io(Arc::new(failure)));
     }
     if unnamed > 0 {
         named.push(format!("and {unnamed} more"));

@@ -77,6 +77,9 @@ pub(crate) enum EffectError {
     TooMany { count: usize, limit: usize },
     #[error("{0}")]
     Module(String),
+    /// The hook of a module could not be run now.
+    #[error("{0}")]
+    Unavailable(String),
 }
 
 impl<'a, A: Aggregate> Effects<'a, A> {

@@ -279,6 +279,7 @@ impl Decider for Scripted {
             Ok(Erasure { effects, .. }) => {
                 Ok(effects::stored(self.name(), context.aggregate_id, effects))
             }
+            Err(ScriptError::Unavailable(reason)) => Ok(Err((0, EffectError::Unavailable(reason)))),
             Err(error) => Ok(Err((0, EffectError::Module(error.to_string())))),
         }
     }

@@ -190,7 +190,10 @@ fn timer_name(name: String) -> Result<String, EffectError> {
 
 /// What a module's client hears of a mistake in an effect.
 pub(super) fn failure(error: &EffectError) -> Failure {
-    Failure::module_failed(format!("an effect is invalid: {error}"))
+    match error {
+        EffectError::Unavailable(reason) => Failure::new(FailureKind::Overloaded, reason.clone()),
+        _ => Failure::module_failed(format!("an effect is invalid: {error}")),
+    }
 }
 
 /// The effects of a module's aggregate, if their targets will take their commands and it will take the replies.

@@ -1,7 +1,6 @@
 //! The port to a module's code, and the requests that `modules/engine/runtime/main.js` answers.
 
 use std::fmt::Debug;
-use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -14,9 +13,18 @@ use crate::api::projection::{EventMeta, HandlerError};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::CodecError;
 use crate::format::record::RecordView;
-use crate::replay::fold::{LoadError, Postponed};
+use crate::replay::fold::LoadError;
 
-use crate::replay::ports::JournalError;
+/// Marks the text of a [`ScriptError::Unavailable`].
+const UNAVAILABLE: &str = "the module cannot run now";
+
+/// Whether the text of an error comes from a [`ScriptError::Unavailable`], which must never be stored or end
+/// anything for good. Released functions and error types pass on only text.
+#[doc(hidden)]
+#[must_use]
+pub fn is_unavailable(reason: &str) -> bool {
+    reason.contains(UNAVAILABLE)
+}
 
 /// One version of a module's code.
 pub trait Script: Debug + Send + Sync {
@@ -54,7 +62,7 @@ pub enum ScriptError {
         step: usize,
     },
     /// The code was not run. A later attempt may succeed.
-    #[error("{0}")]
+    #[error("{UNAVAILABLE}: {0}")]
     Unavailable(String),
 }
 
@@ -71,7 +79,7 @@ impl ScriptError {
                 sequence: sequence_of(step),
                 reason: detail,
             },
-            Self::Unavailable(reason) => JournalError::Io(Arc::new(Postponed(reason))).into(),
+            Self::Unavailable(_) => LoadError::of_code(0, self.to_string()),
         }
     }
 }
@@ -175,11 +183,18 @@ impl Request<'_> {
     ) -> Result<(T, usize), ScriptError> {
         let mut input = Vec::with_capacity(512);
         serde_json::to_writer(&mut input, self).map_err(ScriptError::failed)?;
-        let (output, engine) = script.call(ScriptCall {
+        let called = script.call(ScriptCall {
             input: std::str::from_utf8(&input).map_err(ScriptError::failed)?,
             engine,
             is_long: matches!(self, Self::Fold { .. } | Self::Cached { .. }),
             is_command: matches!(self, Self::Decide { .. }),
+        });
+        let (output, engine) = called.map_err(|mut error| {
+            // It may quote a client's data, which must not pass for an outage.
+            if let ScriptError::Failed { detail, .. } = &mut error {
+                *detail = detail.replace(UNAVAILABLE, "...");
+            }
+            error
         })?;
         let unreadable =
             |error| ScriptError::failed(format!("the module's result cannot be read: {error}"));

@@ -106,6 +106,9 @@ impl<'a> Line<'a> {
 impl From<Broken> for Failure {
     fn from(broken: Broken) -> Self {
         let Broken { at, reason } = broken;
+        if crate::modules::is_unavailable(&reason) {
+            return Self::new(FailureKind::NotReady, reason);
+        }
         let detail = match at {
             Ok(_) => format!("the inserted event cannot be folded at its position: {reason}"),
             Err(sequence) => format!(
@@ -262,7 +265,7 @@ async fn walk(
                 let recorded = recorded.events();
                 see(sequence, recorded)?;
                 fold::guarded(|| Ok(rules.evolve(&mut folded.state, recorded)?))
-                    .map_err(|reason| LoadError::Fold { sequence, reason }.into_failure(stream))?;
+                    .map_err(|reason| LoadError::of_code(sequence, reason).into_failure(stream))?;
                 folded.position = record.first_position + (sequence - record.first_sequence);
                 folded.sequence = sequence;
                 folded.last_time_us = record.time_us;
@@ -284,10 +287,7 @@ type Place = (u64, Upcast<DynEvent>);
 /// within the record.
 fn rest_of(rules: &dyn Rules, record: &Record, folded: &Replayed) -> Result<Vec<Place>, LoadError> {
     fold::check_not_erased(record)?;
-    let broken = |reason: String| LoadError::Fold {
-        sequence: record.first_sequence,
-        reason,
-    };
+    let broken = |reason: String| LoadError::of_code(record.first_sequence, reason);
     let expected = folded.sequence + 1;
     if record.first_sequence > expected {
         return Err(broken(format!("event {expected} is missing")));
@@ -309,7 +309,7 @@ fn view(
     let sequence = folded.sequence;
     let state = rules
         .state_json(&folded.state)
-        .map_err(|RuleError(reason)| LoadError::Fold { sequence, reason }.into_failure(stream))?;
+        .map_err(|RuleError(reason)| LoadError::of_code(sequence, reason).into_failure(stream))?;
     Ok(StateView {
         stream: stream.clone(),
         sequence_number: sequence,

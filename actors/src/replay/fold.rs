@@ -50,6 +50,16 @@ pub enum LoadError {
 pub(crate) struct Postponed(pub(crate) String);
 
 impl LoadError {
+    /// [`Self::Fold`], unless the reason is that a module's code could not be run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_code(sequence: u64, reason: String) -> Self {
+        match crate::modules::is_unavailable(&reason) {
+            true => JournalError::Io(std::sync::Arc::new(Postponed(reason))).into(),
+            false => Self::Fold { sequence, reason },
+        }
+    }
+
     /// Whether the stream is erased, which is no fault.
     #[must_use]
     pub fn is_erased(&self) -> bool {

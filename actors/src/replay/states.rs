@@ -52,8 +52,5 @@ pub(crate) fn after_each(
         Ok(states)
     });
     folded.sequence += u64::from(record.event_count);
-    states.map_err(|reason| LoadError::Fold {
-        sequence: record.first_sequence,
-        reason,
-    })
+    states.map_err(|reason| LoadError::of_code(record.first_sequence, reason))
 }

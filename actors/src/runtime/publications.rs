@@ -98,8 +98,9 @@ impl<E: Serialize + 'static> JsonMapping for Arc<dyn Mapping<E>> {
 }
 
 /// The mapping of a type's tombstones, whose output is JSON.
-pub(crate) type TombstoneMapping =
-    dyn Fn(ShardId, &Record) -> Option<Result<PublicEvent, UnmappedEvent>> + Send + Sync;
+pub(crate) type TombstoneMapping = dyn Fn(ShardId, &Record) -> Result<Option<Result<PublicEvent, UnmappedEvent>>, LoadError>
+    + Send
+    + Sync;
 
 fn render<E: Serialize>(mapped: Mapped<E>) -> Result<PublicEvent, UnmappedEvent> {
     let (sequence_number, part) = (mapped.sequence_number, mapped.part);
@@ -181,7 +182,7 @@ impl PublicationDefinition {
         for (aggregate_type, map) in declared.erased {
             let mapping: Box<TombstoneMapping> =
                 Box::new(move |shard: ShardId, record: &Record| {
-                    map_tombstone(map, shard, record).map(render)
+                    Ok(map_tombstone(map, shard, record).map(render))
                 });
             if tombstones.insert(aggregate_type, mapping).is_some() {
                 return Err(PublicationError::Twice(name, aggregate_type));
@@ -327,7 +328,7 @@ impl Publisher {
             self.older.remove(stream);
             let mapping = self.definition.tombstones.get(stream.aggregate_type());
             let mapping = mapping.filter(|_| erasure::is_tombstone(record));
-            let event = mapping.and_then(|map| map(self.shard, record));
+            let event = mapping.map_or(Ok(None), |map| map(self.shard, record))?;
             return Ok(event.into_iter().collect());
         }
         let Some(mapping) = self.definition.mappings.get(stream.aggregate_type()) else {

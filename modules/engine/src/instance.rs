@@ -114,15 +114,15 @@ impl Instance {
         limits: Limits,
     ) -> Result<(Self, Loaded), ScriptFailure> {
         let began = cpu_time(ClockId::ThreadCPUTime);
-        let failed = |error| ScriptFailure::new(format!("failed to start QuickJS: {error}"));
-        let runtime = Runtime::new().map_err(failed)?;
+        // The module is not at fault here, so the engine ends.
+        let runtime = Runtime::new().expect("there is memory for QuickJS");
         runtime.set_memory_limit(limits.heap_bytes);
         runtime.set_max_stack_size(MAX_STACK_BYTES);
         let budget = Rc::new(Budget::default());
         budget.begin(limits.cpu_of(true));
         let checked = Rc::clone(&budget);
         runtime.set_interrupt_handler(Some(Box::new(move || checked.check())));
-        let context = Context::full(&runtime).map_err(failed)?;
+        let context = Context::full(&runtime).expect("there is memory for QuickJS");
         let file = SourceFile::new(name, source);
         let reporter = Reporter {
             file,

@@ -93,6 +93,9 @@ pub enum EngineError {
     /// The system has refused a process or a thread.
     #[error("failed to start an engine for modules: {0}")]
     Start(#[source] io::Error),
+    /// It was killed or fell silent, and so did its replacement.
+    #[error("the engine for modules has exited twice during this call")]
+    Exited,
 }
 
 #[derive(Debug)]
@@ -177,7 +180,7 @@ impl Engines {
                 }
             }
         }
-        Err(crashed(program))
+        Err(EngineError::Exited)
     }
 
     fn load_into(&self, lease: &mut Lease<'_>, program: &Program) -> Result<Loaded, EngineError> {
@@ -193,7 +196,7 @@ impl Engines {
                 match self.ask(lease, program, &request, true)? {
                     Some(Reply::Loaded(loaded)) => return Ok(loaded),
                     Some(Reply::Failed(failure)) => return Err(failure.into()),
-                    Some(Reply::Output(_) | Reply::NotLoaded) => return Err(crashed(program)),
+                    Some(Reply::Output(_) | Reply::NotLoaded) => return Err(EngineError::Exited),
                     None => {}
                 }
             }
@@ -231,7 +234,7 @@ impl Engines {
         }
         tracing::warn!(module = program.name, %error, "an engine for modules has exited");
         match std::mem::replace(&mut lease.has_died, true) {
-            true => Err(crashed(program)),
+            true => Err(EngineError::Exited),
             false => Ok(None),
         }
     }
@@ -277,14 +280,6 @@ impl Engines {
             has_died: false,
         }
     }
-}
-
-fn crashed(program: &Program) -> EngineError {
-    let name = &program.name;
-    ScriptFailure::new(format!(
-        "{name}.js: its engine has exited twice during this call"
-    ))
-    .into()
 }
 
 /// The use of one engine.

@@ -10,6 +10,7 @@ use http::header::LINK;
 use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::modules::is_unavailable;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::history::parts;
 use phalanx_actors::replay::ports::FeedCursor;
@@ -181,7 +182,12 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
         for record in records.iter().filter(|r| r.first_position <= until) {
             omitted.count_claims(record);
             let put = exporter.put(&mut lines, shard, record);
-            put.map_err(|error| Problem::new(Code::AggregateQuarantined, error.to_string()))?;
+            put.map_err(|error| match error {
+                ExportError::Unreadable { reason, .. } if is_unavailable(&reason) => {
+                    Problem::new(Code::NotReady, reason)
+                }
+                error => Problem::new(Code::AggregateQuarantined, error.to_string()),
+            })?;
         }
     }
     let next = if cursor.position() < until {

@@ -246,7 +246,7 @@ impl Body for ViewEvent {
     }
 
     fn is_erasure(&self) -> bool {
-        self.parts.is_empty()
+        self.parts.is_empty() && self.refusal.is_none()
     }
 
     fn batcher(&self) -> Option<&dyn Batcher> {

@@ -128,13 +128,17 @@ fn outcome(
     mapped: Result<Option<PublicEvent>, ScriptError>,
     sequence_number: u64,
     part: usize,
-) -> Option<Result<PublicEvent, UnmappedEvent>> {
+) -> Result<Option<Result<PublicEvent, UnmappedEvent>>, LoadError> {
     let unmapped = |error: ScriptError| UnmappedEvent {
         sequence_number,
         part,
         reason: error.to_string(),
     };
-    mapped.map_err(unmapped).transpose()
+    match mapped {
+        // The message is not at fault, so it must not be parked.
+        Err(error @ ScriptError::Unavailable(_)) => Err(error.into_load_error(|_| sequence_number)),
+        mapped => Ok(mapped.map_err(unmapped).transpose()),
+    }
 }
 
 struct Mapping {
@@ -154,7 +158,7 @@ impl JsonMapping for Mapping {
             let (manifest, stream, sequence) =
                 (self.code.manifest(), &record.stream, record.first_sequence);
             let events = self.source.events(shard, record, 0);
-            let events = events.map_err(|reason| LoadError::Fold { sequence, reason })?;
+            let events = events.map_err(|reason| LoadError::of_code(sequence, reason))?;
             let states = match manifest.with_state {
                 true => {
                     self.source
@@ -184,16 +188,9 @@ impl JsonMapping for Mapping {
                     occurred_at: event.occurred_at,
                 };
                 let given = Some(EventRef::current(&event.event_type, &event.data));
-                match self
-                    .code
-                    .map(given, states.get(index).map(Box::as_ref), &meta, part)
-                {
-                    // The message is not at fault, so it must not be parked.
-                    Err(error @ ScriptError::Unavailable(_)) => {
-                        return Err(error.into_load_error(|_| sequence));
-                    }
-                    mapped => published.extend(outcome(mapped, sequence_number, part)),
-                }
+                let state = states.get(index).map(Box::as_ref);
+                let mapped = self.code.map(given, state, &meta, part);
+                published.extend(outcome(mapped, sequence_number, part)?);
             }
             Ok(published)
         })

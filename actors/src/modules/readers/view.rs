@@ -18,7 +18,7 @@ use crate::format::record::Record;
 use crate::modules::manifest::ViewManifest;
 use crate::modules::module::{Code, InvalidModule};
 use crate::modules::names::intern;
-use crate::modules::request::{Request, ScriptMeta};
+use crate::modules::request::{Request, ScriptError, ScriptMeta, is_unavailable};
 use crate::modules::revision::{Conflict, Revision, Revisions};
 use crate::replay::history::RecordedEvent;
 use crate::replay::rules::{DynState, Rules};
@@ -187,6 +187,11 @@ impl Handler for ViewHandler {
         }
         let mut events = match types.events(shard, record) {
             Ok(events) => events,
+            Err(reason) if is_unavailable(&reason) => {
+                let error = ScriptError::Unavailable(reason);
+                let body = ViewEvent::refused(Arc::clone(code), Vec::new(), error);
+                return out.push(failed(Ok(Box::new(body))));
+            }
             Err(reason) => return out.push(failed(Err(reason))),
         };
         let source = code.manifest().reader.source(kind);

@@ -33,7 +33,7 @@ use crate::format::effects::{Action, Section, StoredEffect};
 use crate::format::lasting::Receipt;
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::state_hash::Hasher;
-use crate::modules::check_targets;
+use crate::modules::{check_targets, is_unavailable};
 use crate::replay::fold::{self, Replayed};
 use crate::replay::rules::{DynEvent, RuleError};
 use crate::runtime::admission::Occupancy;
@@ -91,6 +91,10 @@ impl Live {
         } else {
             let state = match self.rules.state_json(&self.folded.state) {
                 Ok(state) => state,
+                Err(RuleError(reason)) if is_unavailable(&reason) => {
+                    reply.fail(Failure::new(FailureKind::NotReady, reason));
+                    return Ok(());
+                }
                 Err(RuleError(reason)) => {
                     shard_term
                         .sequencer()

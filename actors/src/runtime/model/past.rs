@@ -73,7 +73,7 @@ impl CommandModel {
                         return not_installed();
                     }
                     let sequence = record.first_sequence;
-                    LoadError::Fold { sequence, reason }.into_failure(stream)
+                    LoadError::of_code(sequence, reason).into_failure(stream)
                 })?;
                 page.events.extend(read);
                 bytes += record.bytes.len();

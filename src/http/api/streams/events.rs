@@ -16,6 +16,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use http::request;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::modules::is_unavailable;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::history::{RecordedEvent, parts};
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
@@ -45,6 +46,7 @@ const PIECE_BYTES: usize = 64 << 10;
 /// For a caller who may read only some aggregates, in place of a reason that could name another one.
 pub(crate) const UNREADABLE_JOURNAL: &str =
     "failed to read the journal; the node's log has the reason";
+const ENGINE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let after = "Where to begin: `start` (the default), `now`, or comma-separated positions, one for \
@@ -129,6 +131,7 @@ async fn answer(
         turn: 0,
         greeted: false,
         ended: false,
+        awaits_engine: false,
         ticket,
     };
     Ok(sse::respond(&parts.method, reader))
@@ -268,6 +271,8 @@ struct Reader {
     /// back with that.
     greeted: bool,
     ended: bool,
+    /// A module could not be run for a record, which is read again after a pause.
+    awaits_engine: bool,
     ticket: Ticket,
 }
 
@@ -283,6 +288,9 @@ impl sse::Reader for Reader {
         while !self.ended && !self.ticket.is_over() {
             if self.ticket.beats() {
                 return self.beat().await;
+            }
+            if std::mem::take(&mut self.awaits_engine) {
+                tokio::time::sleep(ENGINE_RETRY_INTERVAL).await;
             }
             let mut piece = BytesMut::new();
             let moved = self.read(&mut piece).await;
@@ -334,10 +342,16 @@ impl Reader {
             }
         };
         for record in &records {
-            if let Err(reason) = self.put_record(shard, record, piece) {
-                self.fail_at(shard, record, piece, &reason);
-                break;
+            match self.put_record(shard, record, piece) {
+                Ok(()) => continue,
+                Err(reason) if is_unavailable(&reason) => {
+                    let cursor = &mut self.cursors[turn];
+                    *cursor = FeedCursor::after(cursor.shard(), record.first_position - 1);
+                    self.awaits_engine = true;
+                }
+                Err(reason) => self.fail_at(shard, record, piece, &reason),
             }
+            break;
         }
         !records.is_empty()
     }

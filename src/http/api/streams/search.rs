@@ -4,6 +4,7 @@ use axum::extract::State;
 use bytes::BytesMut;
 use http::request;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::modules::is_unavailable;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::history::{RecordedEvent, parts};
 use phalanx_auth::Need;
@@ -116,6 +117,9 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
                         events.push(render(&app, &record, event, part)?);
                     }
                 }
+            }
+            Err(failure) if is_unavailable(&failure.reason) => {
+                return Err(Problem::new(Code::NotReady, failure.reason).into());
             }
             Err(failure) => unreadable.push(failure),
         }
