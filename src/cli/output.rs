@@ -46,7 +46,8 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().flat_map(escaped).collect()
 }
 
-fn finish(written: io::Result<()>) -> ExitCode {
+/// The exit code after a write to standard output.
+pub(crate) fn finish(written: io::Result<()>) -> ExitCode {
     match written {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,

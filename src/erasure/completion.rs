@@ -112,6 +112,10 @@ pub(super) async fn own_state(
     let has_log = !matches!(service.journal.log_bounds(shard), Ok(None));
     let is_purged = service.journal.has_purged(shard, position)
         && are_views_purged(service, shard, position).await;
+    // Only now, because a view that lags may still log what is erased.
+    if is_purged && let Some(purge) = &service.purge_memory {
+        purge.0(shard, position);
+    }
     match (is_purged, has_log) {
         (false, _) => MemberState::Unpurged,
         (true, true) => MemberState::Purged,

@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 pub use self::client::{progress, purge_now, status};
 pub use self::metrics::NodeGauges;
 pub use self::request::PurgeRequest;
-pub use self::service::{ErasureDeps, UnusedViews, start};
+pub use self::service::{ErasureDeps, PurgeMemory, UnusedViews, start};
 use phalanx_net::NodeId;
 
 /// How far the purge of one erased aggregate is.

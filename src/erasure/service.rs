@@ -47,6 +47,16 @@ pub struct ErasureDeps {
     pub backup: Option<Arc<Backup>>,
     pub views: ViewsHandle,
     pub unused_views: Option<UnusedViews>,
+    pub purge_memory: Option<PurgeMemory>,
+}
+
+/// Drops what the node holds only in memory. It is called whenever the node confirms a shard's purge at a position.
+pub struct PurgeMemory(pub Box<dyn Fn(ShardId, u64) + Send + Sync>);
+
+impl std::fmt::Debug for PurgeMemory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PurgeMemory")
+    }
 }
 
 /// The SQLite files that a node may have kept from other settings. No rebuild reaches them.
@@ -72,6 +82,7 @@ pub(super) struct Service {
     pub(super) backup: Option<Arc<Backup>>,
     pub(super) views: ViewsHandle,
     pub(super) unused_views: Option<UnusedViews>,
+    pub(super) purge_memory: Option<PurgeMemory>,
     pub(super) interval_us: i64,
     /// Each purger has a clone, so that they wake together.
     pub(super) ticks: AlignedInterval,
@@ -92,6 +103,7 @@ pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()
         backup: deps.backup,
         views: deps.views,
         unused_views: deps.unused_views,
+        purge_memory: deps.purge_memory,
         interval_us: i64::try_from(interval_us).unwrap_or(i64::MAX),
         ticks: AlignedInterval::every(TICK_INTERVAL),
         scans: (0..shards).map(|_| Mutex::new(None)).collect(),

@@ -35,6 +35,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         admin::cluster::endpoints(),
         admin::health::endpoints(),
         admin::modules::endpoints(),
+        admin::module_logs::endpoints(),
         admin::projections::endpoints(),
         aggregates::command::endpoints(),
         aggregates::compare::endpoints(),

@@ -75,6 +75,7 @@ impl Modules {
             publications,
         } = deps;
         let loader = Loader::new(own, engines);
+        super::logs::serve(&router, &loader.logs);
         model.follow_revisions(projections, publications, loader.engine_count);
         let (data_dir, shards) = (settings.node.data_dir.clone(), settings.cluster.shards);
         let directory = Directory::new(&data_dir);

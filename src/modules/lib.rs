@@ -24,6 +24,7 @@ mod follow;
 mod index;
 mod loader;
 mod log;
+pub mod logs;
 pub mod offline;
 mod sample;
 mod schemas;

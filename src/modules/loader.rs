@@ -17,6 +17,7 @@ use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Program};
 use super::compatibility;
 use super::error::LoadError;
 use super::index::{Activated, Entry, Index, Texts, Version, add_text};
+use super::logs::LogBuffer;
 
 const FAILURES: &str = "phalanx_module_failures_total";
 
@@ -131,6 +132,8 @@ pub(super) struct Loader {
     engines: Arc<Engines>,
     pub(super) engine_count: usize,
     pub(super) is_development: bool,
+    pub(super) logs: Arc<LogBuffer>,
+    is_quiet: bool,
 }
 
 impl Loader {
@@ -150,6 +153,16 @@ impl Loader {
             engines,
             engine_count,
             is_development,
+            logs: Arc::default(),
+            is_quiet: false,
+        }
+    }
+
+    /// A loader for checks, whose modules neither log nor count their failures. They must not be installed.
+    pub(super) fn quiet(&self) -> Self {
+        Self {
+            is_quiet: true,
+            ..self.clone()
         }
     }
 
@@ -261,6 +274,8 @@ impl Loader {
             let script = InEngines {
                 engines: Arc::clone(&self.engines),
                 program: program(name, &source),
+                version: entry.active_number(),
+                logs: (!self.is_quiet).then(|| Arc::clone(&self.logs)),
             };
             let manifest = serde_json::from_str(&manifest)?;
             let mut activation =
@@ -290,9 +305,25 @@ fn program(name: &str, source: &Arc<str>) -> Program {
 struct InEngines {
     engines: Arc<Engines>,
     program: Program,
+    version: u64,
+    /// `None` if it is quiet.
+    logs: Option<Arc<LogBuffer>>,
 }
 
 impl Script for InEngines {
+    fn log_refusal(&self, detail: &str) {
+        if let Some(logs) = &self.logs {
+            let name = self.program.name();
+            let text = detail.strip_prefix(&format!("{name}.js: "));
+            logs.fail(
+                name,
+                self.version,
+                &format!("{name}.js"),
+                text.unwrap_or(detail),
+            );
+        }
+    }
+
     fn call(&self, call: ScriptCall<'_>) -> Result<(String, usize), ScriptError> {
         let ScriptCall {
             input,
@@ -301,6 +332,7 @@ impl Script for InEngines {
             is_command,
             ..
         } = call;
+        let (name, version) = (self.program.name(), self.version);
         match (self.engines).call(
             &self.program,
             Call {
@@ -310,10 +342,21 @@ impl Script for InEngines {
                 is_command,
             },
         ) {
-            Ok(output) => Ok((output.text, output.engine)),
+            Ok(output) => {
+                if let Some(logs) = &self.logs {
+                    logs.print(name, version, output.printed);
+                }
+                Ok((output.text, output.engine))
+            }
             Err(EngineError::Script(failure)) => {
-                describe_counter!(FAILURES, "Calls into a module that have failed.");
-                counter!(FAILURES, "module" => self.program.name().to_owned()).increment(1);
+                if let Some(logs) = &self.logs {
+                    describe_counter!(FAILURES, "Calls into a module that have failed.");
+                    counter!(FAILURES, "module" => name.to_owned()).increment(1);
+                    let detail = &failure.detail;
+                    let (location, text) = detail.split_once(": ").unwrap_or((name, detail));
+                    logs.print(name, version, failure.printed);
+                    logs.fail(name, version, location, text);
+                }
                 Err(ScriptError::Failed {
                     detail: failure.detail,
                     step: failure.step,

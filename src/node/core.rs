@@ -108,6 +108,7 @@ impl Core {
             backup: None,
             views: ViewsHandle::default(),
             unused_views: None,
+            purge_memory: None,
         };
         core.background
             .extend(phalanx_erasure::start(&extra.erasure, deps));

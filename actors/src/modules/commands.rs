@@ -150,10 +150,12 @@ impl Scripted {
             } else {
                 format!(" at {pointer}")
             };
-            Failure::module_failed(format!(
+            let failure = Failure::module_failed(format!(
                 "{module}.js: the {what} `{name}`{place}: {detail} (in `decide` of {kind}.{})",
                 command.name
-            ))
+            ));
+            self.log_refusal(&failure);
+            failure
         };
         if let Some(Rejection {
             code,
@@ -179,6 +181,7 @@ impl Scripted {
             checked.map_err(|mismatch| violation("event", name, mismatch))?;
         }
         let effects = effects::stored(self.name(), context.aggregate_id, decided.effects);
+        let effects = effects.map_err(|(_, error)| effects::failure(&error));
         Ok(Ok(Decision {
             events: decided
                 .events
@@ -186,7 +189,7 @@ impl Scripted {
                 .map(|it| self.event(it))
                 .collect(),
             outcome: Box::new(Outcome {
-                effects: effects.map_err(|(_, error)| effects::failure(&error))?,
+                effects: effects.inspect_err(|failure| self.log_refusal(failure))?,
                 next: decided.state.map_or(Next::Cached(cached), Next::Json),
             }),
         }))
@@ -204,6 +207,12 @@ impl Scripted {
 }
 
 impl Decider for Scripted {
+    fn log_refusal(&self, failure: &Failure) {
+        if failure.is_of_module() {
+            self.0.code.script.log_refusal(&failure.detail);
+        }
+    }
+
     fn has_command(&self, name: &str) -> bool {
         self.manifest().command(name).is_some()
     }

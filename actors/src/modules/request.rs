@@ -13,18 +13,7 @@ use crate::api::projection::{EventMeta, HandlerError};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::CodecError;
 use crate::format::record::RecordView;
-use crate::replay::fold::LoadError;
-
-/// Marks the text of a [`ScriptError::Unavailable`].
-const UNAVAILABLE: &str = "the module cannot run now";
-
-/// Whether the text of an error comes from a [`ScriptError::Unavailable`], which must never be stored or end
-/// anything for good. Released functions and error types pass on only text.
-#[doc(hidden)]
-#[must_use]
-pub fn is_unavailable(reason: &str) -> bool {
-    reason.contains(UNAVAILABLE)
-}
+use crate::replay::fold::{LoadError, UNAVAILABLE};
 
 /// One version of a module's code.
 pub trait Script: Debug + Send + Sync {
@@ -33,6 +22,9 @@ pub trait Script: Debug + Send + Sync {
     /// # Errors
     /// See [`ScriptError`].
     fn call(&self, call: ScriptCall<'_>) -> Result<(String, usize), ScriptError>;
+
+    /// Logs that the node has refused the result of a call.
+    fn log_refusal(&self, _detail: &str) {}
 }
 
 /// A request to a [`Script`].

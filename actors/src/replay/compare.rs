@@ -106,7 +106,7 @@ impl<'a> Line<'a> {
 impl From<Broken> for Failure {
     fn from(broken: Broken) -> Self {
         let Broken { at, reason } = broken;
-        if crate::modules::is_unavailable(&reason) {
+        if fold::is_unavailable(&reason) {
             return Self::new(FailureKind::NotReady, reason);
         }
         let detail = match at {

@@ -49,12 +49,23 @@ pub enum LoadError {
 #[error("{0}")]
 pub(crate) struct Postponed(pub(crate) String);
 
+/// Marks the text of a `ScriptError::Unavailable`.
+pub(crate) const UNAVAILABLE: &str = "the module cannot run now";
+
+/// Whether the text of an error comes from a `ScriptError::Unavailable`, which must never be stored or end
+/// anything for good. Released functions and error types pass on only text.
+#[doc(hidden)]
+#[must_use]
+pub fn is_unavailable(reason: &str) -> bool {
+    reason.contains(UNAVAILABLE)
+}
+
 impl LoadError {
     /// [`Self::Fold`], unless the reason is that a module's code could not be run.
     #[doc(hidden)]
     #[must_use]
     pub fn of_code(sequence: u64, reason: String) -> Self {
-        match crate::modules::is_unavailable(&reason) {
+        match is_unavailable(&reason) {
             true => JournalError::Io(std::sync::Arc::new(Postponed(reason))).into(),
             false => Self::Fold { sequence, reason },
         }
@@ -243,8 +254,8 @@ pub(crate) async fn replay(
             Ok(Some(folded)) => return Ok((folded, at)),
             Ok(None) => {}
             // Perhaps the snapshot does not fit the code any more; the events decide.
-            Err(error @ LoadError::Fold { .. }) if !error.is_erased() => {
-                tracing::warn!(%stream, %error, "failed to fold events onto a snapshot; replaying from the start");
+            Err(ref error @ LoadError::Fold { sequence, .. }) if !error.is_erased() => {
+                tracing::warn!(%stream, sequence, "failed to fold events onto a snapshot; replaying from the start");
             }
             Err(error) => return Err(error),
         }

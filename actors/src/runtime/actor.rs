@@ -410,7 +410,7 @@ impl AggregateState {
     }
 
     fn quarantine(&mut self, reason: String) {
-        tracing::error!(stream = %self.stream, %reason, "aggregate quarantined");
+        tracing::error!(stream = %self.stream, reason = %self.rules.loggable(&reason), "aggregate quarantined");
         self.shard_term.services().metrics.quarantines.increment(1);
         // It is loaded anew after the idle time, also where somebody asks for it all the time: by passivation,
         // or by the next message where there is always one in flight.

@@ -236,6 +236,13 @@ impl TypeRegistry {
         }
     }
 
+    /// The text of an error of this type's code, as the node's log may have it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn loggable<'a>(&self, aggregate_type: &str, reason: &'a str) -> &'a str {
+        (self.erased(aggregate_type)).map_or(reason, |known| known.rules.loggable(reason))
+    }
+
     /// Whether this build understands a stored stream as the one did that wrote it; `None` when its
     /// type is not registered. Takes as long as replaying it.
     ///

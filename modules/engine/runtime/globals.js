@@ -3,7 +3,8 @@
 
 /**
  * @typedef {object} Host
- * @property {((line: string) => void) | undefined} print
+ * @property {(line: string, level: string, stack: string) => void} print
+ * @property {() => boolean} [isMuted]
  * @property {(url: string, base: string | undefined) => string[] | undefined} parseUrl The values of `URL_PARTS`.
  */
 
@@ -53,18 +54,22 @@ function dateWithoutClock() {
 }
 
 /** @param {Host} host */
-function consoleOf({ print }) {
+function consoleOf({ print, isMuted }) {
   /** @param {unknown} value */
   const shown = (value) => {
     try {
       return typeof value === "object" && !(value instanceof Error) ? JSON.stringify(value) : String(value);
     } catch {
-      return String(value);
+      // `String` may throw too, and printing must not fail a call.
+      return Object.prototype.toString.call(value);
     }
   };
-  /** @param {unknown[]} values */
-  const log = (...values) => print?.(values.map(shown).join(" ").toWellFormed());
-  return Object.fromEntries(["log", "info", "debug", "warn", "error", "trace", "dir", "table"].map((name) => [name, log]));
+  /** @type {(level: string) => (...values: unknown[]) => void} */
+  const printer = (level) => (...values) => {
+    if (!isMuted?.()) print(values.map(shown).join(" ").toWellFormed(), level, String(new Error("here").stack).toWellFormed());
+  };
+  const [debug, info, warn, error] = ["debug", "info", "warn", "error"].map(printer);
+  return { log: info, info, debug, warn, error, trace: debug, dir: info, table: info };
 }
 
 /** @param {Host} host */

@@ -11,8 +11,9 @@ use rquickjs::{
 };
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::console::Console;
 use crate::location::SourceFile;
-use crate::protocol::{Limits, Loaded, ScriptFailure};
+use crate::protocol::{Limits, Loaded, MAX_MESSAGE_CHARS, Printed, ScriptFailure};
 
 /// The files of `runtime/`, each after those that it imports.
 macro_rules! runtime_files {
@@ -39,8 +40,6 @@ const CACHE_SHARE: usize = 4;
 const BATCH_TIME: Duration = Duration::from_millis(10);
 /// A fold may use this many times the heap. Unlike a command, it also holds its first state and later events.
 const LONG_CALL_HEAPS: usize = 3;
-/// A message may quote a whole state.
-const MAX_MESSAGE_CHARS: usize = 1000;
 
 pub(crate) fn cpu_time(clock: ClockId) -> Duration {
     Duration::try_from(clock_gettime(clock)).unwrap_or_default()
@@ -128,6 +127,7 @@ impl Instance {
             file,
             limits,
             budget,
+            console: Rc::default(),
         };
         let (exports, manifest) = context.with(|ctx| {
             let started = start(&ctx, &reporter, source)
@@ -151,9 +151,15 @@ impl Instance {
         Ok((instance, loaded))
     }
 
+    /// What the last call has printed. It may decode the source map, so it is no part of the call's time.
+    pub(crate) fn take_printed(&self) -> Vec<Printed> {
+        self.reporter.console.take(&self.reporter.file)
+    }
+
     pub(crate) fn call(&mut self, input: &str, is_long: bool) -> Result<String, ScriptFailure> {
         let reporter = &self.reporter;
         reporter.budget.begin_call(reporter.limits, is_long);
+        reporter.console.begin_call();
         let heaps = if is_long { LONG_CALL_HEAPS } else { 1 };
         let heap_bytes = reporter.limits.heap_bytes.saturating_mul(heaps);
         self.context.runtime().set_memory_limit(heap_bytes);
@@ -173,8 +179,8 @@ impl Instance {
                 }
                 let step = function("step").and_then(|it| it.call(())).catch(&ctx);
                 let failure = ScriptFailure {
-                    detail,
                     step: step.unwrap_or(0),
+                    ..ScriptFailure::new(detail)
                 };
                 (failure, is_out_of_memory(&error))
             })
@@ -191,12 +197,17 @@ fn start<'js>(ctx: &Ctx<'js>, reporter: &Reporter, source: &str) -> rquickjs::Re
     let (file, limits) = (&*reporter.file.name, reporter.limits);
     let host = Object::new(ctx.clone())?;
     host.set("parseUrl", Function::new(ctx.clone(), parse_url)?)?;
-    if limits.is_development {
-        host.set(
-            "print",
-            Function::new(ctx.clone(), |line: String| eprintln!("{line}"))?,
-        )?;
-    }
+    let console = Rc::clone(&reporter.console);
+    let is_muted = move || !limits.is_development && console.is_muted();
+    host.set("isMuted", Function::new(ctx.clone(), is_muted)?)?;
+    let console = Rc::clone(&reporter.console);
+    let print = move |text: String, level: String, stack: String| {
+        if limits.is_development {
+            eprintln!("{text}");
+        }
+        console.print(&text, level, stack);
+    };
+    host.set("print", Function::new(ctx.clone(), print)?)?;
     let install: Function<'_> = evaluate(ctx, &GLOBALS)?.get("install")?;
     install.call::<_, ()>((host,))?;
     let start: Function<'_> = evaluate(ctx, &RUNTIME)?.get("start")?;
@@ -257,6 +268,7 @@ struct Reporter {
     file: SourceFile,
     limits: Limits,
     budget: Rc<Budget>,
+    console: Rc<Console>,
 }
 
 impl Reporter {

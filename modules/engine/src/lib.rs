@@ -7,6 +7,7 @@
 //! It is a part of the crate `phalanx`, and has no stable API of its own.
 
 mod connection;
+mod console;
 mod instance;
 mod location;
 mod pool;
@@ -14,7 +15,7 @@ mod protocol;
 mod server;
 
 pub use self::pool::{Call, EngineError, Engines, Host, Output, Program};
-pub use self::protocol::{Limits, Loaded, ScriptFailure};
+pub use self::protocol::{Limits, Loaded, Printed, ScriptFailure};
 pub use self::server::serve_parent;
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! Finds the lines of a module's source in a stack trace, through its inline source map if it has one.
 
+use std::cell::{LazyCell, RefCell};
+use std::collections::HashMap;
+
 use sourcemap::DecodedMap;
 
 const INLINE_MAP: &str = "//# sourceMappingURL=data:application/json;";
@@ -8,8 +11,10 @@ const INLINE_MAP: &str = "//# sourceMappingURL=data:application/json;";
 #[derive(Debug)]
 pub(crate) struct SourceFile {
     pub(crate) name: String,
-    /// It is decoded for each error, because it takes more memory than the module itself.
+    /// It is decoded for each new place, because it takes more memory than the module itself.
     map_url: Option<String>,
+    /// The places that were looked up, by line and column.
+    shown: RefCell<HashMap<(u32, u32), String>>,
 }
 
 impl SourceFile {
@@ -18,15 +23,21 @@ impl SourceFile {
             .and_then(|(_, rest)| rest.lines().next()?.split_once("base64,"));
         Self {
             name: format!("{module}.js"),
+            shown: RefCell::default(),
             map_url: base64.map(|(_, map)| format!("data:application/json;base64,{}", map.trim())),
         }
     }
 
     /// The frames within the module as `file:line`, innermost first. Those of libraries come last.
     pub(crate) fn frames(&self, stack: &str) -> Vec<String> {
-        let map = (self.map_url.as_deref()).and_then(|url| sourcemap::decode_data_url(url).ok());
+        let map = LazyCell::new(|| sourcemap::decode_data_url(self.map_url.as_deref()?).ok());
+        let mut shown = self.shown.borrow_mut();
+        let show = |place| {
+            let look_up = || self.show(map.as_ref(), place);
+            shown.entry(place).or_insert_with(look_up).clone()
+        };
         let places = stack.lines().filter_map(|frame| self.place_of(frame));
-        let mut frames: Vec<_> = places.map(|it| self.show(map.as_ref(), it)).collect();
+        let mut frames: Vec<_> = places.map(show).collect();
         frames.sort_by_key(|frame| frame.contains("node_modules/"));
         frames
     }

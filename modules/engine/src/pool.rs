@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use crate::connection::{Connection, SHORT_WAIT, blocking};
-use crate::protocol::{Limits, Loaded, Reply, Request, ScriptFailure};
+use crate::protocol::{Limits, Loaded, Printed, Reply, Request, ScriptFailure};
 
 /// Each waiting call holds a thread, so commands are refused beyond this number.
 const MAX_WAITING: usize = 128;
@@ -79,6 +79,8 @@ pub struct Output {
     pub text: String,
     /// The engine that made it.
     pub engine: usize,
+    /// What it has printed.
+    pub printed: Vec<Printed>,
 }
 
 /// Why a call has no result.
@@ -168,10 +170,11 @@ impl Engines {
         // A call has no side effect. It is repeated once if its engine dies, and a new engine has to load.
         for _ in 0..4 {
             match self.ask(&mut lease, program, &request, call.is_long)? {
-                Some(Reply::Output(text)) => {
+                Some(Reply::Output(text, printed)) => {
                     return Ok(Output {
                         text,
                         engine: lease.index,
+                        printed,
                     });
                 }
                 Some(Reply::Failed(failure)) => return Err(failure.into()),
@@ -196,7 +199,7 @@ impl Engines {
                 match self.ask(lease, program, &request, true)? {
                     Some(Reply::Loaded(loaded)) => return Ok(loaded),
                     Some(Reply::Failed(failure)) => return Err(failure.into()),
-                    Some(Reply::Output(_) | Reply::NotLoaded) => return Err(EngineError::Exited),
+                    Some(Reply::Output(..) | Reply::NotLoaded) => return Err(EngineError::Exited),
                     None => {}
                 }
             }

@@ -13,6 +13,9 @@ pub(crate) const EXIT_CPU_LIMIT: i32 = 70;
 /// Loading a module and folding one event may take this many times as long as another call.
 const LONG_CALL_FACTOR: u32 = 10;
 
+/// A message may quote a whole state.
+pub(crate) const MAX_MESSAGE_CHARS: usize = 1000;
+
 /// What the code of a module may use.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Limits {
@@ -49,7 +52,7 @@ pub(crate) enum Request<'a> {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Loaded(Loaded),
-    Output(String),
+    Output(String, Vec<Printed>),
     NotLoaded,
     Failed(ScriptFailure),
 }
@@ -65,19 +68,36 @@ pub struct Loaded {
     pub heap_bytes: u64,
 }
 
+/// One use of `console`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Printed {
+    /// `debug`, `info`, `warn` or `error`.
+    pub level: String,
+    /// `file:line` in the source.
+    pub location: String,
+    /// Its arguments, shortened.
+    pub text: String,
+}
+
 /// A module's code has thrown, exceeded a limit or broken its contract.
 #[derive(Debug, Clone, Serialize, Deserialize, thiserror::Error)]
 #[error("{detail}")]
 pub struct ScriptFailure {
-    /// What happened, with the file and line where those are known.
+    /// `file:line: what happened`, without the line if that is unknown.
     pub detail: String,
     /// Of a fold: the index of the event.
     pub step: usize,
+    /// What the call had printed.
+    pub printed: Vec<Printed>,
 }
 
 impl ScriptFailure {
     pub(crate) fn new(detail: String) -> Self {
-        Self { detail, step: 0 }
+        Self {
+            detail,
+            step: 0,
+            printed: Vec::new(),
+        }
     }
 }
 

@@ -202,10 +202,14 @@ impl Server {
                 )));
             }
         }
+        let printed = module.instance.take_printed();
         if !module.instance.is_spent {
             self.modules.push(module);
         }
-        output.map(Reply::Output)
+        match output {
+            Ok(text) => Ok(Reply::Output(text, printed)),
+            Err(failure) => Err(ScriptFailure { printed, ..failure }),
+        }
     }
 }
 

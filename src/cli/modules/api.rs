@@ -73,6 +73,12 @@ impl Api<'_> {
         read(|| client::get(self.0, "/v1/modules", REQUEST_TIMEOUT))
     }
 
+    pub(super) fn logs(self, name: &str, after: Option<&str>) -> Result<Vec<u8>, Failure> {
+        let query = after.map(|it| format!("?after={}", utf8_percent_encode(it, ENCODED)));
+        let path = format!("{}/logs{}", path(name), query.unwrap_or_default());
+        read(|| client::get(self.0, &path, REQUEST_TIMEOUT))
+    }
+
     pub(super) fn show(self, name: &str) -> Result<Vec<u8>, Failure> {
         read(|| client::get(self.0, &path(name), REQUEST_TIMEOUT))
     }

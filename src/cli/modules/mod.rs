@@ -6,6 +6,7 @@ pub(super) mod bundle;
 pub(super) mod dev;
 mod esbuild;
 mod imports;
+mod logs;
 mod report;
 mod tool;
 
@@ -109,6 +110,8 @@ pub(crate) struct Arguments {
 enum Command {
     /// List the modules with their active versions and what those define
     List,
+    /// Print a module's console output and failed calls, from all nodes
+    Logs(logs::Logs),
     /// Show one module with its versions, and the background check of its deployment
     Show {
         /// Name of the module
@@ -130,6 +133,7 @@ impl Arguments {
         let connection = &self.connection;
         let api = Api(&connection.node.url);
         match &self.command {
+            Command::Logs(logs) => logs.run(connection),
             Command::List => connection.show(api.list(), Modules::text),
             Command::Show { name } => connection.show(api.show(name), Module::text),
             Command::Activate {
@@ -197,7 +201,7 @@ fn advice(code: &str, url: &str) -> Option<String> {
         "content-too-large" => {
             "import less, or raise `modules.max_source_bytes` on every node.".to_owned()
         }
-        "not-found" => "upgrade the node: its release does not run modules.".to_owned(),
+        "not-found" => "upgrade the node: its release lacks this route.".to_owned(),
         _ => return None,
     })
 }

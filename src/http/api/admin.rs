@@ -4,5 +4,6 @@ pub(crate) mod activity;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod health;
+pub(crate) mod module_logs;
 pub(crate) mod modules;
 pub(crate) mod projections;

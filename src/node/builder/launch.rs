@@ -104,7 +104,7 @@ impl NodeBuilder {
             Arc::clone(&read_side) as Arc<dyn ViewRunner>,
             Arc::clone(&feed),
         ));
-        launch.start_erasure(&backup, &read_side);
+        launch.start_erasure(&backup, &read_side, Arc::clone(&modules));
         launch.keep(members.listen(services));
         let refusals = launch.start_checks(outsiders);
         launch.start_upkeep(prometheus.clone());
@@ -301,8 +301,10 @@ impl<'a> Launch<'a> {
         backup
     }
 
-    fn start_erasure(&mut self, backup: &Arc<Backup>, read_side: &ReadSide) {
+    fn start_erasure(&mut self, backup: &Arc<Backup>, read_side: &ReadSide, modules: Arc<Modules>) {
+        let purge_logs = move |shard, position| modules.purge_logs(shard, position);
         let deps = ErasureDeps {
+            purge_memory: Some(phalanx_erasure::PurgeMemory(Box::new(purge_logs))),
             router: self.core.router.clone(),
             manager: Arc::clone(&self.core.steward),
             journal: self.journal.clone(),

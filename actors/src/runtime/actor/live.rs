@@ -455,8 +455,14 @@ fn checked_effects(
     let types = rules.is_module().then(|| term.services().types()).flatten();
     let effects = match effects {
         effects if let Some(types) = &types => {
+            // A hook that has thrown is logged already.
+            let has_returned = effects.is_ok();
             let list = effects.and_then(|list| deliverable(term, list));
-            Ok(check_targets(types, source, list)?)
+            let checked = check_targets(types, source, list);
+            if has_returned && let Err(failure) = &checked {
+                rules.log_refusal(failure);
+            }
+            Ok(checked?)
         }
         // The node that took a scheduled command had its target's type. This one may not have it yet.
         Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list),

@@ -46,6 +46,17 @@ pub(crate) trait Decider: Rules {
         self.revision().is_some()
     }
 
+    /// Adds a result that the node has refused to a module's own log.
+    fn log_refusal(&self, _failure: &Failure) {}
+
+    /// An error's text as the node's log may have it. A module's may quote personal data, and no purge reaches there.
+    fn loggable<'a>(&self, reason: &'a str) -> &'a str {
+        match self.is_module() {
+            true => "withheld, because a module's text may quote personal data",
+            false => reason,
+        }
+    }
+
     /// The same code with the type's reactors, if it has any.
     fn with_reactors(&self, _types: &TypeRegistry) -> Option<Arc<dyn Decider>> {
         None

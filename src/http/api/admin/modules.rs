@@ -351,7 +351,7 @@ fn refusal(error: DeployError) -> Problem {
     }
 }
 
-fn find(app: &App) -> Result<&Arc<Modules>, Problem> {
+pub(super) fn find(app: &App) -> Result<&Arc<Modules>, Problem> {
     let missing = || Problem::new(Code::NotFound, "this server runs no modules");
     app.modules.as_ref().ok_or_else(missing)
 }
@@ -360,7 +360,7 @@ async fn newest(app: &App) -> Result<Arc<Installed>, Problem> {
     Ok(Box::pin(find(app)?.newest(app.limits.answer_within())).await?)
 }
 
-fn unknown() -> Problem {
+pub(super) fn unknown() -> Problem {
     Problem::new(
         Code::UnknownModule,
         "there is no such module or version; /v1/modules lists them",

@@ -7,6 +7,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
@@ -421,7 +422,8 @@ impl Reader {
         let stream = &record.stream;
         let aggregate = format!("{}/{}", stream.aggregate_type(), stream.id());
         let position = format!("{shard}:{}", record.first_position);
-        phalanx_base::error!(%aggregate, %position, reason, "an event stream ended");
+        let logged = (self.app.router.types()).loggable(stream.aggregate_type(), reason);
+        phalanx_base::error!(%aggregate, %position, reason = logged, "an event stream ended");
         self.ended = true;
         let mut behind = self.seen.clone();
         if let Some(seen) = behind.get_mut(shard) {

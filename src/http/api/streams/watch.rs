@@ -374,7 +374,9 @@ impl Watcher {
             Err(problem) => {
                 let code = problem.code().describe().name;
                 if problem.code() != Code::AggregateErased {
-                    phalanx_base::error!(code, detail = problem.detail(), "a watch ended");
+                    let kind = self.stream.aggregate_type();
+                    let detail = self.app.router.types().loggable(kind, problem.detail());
+                    phalanx_base::error!(code, detail, "a watch ended");
                 }
                 self.ended = true;
                 let mut out = BytesMut::new();

@@ -11,6 +11,7 @@ use crate::runtime::actor::message::Key;
 use crate::runtime::actor::request::{Content, Request};
 use crate::runtime::actor::room::check_room;
 use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::types::decider::Decider;
 
 impl Live {
     /// Runs the aggregate's hook, and drafts the tombstone. The state stays as it is.
@@ -23,7 +24,7 @@ impl Live {
         let context = self.context(stream, term, request);
         let effects = match self.rules.erase(&self.folded.state, &context) {
             Ok(effects) => effects,
-            Err(reason) => return Plan::Answer(refused(stream, request, &reason)),
+            Err(reason) => return Plan::Answer(refused(&*self.rules, stream, request, &reason)),
         };
         let planned = checked_effects(&*self.rules, term, stream, effects).and_then(|effects| {
             let sequence = self.folded.sequence + 1;
@@ -65,9 +66,15 @@ pub(super) fn not_found(key: &Key) -> Answer {
     Refusal::rejection(NOT_FOUND_CODE, "the aggregate has no events").into_answer(0)
 }
 
-fn refused(stream: &StreamName, request: &Request<'_>, reason: &str) -> Answer {
+fn refused(
+    rules: &dyn Decider,
+    stream: &StreamName,
+    request: &Request<'_>,
+    reason: &str,
+) -> Answer {
     // A cascade or a timer usually has no reader for its rejection.
     if request.key.is_of_effect() && !request.dry_run {
+        let reason = rules.loggable(reason);
         tracing::warn!(%stream, reason, "an aggregate refused its erasure by an effect, and stays");
     }
     Refusal::rejection(REFUSED_CODE, reason).into_answer(0)

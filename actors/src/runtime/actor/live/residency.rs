@@ -145,7 +145,9 @@ impl Live {
                 let bytes = term.services().journal.builds().sign(bytes);
                 (term.sequencer()).snapshot_after(self.ticket, stream.clone(), bytes);
             }
-            Err(error) => tracing::warn!(%stream, %error, "failed to write a snapshot"),
+            Err(error) => {
+                tracing::warn!(%stream, error = %self.rules.loggable(&error), "failed to write a snapshot")
+            }
         }
     }
 

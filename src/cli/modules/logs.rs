@@ -1,0 +1,82 @@
+//! `phalanx modules logs`: prints a module's `console` output and failed calls.
+
+use std::io::{self, Write as _};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use phalanx_modules::logs::{ModuleLogEntry, ModuleLogs};
+
+use super::Connection;
+use super::api::Api;
+use crate::cli::client::AskError;
+use crate::cli::{output, settings};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Args)]
+pub(super) struct Logs {
+    /// Name of the module
+    name: String,
+    /// Keep printing new entries
+    #[arg(long, short)]
+    follow: bool,
+}
+
+impl Logs {
+    pub(super) fn run(&self, connection: &Connection) -> ExitCode {
+        let (mut after, mut warned) = (None::<String>, Vec::new());
+        loop {
+            let mut warnings = Vec::new();
+            match Api(&connection.node.url).logs(&self.name, after.as_deref()) {
+                Ok(answer) => {
+                    let logs: ModuleLogs = match serde_json::from_slice(&answer) {
+                        Ok(logs) => logs,
+                        Err(error) => {
+                            return output::failed(&format_args!("unreadable logs: {error}"));
+                        }
+                    };
+                    if logs.truncated {
+                        settings::warn("earlier entries were dropped");
+                    }
+                    let text = match connection.json {
+                        true if after.is_none() || !logs.entries.is_empty() => {
+                            format!("{}\n", String::from_utf8_lossy(&answer))
+                        }
+                        _ => logs.entries.iter().map(line).collect(),
+                    };
+                    if let Err(error) = io::stdout().write_all(text.as_bytes()) {
+                        return output::finish(Err(error));
+                    }
+                    warnings.extend(logs.missing.into_iter().map(|it| it.reason));
+                    after = Some(logs.next_after);
+                }
+                // The node may be restarting.
+                Err(failure)
+                    if after.is_some() && !matches!(failure.last, AskError::Status { .. }) =>
+                {
+                    warnings.push(failure.to_string());
+                }
+                Err(failure) => return connection.show_failure(&failure),
+            }
+            for warning in warnings.iter().filter(|it| !warned.contains(*it)) {
+                settings::warn(&output::printable(&format!(
+                    "entries are missing: {warning}"
+                )));
+            }
+            if !self.follow {
+                return ExitCode::from(u8::from(!warnings.is_empty()));
+            }
+            warned = warnings;
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+fn line(entry: &ModuleLogEntry) -> String {
+    let line = format!(
+        "{:.3} node {} v{} {} {}: {}",
+        entry.time, entry.node, entry.version, entry.level, entry.location, entry.text
+    );
+    output::printable(&line) + "\n"
+}

@@ -1,0 +1,163 @@
+//! What modules have printed on this node, and their failed calls.
+//!
+//! Invariant: the texts may quote personal data, so they stay in memory, and a purge drops them.
+
+use std::collections::{HashMap, VecDeque};
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use phalanx_actors::names::ShardId;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_engine::Printed;
+use serde::{Deserialize, Serialize};
+
+/// Of a module's output, and again of its failures, which no output displaces.
+const RING_BYTES: usize = 128 << 10;
+/// The locations of a module whose failures are counted.
+const MAX_COUNTED: usize = 256;
+const FAILURE: &str = "failure";
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Line {
+    /// Strictly increasing on a node, so it is a cursor that survives a restart.
+    pub(super) time_us: i64,
+    pub(super) version: u64,
+    pub(super) level: String,
+    pub(super) location: String,
+    pub(super) text: String,
+}
+
+impl Line {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.location.len() + self.text.len()
+    }
+}
+
+/// A node's newest lines behind a cursor, oldest first.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Tail {
+    pub(super) lines: Vec<Line>,
+    pub(super) is_truncated: bool,
+    /// Also of a line that was dropped.
+    pub(super) newest_us: i64,
+}
+
+#[derive(Debug, Default)]
+struct Ring {
+    lines: VecDeque<Line>,
+    bytes: usize,
+    /// The time of the newest line that was dropped.
+    dropped_us: i64,
+}
+
+impl Ring {
+    fn shrink_to(&mut self, bytes: usize) {
+        while self.bytes > bytes
+            && let Some(oldest) = self.lines.pop_front()
+        {
+            self.bytes -= oldest.bytes();
+            self.dropped_us = oldest.time_us;
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct ModuleLines {
+    output: Ring,
+    failures: Ring,
+    newest_us: i64,
+    /// Failures by location.
+    counts: HashMap<String, u64>,
+}
+
+impl ModuleLines {
+    fn push(&mut self, version: u64, printed: Printed) {
+        self.newest_us = Timestamp::now().as_microsecond().max(self.newest_us + 1);
+        let line = Line {
+            time_us: self.newest_us,
+            version,
+            level: printed.level,
+            location: printed.location,
+            text: printed.text,
+        };
+        let ring = match line.level == FAILURE {
+            true => &mut self.failures,
+            false => &mut self.output,
+        };
+        ring.bytes += line.bytes();
+        ring.lines.push_back(line);
+        ring.shrink_to(RING_BYTES);
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct LogBuffer {
+    modules: Mutex<HashMap<String, ModuleLines>>,
+    /// The position of each shard's last purge that has dropped the lines.
+    purged: Mutex<HashMap<ShardId, u64>>,
+    throttle: LogThrottle,
+}
+
+impl LogBuffer {
+    pub(crate) fn print(&self, module: &str, version: u64, printed: Vec<Printed>) {
+        if !printed.is_empty() {
+            let mut modules = self.modules.lock();
+            let lines = modules.entry(module.to_owned()).or_default();
+            printed.into_iter().for_each(|it| lines.push(version, it));
+        }
+    }
+
+    pub(crate) fn fail(&self, module: &str, version: u64, location: &str, text: &str) {
+        let failure = Printed {
+            level: FAILURE.to_owned(),
+            location: location.to_owned(),
+            text: text.to_owned(),
+        };
+        let mut modules = self.modules.lock();
+        let lines = modules.entry(module.to_owned()).or_default();
+        lines.push(version, failure);
+        if lines.counts.len() > MAX_COUNTED {
+            lines.counts.clear();
+        }
+        let count = lines.counts.entry(location.to_owned());
+        let count = *count.and_modify(|it| *it += 1).or_insert(1);
+        drop(modules);
+        if self.throttle.is_news(&format!("{module} {location}")) {
+            phalanx_base::warn!(
+                module,
+                line = location,
+                count,
+                "a call into a module failed; see `phalanx modules logs`"
+            );
+        }
+    }
+
+    pub(super) fn tail(&self, module: &str, after_us: i64, limit: usize) -> Tail {
+        let modules = self.modules.lock();
+        let Some(kept) = modules.get(module) else {
+            return Tail::default();
+        };
+        let rings = [&kept.output, &kept.failures];
+        let lines = rings.iter().flat_map(|ring| &ring.lines);
+        let mut lines: Vec<_> = lines.filter(|it| it.time_us > after_us).collect();
+        lines.sort_by_key(|line| line.time_us);
+        let excess = lines.len().saturating_sub(limit);
+        Tail {
+            lines: lines.into_iter().skip(excess).cloned().collect(),
+            newest_us: kept.newest_us,
+            is_truncated: excess > 0 || rings.iter().any(|it| it.dropped_us > after_us),
+        }
+    }
+
+    /// Drops all lines, once for each purge: any of them may quote an erased aggregate.
+    pub(super) fn purge(&self, shard: ShardId, position: u64) {
+        let mut purged = self.purged.lock();
+        if purged.get(&shard) < Some(&position) {
+            purged.insert(shard, position);
+            for lines in self.modules.lock().values_mut() {
+                lines.output.shrink_to(0);
+                lines.failures.shrink_to(0);
+            }
+        }
+    }
+}
