@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 
 import { client, inBrowser } from "./browser.mjs";
 
-const { ask } = client();
+const { ask, command } = client();
 const MARKUP = '<img src=x onerror="document.title=1"><b>seats</b>';
 const FIRST = readFileSync(new URL("../../modules/examples/seats.js", import.meta.url), "utf8");
 const SECOND = `// </pre>${MARKUP}\n${FIRST}`
@@ -13,7 +13,7 @@ const SECOND = `// </pre>${MARKUP}\n${FIRST}`
   .replace("Expire: {", 'Release: { decide: () => [{ type: "Freed" }] },\n        Expire: {');
 const deploy = (source) => ask("PUT", "/v1/modules/seats", source, "text/javascript");
 
-await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tolerating, look }) => {
+await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, confirm, tolerating, look }) => {
   await open("modules");
   await see("No modules");
   await deploy(FIRST);
@@ -65,7 +65,41 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tol
   await see("HOLD_MS", source);
   assert.equal(await source.textContent(), FIRST.trimEnd());
 
-  await ask("POST", "/v1/modules/seats/activate", { version: 1 });
+  await press("Activate version 1");
+  await confirm("Activate");
   await page.getByRole("link", { name: "Version 1 active" }).waitFor();
   assert.equal(await page.locator("main img, main b").count(), 0);
+
+  // A wrong version prints, keeps the rows of a changed view, and is rolled back.
+  const tally = readFileSync(new URL("../api/modules/js/tally.js", import.meta.url), "utf8");
+  const wrong = tally.replace("state.total + data.amount", `(console.error(${JSON.stringify(MARKUP)}), 100)`).replace("?? 0", "?? 1");
+  await ask("PUT", "/v1/modules/tally", tally, "text/javascript");
+  await ask("PUT", "/v1/modules/tally?keep_rows=true", wrong, "text/javascript");
+  await command("tally/a", "Add", { amount: 1 });
+  await open("views");
+  await see("kept rows", card("All views"));
+  await open("modules/tally");
+  await follow("Logs");
+  await see(MARKUP, card("Logs"));
+  await see("tally.js:18", card("Logs"));
+  assert.equal(await page.locator("main img, main b").count(), 0);
+  await look("module-logs");
+  await follow("Versions");
+  await follow("Version 1");
+  await tolerating([409], async () => {
+    await press("Activate version 1");
+    await confirm("Activate");
+    await see("tally/a", page.getByRole("dialog"));
+    await look("module-refold");
+    await confirm("Refold");
+  });
+  await page.getByRole("link", { name: "Version 1 active" }).waitFor();
+  await see("done", card("Check against history"));
+
+  // A real check of so few aggregates ends before the page could show it.
+  const check = { state: "running", percent: 40, aggregates: 480, differing: 1, findings: [`tally/a: ${MARKUP}`], views: ["tally_totals"] };
+  const json = { ...(await ask("GET", "/v1/modules/tally")), check };
+  await page.route("**/v1/modules/tally", (route) => route.fulfill({ json }));
+  for (const text of ["running, 40 %", MARKUP, "tally_totals"]) await see(text, card("Check against history"));
+  await look("module-check");
 });

@@ -34,7 +34,7 @@
  *
  * @typedef {{percent: number, events_left: number, seconds_left: number | null, failure?: string}} Rebuild
  * @typedef {{name: string, description: string, state: string, whole?: boolean, lag: Lag, events_per_second: number, dead_letters: number,
- *   rebuild: Rebuild | null, shards: {shard: number, committed: number, failure?: string}[]}} Projection
+ *   rebuild: Rebuild | null, kept_rows?: boolean, shards: {shard: number, committed: number, failure?: string}[]}} Projection
  * @typedef {{store: {standing: {state: string, reason?: string}} | null, projections: Projection[]}} Projections
  * @typedef {{id: number | string, aggregate_type: string, aggregate_id: string, sequence_number: number,
  *   event_type: string | null, reason: string, attempts: number, parked_at: string, state?: string, provisional?: boolean}} DeadLetter

@@ -1,20 +1,26 @@
-// The deployed modules: what each defines, its versions, and their sources.
+// The deployed modules: what each defines, its check against history, its logs, its versions and their sources.
 
 import { href } from "../app/router.js";
 import { mayOpen, typeNamed, viewNames } from "../app/session.js";
-import { call, path, send } from "../lib/api.js";
+import { ApiError, call, path, post, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { action, confirm } from "../lib/feedback.js";
 import { count } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { badge, card, empty, heading, table, tabs, time } from "../lib/widgets.js";
+import { alarm, badge, card, empty, heading, notice, stats, table, tabs, time } from "../lib/widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Page } from "../lib/types.js" */
+/** @import { Page, Tone } from "../lib/types.js" */
 /**
  * @typedef {{name: string, version: number, sha256: string, description: string | null, deployed_at: string,
- *   deployed_by: string | null, aggregates: string[], views: string[], publications: string[], versions: number[]}} Module
+ *   deployed_by: string | null, aggregates: string[], views: string[], publications: string[], versions: number[], check?: Check}} Module
+ * @typedef {{state: string, percent: number, aggregates: number, differing: number, findings: string[], views: string[]}} Check
+ * @typedef {{time: string, node: number, version: number, level: string, location: string, text: string}} LogEntry
  */
 
+const LOG_ENTRIES = 100;
+/** @type {Record<string, Tone>} */
+const TONES = { done: "good", unknown: "warn", warn: "warn", error: "bad", failure: "bad" };
 const SOURCE_MAP = /^(\/\/# sourceMappingURL=data:)[^\n]*/m;
 
 /** @param {string[]} names @param {(name: string) => string | false | undefined} addressOf */
@@ -56,6 +62,44 @@ function listing(source) {
   return h("div", { class: "source" }, h("pre", { class: "quiet", "aria-hidden": "true" }, numbers), h("pre", { tabindex: 0 }, text));
 }
 
+/** @param {Check} check */
+function checkCard({ state, percent, aggregates, differing, findings, views }) {
+  const isRunning = state === "running";
+  return card("Check against history", badge(TONES[state] ?? "info", isRunning ? `running, ${Math.floor(percent)} %` : state),
+    stats([["Aggregates replayed", aggregates], ["Aggregates that differ", alarm(differing)],
+      ["Views that differ", views.length && links(views, (name) => viewNames().includes(name) && href(["views", name]))]]),
+    isRunning && h("progress", { max: 100, value: percent, "aria-label": "Check" }),
+    findings.length > 0 && table(["Finding"], findings.map((text) => [h("span", { class: "reason" }, text)])));
+}
+
+/** All entries are read each time, so that a purge also empties the page. @param {string} name */
+async function logs(name) {
+  /** @type {{entries: LogEntry[], truncated: boolean, missing: {reason: string}[]}} */
+  const { entries, truncated, missing } = await call(path`/v1/modules/${name}/logs?limit=${LOG_ENTRIES}`);
+  const rows = entries.toReversed().map((one) => [time(one.time), one.node, one.version, badge(TONES[one.level] ?? "info", one.level),
+    h("code", { class: "reason" }, one.location), h("span", { class: "reason" }, one.text)]);
+  return card("Logs", truncated ? "newest first; earlier entries are left out" : "newest first",
+    missing.map(({ reason }) => notice("warn", `Entries are missing: ${reason}.`)),
+    rows.length ? table(["Time", "Node", "Version", "Level", "Line", "Text"], rows) : empty("No entries", "Console output and failed calls appear here."));
+}
+
+/** @param {string} name @param {number} version */
+function activation(name, version) {
+  const target = path`/v1/modules/${name}/activate`;
+  const ask = { title: `Activate version ${version} of ${name}?`, text: "It is checked like a deployment, and then decides every command.", verb: "Activate" };
+  return action(`Activate version ${version}`, async () => {
+    try {
+      await post(target, { version });
+    } catch (error) {
+      if (!(error instanceof ApiError && error.status === 409 && error.message.includes("--refold"))) throw error;
+      const text = h("span", { class: "reason" }, `Refolding replaces the present states with those that version ${version} gives for the stored events.\n\n${error.problem.detail}`);
+      if (!(await confirm({ title: `Refold the aggregates of ${name}?`, text, verb: "Refold" }))) throw error;
+      await post(`${target}?refold=true`, { version });
+    }
+    return `Version ${version} of ${name} is active.`;
+  }, { ask });
+}
+
 /** @param {string} name @param {Page} page */
 function details(name, { query, signal }) {
   const target = path`/v1/modules/${name}`;
@@ -74,7 +118,8 @@ function details(name, { query, signal }) {
       card("Active version", `version ${module.version}`,
         h("div", { class: "reason" }, module.description || null),
         h("dl", { class: "fields" }, facts.map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, h("div", {}, value)))))),
-      card("Source", count(module.versions.length, "version"),
+      module.check && checkCard(module.check),
+      card("Source", [count(module.versions.length, "version"), Number(version) !== module.version && activation(name, Number(version))],
         tabs(module.versions.toReversed().map((one) => [
           [`Version ${one}`, one === module.version && [" ", badge("good", "active")]],
           href(["modules", name], { version: one }), String(one) === version])),
@@ -85,7 +130,14 @@ function details(name, { query, signal }) {
 
 /** @param {Page} page */
 export function modulesView(page) {
-  const [name] = page.path;
-  if (name) return [heading([h("a", { href: href(["modules"]) }, "Modules"), " / ", name]), details(name, page)];
+  const [name, part] = page.path;
+  if (name) {
+    const showsLogs = part === "logs";
+    return [
+      heading([h("a", { href: href(["modules"]) }, "Modules"), " / ", name]),
+      tabs([["Versions", href(["modules", name]), !showsLogs], ["Logs", href(["modules", name, "logs"]), showsLogs]]),
+      showsLogs ? live(page.signal, () => logs(name)).element : details(name, page),
+    ];
+  }
   return [heading("Modules", "Aggregates, views and publications in JavaScript."), card("All modules", null, live(page.signal, list).element)];
 }

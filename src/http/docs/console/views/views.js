@@ -35,7 +35,7 @@ async function list() {
   /** @type {Projections} */
   const { projections } = await call("/v1/projections");
   return table(["View", "State", "Lag", "Events/s", "Dead letters"], projections.map((one) => [
-    title(one.name), stateBadge(one), lag(one.lag), compact(one.events_per_second), alarm(one.dead_letters)]));
+    title(one.name), [stateBadge(one), one.kept_rows && [" ", badge("warn", "kept rows")]], lag(one.lag), compact(one.events_per_second), alarm(one.dead_letters)]));
 }
 
 /** @param {string} target The path of the projection. @param {number} node @param {string} verb */
@@ -72,6 +72,7 @@ async function operations(name) {
     stats([["State", stateBadge(projection)], ["Lag", lag(projection.lag)], ["Events/s", compact(projection.events_per_second)], ["Dead letters", alarm(projection.dead_letters)]]),
     rebuild && h("div", {}, h("progress", { max: 100, value: rebuild.percent, "aria-label": "Rebuild" }),
       h("small", {}, `${count(rebuild.events_left, "event")} left`, rebuild.seconds_left !== null && `, about ${duration(rebuild.seconds_left)}`)),
+    projection.kept_rows && notice("warn", "A deployment has kept rows that earlier code wrote. They may differ from a replay until the view is rebuilt."),
     [...failures].map((reason) => notice("bad", reason))),
     deadLetters(target, letters.dead_letters, projection.dead_letters, (verb) => attemptAll(target, node, verb)),
   ];
