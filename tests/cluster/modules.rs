@@ -2,6 +2,7 @@
 //! skips an event for lack of its code.
 
 mod deployments;
+mod logs;
 mod members;
 mod overtaken;
 mod typescript;

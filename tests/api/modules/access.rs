@@ -109,6 +109,18 @@ fn deploying_needs_its_permission_and_is_audited_and_roles_cover_types_that_come
             allowed("its rollback", "deployer", activate("tally", 1), 200),
             allowed("only its own", "deployer", together("", &["tally"]), 200),
             forbidden("the source", "ada", source()),
+            forbidden("the logs", "ops", Request::get("/v1/modules/tally/logs")),
+            forbidden(
+                "other logs",
+                "deployer",
+                Request::get("/v1/modules/script/logs"),
+            ),
+            allowed(
+                "its logs",
+                "deployer",
+                Request::get("/v1/modules/tally/logs"),
+                200,
+            ),
             allowed("its source", "deployer", source(), 200),
             allowed("everything", "root", put("script", fixture("script")), 201),
             forbidden(

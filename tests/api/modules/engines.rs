@@ -21,7 +21,7 @@ fn parent_of(process: i32) -> Option<u32> {
 }
 
 /// The running children of a node.
-fn engines(node: &Node) -> Vec<i32> {
+pub(super) fn engines(node: &Node) -> Vec<i32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let processes = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     processes
