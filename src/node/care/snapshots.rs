@@ -69,7 +69,7 @@ impl Snapshotter {
 
     /// Works until it is dropped.
     pub(crate) async fn run(mut self) {
-        self.model.types().shapes().released().await;
+        self.model.compiled_types().shapes().released().await;
         let revisions = Arc::clone(self.model.revisions());
         let (mut sweep, mut needs_sweep, mut revision) = (None, true, revisions.number());
         let mut needs_sample = self.journal.builds().history().len() > 1;

@@ -422,7 +422,7 @@ impl Reader {
         let stream = &record.stream;
         let aggregate = format!("{}/{}", stream.aggregate_type(), stream.id());
         let position = format!("{shard}:{}", record.first_position);
-        let logged = (self.app.router.types()).loggable(stream.aggregate_type(), reason);
+        let logged = (self.app.router.current_types()).loggable(stream.aggregate_type(), reason);
         phalanx_base::error!(%aggregate, %position, reason = logged, "an event stream ended");
         self.ended = true;
         let mut behind = self.seen.clone();

@@ -375,7 +375,11 @@ impl Watcher {
                 let code = problem.code().describe().name;
                 if problem.code() != Code::AggregateErased {
                     let kind = self.stream.aggregate_type();
-                    let detail = self.app.router.types().loggable(kind, problem.detail());
+                    let detail = self
+                        .app
+                        .router
+                        .current_types()
+                        .loggable(kind, problem.detail());
                     phalanx_base::error!(code, detail, "a watch ended");
                 }
                 self.ended = true;
