@@ -110,10 +110,9 @@ fn a_new_leader_retries_what_replaced_code_has_parked() {
     deploy(&cluster, 1, "tally", &tally("tally", 1, broken));
     (0..SHARDS).for_each(|shard| cluster.transfer(shard, 3));
     subscribe(&cluster, "tally");
-    cluster.store_at(
-        1,
-        &Request::command("tally", "b", "Add?delay=1s", r#"{"amount": 0}"#).key("b"),
-    );
+    let schedule = Request::command("tally", "b", "Add?delay=1s", r#"{"amount": 0}"#).key("b");
+    let scheduled = cluster.anywhere().send_until_answered(&schedule);
+    assert_eq!(scheduled.status, 202, "{}", scheduled.text());
     wait::until("both are parked", SOON, || {
         let effects = get(&cluster, 1, "/v1/effects")["totals"].take();
         let subscription = get(&cluster, 1, "/v1/subscriptions/tally");
