@@ -141,7 +141,7 @@ fn the_log_of_the_node_quotes_no_error_of_a_replay() {
     site.deploy("tally", &tally("tally", THROWING));
     let refused = site.answer(&command("tally/a", "Remind", json!({})));
     assert_problem(&refused, 500, "aggregate-quarantined");
-    let mut stream = Stream::open(site.node.address, "/v1/events?from=start", None);
+    let mut stream = Stream::open(site.node.address, "/v1/events?after=start", None);
     assert!(stream.told().data.contains("secret"));
     site.node.stop();
     let log = site.node.log();

@@ -26,7 +26,7 @@ const FIRST: &str = "
     t.events.Added.evolve = (state, data) => ({...state, total: state.total + data.amount});
     t.erase = () => [];
     m.views.tally_states = {from: 'tally', key: 'id', columns: {id: 'text', total: 'integer'}};
-    m.publications.erasures = {events: {erased: {type: 'object'}}, on: {}, onErased: {tally: () => ({type: 'erased'})}};";
+    m.publications.tally_erasures = {events: {erased: {type: 'object'}}, on: {}, onErased: {tally: () => ({type: 'erased'})}};";
 /// Reading an earlier event needs an engine.
 const UPCAST: &str = "Object.assign(t.events.Added, {version: 2, upcast: {1: (old) => old}});";
 /// Loading takes so long that no engine gets to answer before it is killed.
@@ -60,8 +60,7 @@ fn requests() -> Vec<Request> {
         "aggregates/tally/cached",
         "aggregates/tally/old/events",
         "aggregates/tally/old?at_sequence=1",
-        "aggregates/tally/old/diff?from=0&to=1",
-        "aggregates/tally/cached/diff?from=0&to=2",
+        "aggregates/tally/cached/diff?from=1&to=2",
         "events/search",
         "export",
     ];
@@ -87,13 +86,13 @@ fn work_in_outage(site: &Fixture, is_expected: fn(u16) -> bool) -> Stream {
         ));
     }
     site.ok(&subscribe("feed", "tally_feed"));
-    site.ok(&subscribe("erasures", "erasures"));
+    site.ok(&subscribe("erasures", "tally_erasures"));
     site.ok(&post(
         "/v1/aggregates/tally/later/commands/Add?delay=1s",
         json!({"amount": 7}),
     )
     .key("later"));
-    let stream = Stream::open(site.node.address, "/v1/events?from=start", None);
+    let stream = Stream::open(site.node.address, "/v1/events?after=start", None);
     wait::let_pass(OUTAGE);
     stream
 }

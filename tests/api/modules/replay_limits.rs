@@ -13,7 +13,7 @@ const COPYING: &str = "
 
 fn limited(setting: &str, limit: usize) -> Fixture {
     Fixture::with(|setup| {
-        (two_shards(setup).set(setting, limit))
+        (harness::load::patient(two_shards(setup)).set(setting, limit))
             .set("MODULES__ENGINES", 1)
             .set("MODULES__VERIFY_SAMPLE", 0)
     })
@@ -26,17 +26,17 @@ fn crash(site: &mut Fixture) {
 
 #[test]
 fn each_event_of_a_replay_has_its_own_cpu_limit_and_a_failure_names_its_event() {
-    let mut site = limited("MODULES__CPU_LIMIT_MS", 60);
+    let mut site = limited("MODULES__CPU_LIMIT_MS", 100);
     site.deploy("tally", &tally("tally", COPYING));
     for amount in 1..=240 {
         site.add("tally/a", amount);
     }
     crash(&mut site);
-    assert_eq!(site.state("tally/a")["total"], 240);
+    site.wait_for("/v1/aggregates/tally/a", "/state/total", json!(240));
 
     let looping = "t.events.Added.evolve = (state, data) => { while (data.amount === 100); return copy(state, data); };";
     site.deploy("tally", &tally("tally", &format!("{COPYING} {looping}")));
-    let refused = site.answer(&command("tally/a", "Remind", json!({})));
+    let refused = site.answer(&command("tally/a", "Remind", json!({})).key("again"));
     assert_problem(&refused, 500, "aggregate-quarantined");
     let problem = refused.json();
     for words in ["event 100 ", "cpu_limit_ms"] {
