@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -299,11 +300,18 @@ impl SupervisorState {
             .running
             .extract_if(|_, it| is_left(it.job.build.id))
             .collect();
-        // Each finishes the batch that it is at. An error means that it has ended already.
+        let set_stopping = |is_stopping| {
+            for (_, it) in &left {
+                (it.job.build.is_stopping).store(is_stopping, Ordering::Relaxed);
+            }
+        };
+        set_stopping(true);
+        // Each stores or gives up the batch that it is at. An error means that it has ended already.
         let _ended = join_all(
             left.iter()
                 .map(|(_, it)| it.actor.stop_and_wait(None, None)),
         )
         .await;
+        set_stopping(false);
     }
 }

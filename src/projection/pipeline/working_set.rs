@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use phalanx_actors::names::StreamName;
@@ -165,6 +166,9 @@ impl WorkingSet {
             }
             let slice;
             match &turn {
+                Some(_) if self.build.is_stopping.load(Ordering::Relaxed) => {
+                    return Err(ProjectorError::NotRunning);
+                }
                 Some(turn) => (job, slice) = turn.run(job).await,
                 None => slice = job.run(Instant::now() + QUICK_TIME),
             }
@@ -200,12 +204,7 @@ impl WorkingSet {
         streams: impl Iterator<Item = &StreamName>,
     ) -> Outcome<HashSet<StreamName>> {
         let mut parked = HashSet::new();
-        if self
-            .build
-            .letters
-            .load(std::sync::atomic::Ordering::Relaxed)
-            > 0
-        {
+        if self.build.letters.load(Ordering::Relaxed) > 0 {
             let streams = streams.cloned().collect();
             parked = (self
                 .context

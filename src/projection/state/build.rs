@@ -57,6 +57,8 @@ pub(crate) struct Build {
     pub(crate) beside: AtomicBool,
     /// See [`Build::is_rebuild`].
     pub(crate) rebuild: AtomicBool,
+    /// Its projectors are being stopped, and give up a batch whose handlers are slow.
+    pub(crate) is_stopping: AtomicBool,
 }
 
 /// The events that a build lacks because the program that met them was too old to read them.
@@ -117,6 +119,7 @@ impl Build {
             candidates: Mutex::default(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
         }
     }
 

@@ -325,7 +325,7 @@ fn a_previews_digest_depends_on_its_rows_and_letters_alone() {
     assert_eq!(previewed(&both, 1).bytes(), previewed(&reversed, 2).bytes());
     assert_ne!(digest(&both), digest(&both[..1]));
     // Stores keep digests across releases.
-    assert_eq!(digest(&both), 0);
+    assert_eq!(digest(&both), 0xb13d_1d4c_17da_992d);
 
     let refused = [
         a,
