@@ -126,13 +126,27 @@ pub(super) fn of_events(
 }
 
 /// The events of other code that a module has handlers for, with the versions that they have in `types`.
-pub(super) fn reads(manifest: &Manifest, types: &TypeRegistry) -> BTreeMap<String, u16> {
+/// A new event has the version that a module of the same deployment gives it.
+pub(super) fn reads(
+    manifest: &Manifest,
+    types: &TypeRegistry,
+    deployed: &[Manifest],
+) -> BTreeMap<String, u16> {
+    let version = move |kind: &str, event: &str| match types.event_version(kind, event) {
+        0 => deployed
+            .iter()
+            .filter_map(|it| it.aggregate(kind))
+            .flat_map(|it| &it.events)
+            .find(|it| it.name == event)
+            .map_or(0, |it| it.version),
+        current => current,
+    };
     let sources = manifest.readers().flat_map(|(_, reader)| &reader.sources);
     let outside = sources.filter(|source| manifest.aggregate(&source.name).is_none());
     let versions = outside.flat_map(|Source { name, events, .. }| {
         events
             .iter()
-            .map(move |event| (format!("{name}/{event}"), types.event_version(name, event)))
+            .map(move |event| (format!("{name}/{event}"), version(name, event)))
     });
     versions.collect()
 }
@@ -145,7 +159,7 @@ pub(super) fn of_readers(next: &Installed, types: &TypeRegistry) -> Vec<Reason> 
         let (Some(module), Some(version)) = (next.module(name), entry.active()) else {
             continue;
         };
-        for (read, current) in reads(module.manifest(), types) {
+        for (read, current) in reads(module.manifest(), types, &[]) {
             let (kind, event) = read.split_once('/').unwrap_or_default();
             let accepted = (module
                 .manifest()

@@ -181,16 +181,17 @@ impl Loader {
         types: Option<&TypeRegistry>,
     ) -> Result<(Index, Texts), LoadError> {
         let (mut modules, mut texts) = (Vec::new(), Texts::new());
-        for new in versions {
-            let manifest: Manifest = serde_json::from_str(&new.manifest)?;
+        let manifests = versions.iter().map(|it| serde_json::from_str(&it.manifest));
+        let manifests: Vec<Manifest> = manifests.collect::<Result<_, _>>()?;
+        let reads_of = |it| types.map(|types| compatibility::reads(it, types, &manifests));
+        let reads: Vec<_> = manifests.iter().map(reads_of).collect();
+        for ((new, manifest), reads) in versions.iter().zip(manifests).zip(reads) {
             let version = Version {
                 sha256: add_text(&mut texts, Arc::clone(&new.source)),
                 manifest: add_text(&mut texts, Arc::clone(&new.manifest)),
                 deployed_at: Timestamp::now(),
                 deployed_by: new.principal.clone(),
-                reads: types
-                    .map(|types| compatibility::reads(&manifest, types))
-                    .unwrap_or_default(),
+                reads: reads.unwrap_or_default(),
                 activated: None,
             };
             modules.push(Activated {
