@@ -3,30 +3,17 @@
 use std::fs;
 use std::process::Command;
 
+use harness::engines::parent_of;
 use harness::node::{Node, binary};
 use harness::{temp_dir, wait};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::{Modules as _, SOON, fixture, two_shards};
 use crate::cases::Fixture;
 
-/// The parent of a process that has not ended.
-fn parent_of(process: i32) -> Option<u32> {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // `pid (name) state parent ...`
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    fields.next().filter(|state| *state != "Z")?;
-    fields.next()?.parse().ok()
-}
-
 /// The running children of a node.
 pub(super) fn engines(node: &Node) -> Vec<i32> {
-    let entries = fs::read_dir("/proc").unwrap().flatten();
-    let processes = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    processes
-        .filter(|it| parent_of(*it) == Some(node.process()))
-        .collect()
+    harness::engines::of(node.process())
 }
 
 fn wait_ended(engines: &[i32]) {
@@ -40,11 +27,8 @@ fn wait_ended(engines: &[i32]) {
 
 /// Kills the children of a node, which has at least one.
 pub(super) fn kill_engines(node: &Node) {
-    let engines = engines(node);
+    let engines = harness::engines::kill(node.process());
     assert!(!engines.is_empty(), "the node has no engine");
-    for engine in &engines {
-        kill_process(Pid::from_raw(*engine).unwrap(), Signal::KILL).unwrap();
-    }
     wait_ended(&engines);
 }
 

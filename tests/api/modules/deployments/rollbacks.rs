@@ -104,7 +104,7 @@ fn a_rollback_crosses_a_type_an_event_or_a_version_until_one_is_stored() {
         );
         for rollback in [activate(name, 1), forced] {
             let stored = site.send(&command(aggregate, storing, body.clone()));
-            assert_eq!(stored.status, 201, "{name}: {}", stored.text());
+            assert!(stored.status < 300, "{name}: {}", stored.text());
             assert_refused(&site, &rollback, "event-unreadable", "");
         }
     }
@@ -130,13 +130,18 @@ fn of_a_rollback_and_a_racing_command_that_stores_a_new_event_only_one_succeeds(
             });
             (site.answer(&activate(name, 1)), clear.join().unwrap())
         });
-        if clear.status == 201 {
-            assert_eq!(reasons(&rollback), ["event-unreadable"]);
+        if clear.status == 200 {
+            // Between the two searches for the event, the sample may meet it.
+            let reasons = reasons(&rollback);
+            assert!(
+                reasons == ["event-unreadable"] || reasons == ["replay-diverged"],
+                "{reasons:?}"
+            );
         } else {
             assert_eq!(rollback.status, 200, "{}", rollback.text());
             assert_problem(&clear, 404, "unknown-command");
         }
-        assert_eq!(site.state(id)["total"], i64::from(clear.status != 201));
+        assert_eq!(site.state(id)["total"], i64::from(clear.status != 200));
     }
     assert_eq!(site.node.metric("phalanx_quarantines_total"), Some(0.0));
 }

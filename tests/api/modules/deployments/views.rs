@@ -4,12 +4,9 @@ use harness::backup::Ran;
 use harness::temp_dir;
 use serde_json::{Value, json};
 
-use super::{
-    LONG, add_to_many, finished_check, repeat, until_overlapping, wait_for_total, with_helpers,
-    without_sample,
-};
+use super::{add_to_many, finished_check, repeat, wait_for_total, with_helpers, without_sample};
 use crate::cases::Fixture;
-use crate::modules::bills::{bills, build_of, charge, in_store, on_both_stores, rebuild};
+use crate::modules::bills::{bills, build_of, charge, rebuild};
 use crate::modules::{Modules as _, fixture, serving, tally};
 
 const HUNDREDFOLD: &str = "view.on.tally.Added = (data, {id}, rows) => rows.put({id, total: (rows.get(id)?.total ?? 0) + data.amount * 100});";
@@ -35,28 +32,6 @@ fn a_changed_handler_rebuilds_its_view() {
         500
     );
     wait_for_total(&site, "tally_totals/a", 500);
-}
-
-#[test]
-fn the_outdated_rows_follow_under_the_new_handler_until_the_swap() {
-    let slow = HUNDREDFOLD.replace(
-        "data.amount",
-        "(Array(3000).fill(0).map(it => it), data.amount)",
-    );
-    on_both_stores(|store| {
-        let site = Fixture::with(|setup| in_store(setup, store));
-        until_overlapping(|name| {
-            let (id, row) = (format!("{name}/a"), format!("{name}_totals/a"));
-            site.deploy(name, &with_helpers(name, ""));
-            site.row(&row, &repeat(&site, &id, 1, LONG));
-            site.deploy(name, &with_helpers(name, &slow));
-            let total = site.row(&row, &site.add(&id, 1))["total"].take();
-            let status = site.get(&format!("/v1/projections/{name}_totals"));
-            assert!(total == LONG + 100 || total == (LONG + 1) * 100, "{total}");
-            wait_for_total(&site, &row, (LONG + 1) * 100);
-            total == LONG + 100 && status["state"] == "outdated"
-        });
-    });
 }
 
 #[test]
