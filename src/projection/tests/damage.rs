@@ -368,11 +368,13 @@ async fn it_is_put_off_while_it_holds_up_the_log_and_takes_place_afterwards() {
         world.open(&format!("a-{n}"), "ada", "EUR");
     }
     let projections = world.start(&registry()).await;
-    projections
-        .views()
-        .list("accounts", &[], &world.now())
-        .await
-        .unwrap();
+    for view in ["accounts", "account_totals"] {
+        projections
+            .views()
+            .list(view, &[], &world.now())
+            .await
+            .unwrap();
+    }
     let path = world.options().path;
     assert_eq!(scrub(&path).await.unwrap(), Some(20 + 20 + 1 + 20));
     // Somebody who reads keeps the log from beginning anew, so each commit makes it longer.
