@@ -159,7 +159,7 @@ fn under_load<T: Send>(site: &Fixture, kind: &str, work: impl FnOnce() -> T + Se
                 while !is_over.load(Relaxed) {
                     let id = format!("{kind}/{:04}", rand::random_range(0..1000));
                     let answer = http.send(&command(&id, "Add", json!({"amount": 1})));
-                    let counter = if answer.status == 201 {
+                    let counter = if matches!(answer.status, 200 | 201) {
                         &stored
                     } else {
                         &failed
