@@ -12,4 +12,6 @@ pub mod refresh;
 pub(crate) mod rules;
 pub(crate) mod snapshots;
 pub(crate) mod states;
+#[doc(hidden)]
+pub mod unverified;
 pub mod verify;

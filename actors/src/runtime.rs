@@ -20,5 +20,3 @@ mod state_cache;
 pub mod tasks;
 pub mod transaction;
 pub mod types;
-#[doc(hidden)]
-pub mod unverified;

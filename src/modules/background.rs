@@ -270,6 +270,14 @@ impl Modules {
         self.spread(index.revision).await.map(drop)
     }
 
+    /// Whether the check of the installed modules has ended.
+    pub async fn is_checked(&self) -> Result<bool, Failure> {
+        let active = self
+            .reach(self.model.revisions().number(), STATUS_TIMEOUT)
+            .await?;
+        Ok(self.unchecked(&active, STATUS_TIMEOUT).await?.0.is_empty())
+    }
+
     /// How far the check of a module's active version is.
     pub async fn check_status(&self, active: &Installed, module: &str) -> CheckStatus {
         let Ok((baselines, mut reports)) = self.unchecked(active, STATUS_TIMEOUT).await else {

@@ -90,10 +90,17 @@ pub(super) fn of_events(
                 );
                 continue;
             };
-            if new.version > version
-                || new.is_retired
-                || old.is_retired
-                || schemas::widens(&old.schema, &new.schema)
+            if new.version > version || new.is_retired || old.is_retired || old.schema == new.schema
+            {
+                continue;
+            }
+            // A field that comes back must fit the values that it once had.
+            let widens = schemas::widens(&old.schema, &new.schema);
+            if widens
+                && !active
+                    .index
+                    .narrowed
+                    .contains(&(kind.clone(), name.clone()))
             {
                 continue;
             }
@@ -105,7 +112,7 @@ pub(super) fn of_events(
                 counts_loss,
             };
             match (
-                schemas::difference(&old.schema, &new.schema),
+                schemas::difference(&old.schema, &new.schema).filter(|_| !widens),
                 is_rollback(module),
             ) {
                 (Some(what), false) => reasons.push(changed(format!("{event}: {what}; {remedy}"))),
@@ -115,7 +122,7 @@ pub(super) fn of_events(
                 (None, false) if !accepts_loss => refuse_if_stored(
                     misfit(true),
                     changed(format!(
-                        "{event} would lose stored values; {remedy}, or deploy with `--accept-loss` (`?accept_loss=true`)"
+                        "{event} would lose or misread stored values; {remedy}, or deploy with `--accept-loss` (`?accept_loss=true`)"
                     )),
                 ),
                 (None, _) => {}
@@ -301,29 +308,40 @@ fn senders<'a>(next: &'a Installed, kind: &str, command: &str) -> impl Iterator<
     })
 }
 
+/// The events that get another schema within one version, each after its type.
+fn edited_events<'a>(
+    active: &'a Installed,
+    next: &'a Installed,
+) -> impl Iterator<Item = (&'a String, &'a Variant, &'a Variant)> {
+    active.aggregates().flat_map(move |(_, before)| {
+        before.events.iter().filter_map(move |old| {
+            let new = next.aggregate(&before.name)?.1.event(&old.name)?;
+            let is_edited =
+                old.version == new.version && !new.is_retired && old.schema != new.schema;
+            is_edited.then_some((&before.name, old, new))
+        })
+    })
+}
+
+/// The events whose new schemas describe less, by type and name.
+pub(super) fn narrowed(active: &Installed, next: &Installed) -> Vec<(String, String)> {
+    let narrowed = edited_events(active, next)
+        .filter(|(_, old, new)| !schemas::widens(&old.schema, &new.schema));
+    narrowed
+        .map(|(kind, old, _)| (kind.clone(), old.name.clone()))
+        .collect()
+}
+
 /// Stored events may hold a value that their enum no longer has.
 fn lost_values(active: &Installed, next: &Installed) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (
-        _,
-        AggregateManifest {
-            name: kind, events, ..
-        },
-    ) in active.aggregates()
-    {
-        for old in events {
-            if let Some(new) = next.aggregate(kind).and_then(|(_, it)| it.event(&old.name))
-                && old.version == new.version
-                && !new.is_retired
-                && old.schema != new.schema
-                && let Some(what) = schemas::lost_value(&old.schema, &new.schema)
-            {
-                warnings.push(format!(
-                    "the event `{}` of `{kind}` no longer has {what}, which stored events may hold; if that was renamed, \
-                     give the event `version: {}` and an `upcast`",
-old.name, old.version + 1));
-            }
-        }
-    }
-    warnings
+    let warnings = edited_events(active, next).filter_map(|(kind, old, new)| {
+        let what = schemas::lost_value(&old.schema, &new.schema)?;
+        Some(format!(
+            "the event `{}` of `{kind}` no longer has {what}, which stored events may hold; if that was renamed, \
+             give the event `version: {}` and an `upcast`",
+            old.name,
+            old.version + 1
+        ))
+    });
+    warnings.collect()
 }

@@ -82,7 +82,8 @@ pub struct Deployed {
     /// Aggregates that the check has replayed.
     sampled: u64,
     /// The views that are built again. The background check may add others.
-    #[schemars(default)]
+    // Optional for generated clients, which may talk to release 0.3.0.
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
     rebuilds: Vec<String>,
     warnings: Vec<String>,
     /// Whether this request has stored it.
@@ -286,7 +287,7 @@ impl Modules {
             entry.refold();
         }
         let next = self.loader.load_index(&index, texts, before)?;
-        let unreadable = self.check(before, &next, versions, options, outbox).await?;
+        let mut unreadable = self.check(before, &next, versions, options, outbox).await?;
         let is_built = |index: &Index, view: &str| {
             index.view_version(view).version == before.index.view_version(view).version
         };
@@ -313,11 +314,19 @@ impl Modules {
         let found = self
             .try_on_shards(&versions[0].name, before, &tried)
             .await?;
+        if !found.reasons.is_empty() {
+            // An event that was stored since the search is the better explanation.
+            let hits = unreadable.search.run().await?;
+            refuse(unreadable.reasons(&hits))?;
+        }
         refuse(found.reasons)?;
         outdate(&mut index, found.views, options.keep_rows);
         let (baselines, unchecked) = self.baselines(before, &tried, options.keep_rows).await?;
         outdate(&mut index, unchecked, options.keep_rows);
         index.baselines = baselines;
+        index
+            .narrowed
+            .extend(compatibility::narrowed(before, &next));
 
         let mut texts = next.texts_beyond(before);
         texts.remove(&next.sha256);
@@ -412,16 +421,28 @@ fn refuse_if_overtaken(
     arrival: u64,
     newest: &Installed,
 ) -> Result<(), DeployError> {
-    let reasons = deployment.candidates.iter().filter_map(|(name, candidate)| {
-let entry = newest.index.modules.get(name).filter(|it| (1..it.revision).contains(&arrival))?;
-let (is_it, active) = (candidate.matcher(), entry.active_number());
-let (number, version) = entry.recent.numbered().find(|(number, it)| is_it(*number, it))?;
-let is_withdrawn = number > active || (number < active && version.activated > Some(arrival));
-is_withdrawn.then(|| ReasonCode::Superseded.because(format!(
-            "version {active} of `{name}` was activated while this request for version {number} was under way; \
-             send it again only if you still want that"
-)))
-});
+    let reasons = deployment
+        .candidates
+        .iter()
+        .filter_map(|(name, candidate)| {
+            let entry = newest
+                .index
+                .modules
+                .get(name)
+                .filter(|it| (1..it.revision).contains(&arrival))?;
+            let (is_it, active) = (candidate.matcher(), entry.active_number());
+            let (number, version) = entry
+                .recent
+                .numbered()
+                .find(|(number, it)| is_it(*number, it))?;
+            let is_withdrawn =
+                number > active || (number < active && version.activated > Some(arrival));
+            let detail = format!(
+                "version {active} of `{name}` was activated while this request for version \
+                 {number} was under way; send it again only if you still want that"
+            );
+            is_withdrawn.then(|| ReasonCode::Superseded.because(detail))
+        });
     refuse(reasons.collect())
 }
 

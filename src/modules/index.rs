@@ -2,7 +2,7 @@
 //!
 //! Release 0.3.0 ignores the fields that it lacks. Only an index that links earlier versions is format 4.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -47,6 +47,9 @@ pub struct Index {
     /// What the background check compares the active code with, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) baselines: Vec<Baseline>,
+    /// The events whose stored data may hold more than their schemas describe, as after a rollback, by type and name.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) narrowed: BTreeSet<(String, String)>,
 }
 
 /// An earlier revision whose code may have left states and rows.

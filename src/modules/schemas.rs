@@ -157,20 +157,15 @@ fn lost_field_at(roots: [&Value; 2], schemas: [Vec<&Value>; 2], data: &Value) ->
         ),
         _ => return None,
     };
-    // A member of a union counts only for the data that has its tag.
-    let has_tag = |schema: &&Value| {
-        let mut properties = schema["properties"].as_object().into_iter().flatten();
-        properties.all(|(name, it)| {
-            it.get("const")
-                .zip(data.get(name))
-                .is_none_or(|(tag, value)| tag == value)
-        })
-    };
     let inner = [0, 1].map(|side| {
         let members = schemas[side]
             .iter()
             .flat_map(|it| alternatives(roots[side], it, 0));
-        Vec::from_iter(members.filter(has_tag).flat_map(inner_schemas))
+        Vec::from_iter(
+            members
+                .filter(|it| has_tag(it, data))
+                .flat_map(inner_schemas),
+        )
     });
     parts.into_iter().find_map(|(name, value)| {
         let is_named = |(keyword, at): &(&str, String)| *keyword == own && *at == name;
@@ -217,7 +212,13 @@ fn misfit_at(
     }
     let against = |other: &Value| misfit_at(root, other, data, path, depth + 2);
     let members = |keyword: &str| schema[keyword].as_array();
-    let fits_none = |union: &Vec<Value>| union.iter().all(|it| against(it).is_some());
+    let fits_none = |union: &Vec<Value>| {
+        let is_known = union.iter().any(|it| has_tag(it, data));
+        union
+            .iter()
+            .filter(|it| !is_known || has_tag(it, data))
+            .all(|it| against(it).is_some())
+    };
     if ["anyOf", "oneOf"]
         .into_iter()
         .filter_map(members)
@@ -245,6 +246,16 @@ fn misfit_at(
                 .find_map(|(index, it)| within(schema.get("items")?, it, &index.to_string()))
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
+    })
+}
+
+/// A member of a union counts only for the data that has its tag.
+fn has_tag(member: &Value, data: &Value) -> bool {
+    let mut properties = member["properties"].as_object().into_iter().flatten();
+    properties.all(|(name, it)| {
+        it.get("const")
+            .zip(data.get(name))
+            .is_none_or(|(tag, value)| tag == value)
     })
 }
 

@@ -88,6 +88,9 @@ impl Query {
     ) -> Result<Option<String>, Failure> {
         Ok(match &self.wanted {
             _ if record.stream.aggregate_type() != self.kind => None,
+            Wanted::Any if erasure::is_erased(record) => {
+                Some(", which is erased: an empty type `{}` keeps such ids taken".to_owned())
+            }
             Wanted::Any => Some(String::new()),
             _ if erasure::is_erased(record) => None,
             Wanted::Event { .. } => {

@@ -86,7 +86,8 @@ impl Code {
         match [0, self.signature() >> 32].contains(&(signature >> 32)) {
             true => self.lineage.maker(signature & u64::from(u32::MAX)),
             // The type has moved here.
-            false => Maker::Earlier,
+            false if self.refolded == 0 => Maker::Earlier,
+            false => Maker::RolledBack,
         }
     }
 }

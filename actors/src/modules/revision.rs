@@ -356,8 +356,13 @@ fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
             .readers()
             .map(|(kind, it)| (kind, it.name.as_str()));
         for (kind, name) in types.chain(readers) {
-            if let Some(owner) = owners.insert((kind, name), format!("the module `{}`", code.name))
-            {
+            if let Some(owner) = owners.insert(
+                (kind, name),
+                format!(
+                    "the module `{}` (to move it, deploy both in one command)",
+                    code.name
+                ),
+            ) {
                 let (module, name) = (code.name.clone(), name.to_owned());
                 conflicts.push(Conflict::NameTaken {
                     module,

@@ -27,7 +27,6 @@ use super::shard::ShardHandle;
 use super::shard_term::{Services, ShardTerm, overloaded};
 use super::types::{AnswerReceiver, ErasedType, unknown_type};
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
-use super::unverified::Unverified;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
@@ -35,6 +34,7 @@ use crate::format::effects::BOOKKEEPING_TYPE;
 use crate::format::lasting::Refusal;
 use crate::modules::Revisions;
 pub use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
+use crate::replay::unverified::Unverified;
 
 /// How long a request waits for passivation to make room.
 const PASSIVATION_TIMEOUT: Duration = Duration::from_secs(1);

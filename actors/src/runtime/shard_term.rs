@@ -22,11 +22,11 @@ use super::spare_actors::SpareActors;
 use super::state_cache::{CachedState, Partition, StateCache};
 use super::types::TypeRegistry;
 use super::types::decider::Decider;
-use super::unverified::Unverified;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind, StateView};
 use crate::modules::{Revisions, not_installed};
 use crate::replay::ports::{Clock, Journal};
+use crate::replay::unverified::Unverified;
 
 /// Bounds on what lives in memory.
 #[derive(Debug, Clone, Copy)]

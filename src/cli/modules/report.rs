@@ -151,11 +151,12 @@ impl Check {
         };
         let mut fields = vec![("check", state)];
         fields.extend(self.findings.iter().map(|it| ("", it.clone())));
-        fields.extend(
-            self.views
-                .iter()
-                .map(|it| ("", format!("the view {it} has other rows under this code"))),
-        );
+        fields.extend(self.views.iter().map(|it| {
+            (
+                "",
+                format!("the view {it} differs, or could not be compared"),
+            )
+        }));
         fields
     }
 }

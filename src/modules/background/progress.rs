@@ -48,7 +48,7 @@ pub(super) struct Report {
     pub(super) differing: u64,
     /// Names some of them.
     pub(super) findings: Vec<String>,
-    /// The views that it has found to differ. They are rebuilt, unless the deployment keeps their rows.
+    /// The views that it has found to differ, or could not compare. They are rebuilt, unless the deployment keeps their rows.
     views: BTreeSet<String>,
 }
 
@@ -58,6 +58,14 @@ impl Report {
         self.differing += other.differing;
         self.findings.extend_from_slice(&other.findings);
         self.findings.truncate(MAX_FINDINGS);
+    }
+
+    /// Takes in a report on the same aggregates, against another baseline.
+    pub(super) fn overlay(&mut self, other: &Self) {
+        self.aggregates = self.aggregates.max(other.aggregates);
+        if other.differing > self.differing {
+            (self.differing, self.findings) = (other.differing, other.findings.clone());
+        }
     }
 }
 

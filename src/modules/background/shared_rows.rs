@@ -1,11 +1,13 @@
 //! Compares views with shared rows over the whole log, in the order of time.
 //!
 //! Single streams would not do: a total or a join shows a changed rule only with the events of other aggregates.
+//! And until its purge, an erased aggregate has left rows whose events are hidden, so its views cannot be compared.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use phalanx_actors::CommandModel;
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
 use phalanx_actors::request::Failure;
@@ -50,6 +52,7 @@ pub(super) async fn compare(
         .collect();
     let (mut previews, mut differing) = (comparison.previews(|it| !it.is_scoped), BTreeSet::new());
     let (mut batch, mut is_at_end) = (Vec::new(), false);
+    let mut unpurged = BTreeSet::new();
     while !is_at_end && !previews.is_empty() {
         for Source {
             cursor,
@@ -67,6 +70,12 @@ pub(super) async fn compare(
                         .await
                         .map_err(not_ready)?,
                 );
+                for record in &*records {
+                    unpurged.extend(erasure::is_tombstone(record).then(|| record.stream.clone()));
+                    for stream in erasure::purge(record).iter().flat_map(|it| &it.streams) {
+                        unpurged.remove(stream);
+                    }
+                }
                 records.retain(|it| {
                     kinds.contains(&it.stream.aggregate_type()) && comparison.covers(it)
                 });
@@ -89,5 +98,12 @@ pub(super) async fn compare(
             (previews, differing) = apply.await?;
         }
     }
+    let has_unpurged = |kind: &String| unpurged.iter().any(|it| it.aggregate_type() == kind);
+    differing.extend(
+        shared
+            .iter()
+            .filter(|it| it.sources.iter().any(has_unpurged))
+            .map(|it| it.name.clone()),
+    );
     Ok(differing)
 }

@@ -1,6 +1,6 @@
 //! A shard's part of the background check: the states and the scoped views of all its streams.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use phalanx_actors::names::{ShardId, StreamName};
@@ -47,6 +47,7 @@ impl Modules {
             };
             comparison.views.retain(|it| it.is_scoped);
             let (comparison, mut views) = (Arc::new(comparison), BTreeSet::new());
+            let mut reports = BTreeMap::<&str, Report>::new();
             for kind in comparison.kinds() {
                 let module = active
                     .aggregate(&kind)
@@ -60,11 +61,13 @@ impl Modules {
                     events += page.iter().map(|(_, length)| length).sum::<u64>();
                     progress.percent = 100.min(100 * events / all_events);
                     if let Some((module, _)) = module {
+                        let so_far = reports.entry(module).or_default();
+                        so_far.add(&report);
                         progress
                             .modules
                             .entry(module.to_owned())
                             .or_default()
-                            .add(&report);
+                            .overlay(so_far);
                     }
                     self.checks.publish(Some(shard), &progress);
                     replace_snapshots(term, page).await?;

@@ -163,6 +163,11 @@ impl Snapshotter {
                 tracing::debug!(shard, %stream, %error, "failed to read a stream for its snapshots");
             }
             Err(error) => {
+                let text = error.to_string();
+                let error = self
+                    .model
+                    .current_types()
+                    .loggable(stream.aggregate_type(), &text);
                 tracing::warn!(shard, %stream, %error, "no longer refreshing the snapshots of an aggregate");
                 if self.failed.len() >= MAX_FAILED {
                     self.failed.clear();

@@ -16,9 +16,11 @@ fn nodes_with(cluster: &Cluster, text: &str) -> BTreeSet<u64> {
     let logs = wait::until("all answer", Duration::from_secs(60), || {
         Some(get(cluster, 1, "/v1/modules/tally/logs")).filter(|it| it["missing"][0].is_null())
     });
-    let entries = logs["entries"].as_array().unwrap().iter();
+    let entries = logs["entries"].as_array().expect("a list").iter();
     let found = entries.filter(|it| it["text"] == text);
-    found.map(|it| it["node"].as_u64().unwrap()).collect()
+    found
+        .map(|it| it["node"].as_u64().expect("a node"))
+        .collect()
 }
 
 #[test]

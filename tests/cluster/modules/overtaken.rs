@@ -57,7 +57,7 @@ fn fees(address: SocketAddr, [idle, busy]: [&str; 2], deployment: &Request) -> V
         let reply = scope.spawn(|| Client::new(address).send(&transaction));
         let_some_pass();
         send(deployment);
-        reply.join().unwrap()
+        reply.join().expect("the client ends")
     });
     assert_eq!(reply.status, 200, "{}", reply.text());
     let fee = |kind, id| {

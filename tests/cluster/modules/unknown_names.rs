@@ -76,7 +76,7 @@ fn served(cluster: &Cluster, node: u64) -> usize {
             .map(|it| scope.spawn(move || is_served(it)));
         Vec::from_iter(asked)
             .into_iter()
-            .map(|it| it.join().unwrap())
+            .map(|it| it.join().expect("the client ends"))
             .sum()
     })
 }

@@ -268,10 +268,9 @@ async fn deploy_all(
     JsonBody(Sources { modules }): JsonBody<Sources>,
 ) -> Answered {
     if modules.is_empty() {
-        return Err(Box::new(Problem::new(
-            Code::ModuleInvalid,
-            "`modules` names no module",
-        )));
+        return rendered(&AllDeployed {
+            modules: Vec::new(),
+        });
     }
     let mut candidates = BTreeMap::new();
     for (name, source) in modules {

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use harness::backup::Ran;
+use harness::erasure::erase_request;
 use harness::http::Request;
 use harness::wait;
 use serde_json::{Value, json};
@@ -182,4 +183,61 @@ fn each_of_many_versions_can_be_read_and_activated() {
     }
     assert_eq!(site.deploy("tally", &source(2))["version"], 2);
     assert_eq!(site.deploy("tally", &source(0))["version"], VERSIONS + 1);
+}
+
+#[test]
+fn what_a_withdrawn_version_has_stored_still_counts() {
+    let site = serving(&[]);
+    let union = |more: &str| format!("{{oneOf: [object({{by: {{const: 'cash'}}}}), {more}]}}");
+    let card = |more: &str| union(&format!("object({{by: {{const: 'card'}}, {more}}})"));
+    for (name, [first, withdrawn, misfit], value) in [
+        (
+            "field",
+            ["undefined", "{type: 'string'}", "integer"].map(String::from),
+            json!("4"),
+        ),
+        (
+            "member",
+            [union(""), card(""), card("fee: integer")],
+            json!({"by": "card"}),
+        ),
+    ] {
+        let with = |schema: &str| {
+            tally(
+                name,
+                &format!(
+                    "for (const it of [t.commands.Add, t.events.Added]) it.schema.properties.x = {schema};"
+                ),
+            )
+        };
+        site.deploy(name, &with(&first));
+        site.deploy(name, &with(&withdrawn));
+        site.run(
+            &format!("{name}/a"),
+            "Add",
+            json!({"amount": 1, "x": value}),
+        );
+        site.ok(&activate(name, 1));
+        assert_refused(&site, &put(name, with(&misfit)), "schema-changed", "`/x`");
+        site.deploy(name, &with(&format!("{withdrawn} /* corrected */")));
+    }
+}
+
+#[test]
+fn a_shared_row_loses_what_a_withdrawn_version_made_of_an_erased_aggregate() {
+    let site = serving(&[]);
+    let sum = "t.erase = () => [];
+        view.on.tally.Added = (data, _, rows) => rows.put({id: 'all', total: (rows.get('all')?.total ?? 0) + scale(data.amount)});";
+    site.deploy("tally", &with_helpers("tally", sum));
+    site.add("tally/kept", 10);
+    site.deploy(
+        "tally",
+        &with_helpers("tally", &format!("{sum} scale = it => it == 3 ? 300 : it;")),
+    );
+    finished_check(&site, "tally");
+    site.add("tally/gone", 3);
+    wait_for_total(&site, "tally_totals/all", 310);
+    site.ok(&erase_request("tally/gone"));
+    site.ok(&activate("tally", 1));
+    wait_for_total(&site, "tally_totals/all", 10);
 }

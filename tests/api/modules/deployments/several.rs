@@ -4,7 +4,7 @@ use harness::backup::Ran;
 use harness::temp_dir;
 use serde_json::json;
 
-use super::{assert_refused, wait_for_total};
+use super::{LONG, assert_refused, repeat, wait_for_total, with_helpers};
 use crate::cases::{Fixture, assert_problem};
 use crate::modules::bills::{bills, charge};
 use crate::modules::{Modules as _, each, fixture, post, serving, tally};
@@ -113,4 +113,18 @@ fn a_module_is_split_merged_and_retired_from_the_command_line() {
         assert_eq!(site.state("bill/a")["total"], state);
         assert_eq!(site.history("person/ada")[0]["data"]["name"], "Ada");
     }
+}
+
+#[test]
+fn a_type_is_refolded_as_it_moves() {
+    let site = serving(&[]);
+    site.deploy("tally", &with_helpers("tally", ""));
+    repeat(&site, "tally/short", 1, 256);
+    repeat(&site, "tally/long", 1, LONG);
+    let doubled = with_helpers("tally", "weigh = it => 2 * it;");
+    site.ok(&post(
+        "/v1/modules?refold=true",
+        json!({"modules": {"tally": RETIRED, "other": doubled}}),
+    ));
+    assert_eq!(site.state("tally/long")["total"], 2 * LONG);
 }

@@ -1,6 +1,7 @@
 //! States under an `evolve` that changed without a new `stateVersion`, and the background check that finds them.
 
 use harness::backup::Ran;
+use harness::sse::Stream;
 use serde_json::json;
 
 use super::{
@@ -125,4 +126,15 @@ fn a_check_outlasts_a_kill() {
 #[test]
 fn a_check_outlasts_a_deployment_that_changes_nothing_more() {
     check_outlasts(|site, name, source| drop(site.deploy(name, &format!("{source}// again"))));
+}
+
+#[test]
+fn an_open_watch_gets_the_state_that_the_background_replay_gives() {
+    let site = without_sample();
+    site.deploy("tally", &with_helpers("tally", ""));
+    repeat(&site, "tally/long", 1, LONG);
+    let mut watch = Stream::open(site.setup.address, "/v1/aggregates/tally/long/watch", None);
+    assert_eq!(watch.told().json()["state"]["total"], LONG);
+    site.deploy("tally", &with_helpers("tally", "weigh = it => 2 * it;"));
+    assert_eq!(watch.told().json()["state"]["total"], 2 * LONG);
 }

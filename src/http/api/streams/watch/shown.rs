@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::refresh::SHORT_STREAM_EVENTS;
 use phalanx_actors::request::StateView;
 use phalanx_base::util::Backoff;
 use tokio::time::Instant;
@@ -75,6 +76,11 @@ impl Shown {
             .router
             .marked_revision(shard, app.limits.answer_within())
             .await?;
+        // A long stream may start from a snapshot of former code until then.
+        let is_verified = match app.modules.as_ref().filter(|_| seen > SHORT_STREAM_EVENTS) {
+            Some(modules) => modules.is_checked().await?,
+            None => true,
+        };
         let view = state_at(app, stream, seen).await?;
         let (hash, mut message) = (Some(hash_of(&view)), None);
         if hash != self.hash {
@@ -83,7 +89,7 @@ impl Shown {
             self.hash = hash;
         }
         // Imported modules have no marker.
-        if marked >= revision || marked == 0 {
+        if is_verified && (marked >= revision || marked == 0) {
             self.revision = revision;
             self.backoff.reset();
         }
