@@ -221,7 +221,9 @@ impl<A: Aggregate, E> Mapping<E> for Typed<A, E> {
                 return Ok(None);
             }
             let folded = cached.as_deref().and_then(|state| state.downcast_ref());
-            if folded.is_some_and(|folded: &Replayed<A::State>| folded.sequence == sequence) {
+            if folded.is_some_and(|folded: &Replayed<A::State>| {
+                folded.sequence == sequence && !folded.is_unverified
+            }) {
                 return Ok(cached);
             }
             let folded = states::before(&Native::<A>::new(), journal, shard, record).await?;
