@@ -19,7 +19,6 @@ mod sse;
 pub(super) mod streams;
 pub(super) mod subscriptions;
 pub(super) mod timeline;
-pub(crate) mod unknown_names;
 pub(super) mod views;
 
 pub(super) type Endpoint = super::routes::Endpoint<std::sync::Arc<app::App>>;

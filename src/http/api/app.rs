@@ -1,5 +1,7 @@
 //! The state shared by all requests of a node.
 
+pub(crate) mod unknown_names;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

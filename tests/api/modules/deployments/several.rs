@@ -34,7 +34,7 @@ fn all_modules_of_a_request_are_activated_or_none() {
         "invalid-query",
     );
     assert_refused(&site, &both("", &first, &first), "name-taken", "bill");
-    for modules in [json!({}), json!({"a": 1}), json!({"Upper": RETIRED})] {
+    for modules in [json!([]), json!({"a": 1}), json!({"Upper": RETIRED})] {
         let answer = site.answer(&post("/v1/modules", json!({"modules": modules})));
         assert!(
             matches!(answer.status, 400 | 422),

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::app::App;
+use super::App;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
