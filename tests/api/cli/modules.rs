@@ -125,7 +125,7 @@ fn a_refusal_says_why_and_leaves_the_active_version() {
     project.write("broken.js", greeter("'hello' 'world'"));
     project.write("renamed.js", good.replace("Greeted", "Welcomed"));
     project.write("typed.ts", &good);
-    project.write("large.js", format!("{good}//{}", "x".repeat(5 << 20)));
+    project.write("large.js", format!("{good}//{}", "x".repeat(4 << 20)));
 
     for (line, code, words) in [
         ("deploy broken.js --name doors", 1, "doors.js:7"),

@@ -183,7 +183,7 @@ fn without_a_matching_llvm_profdata_only_pgo_no_builds() {
 fn the_training_runs_on_the_stock_node_and_leaves_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut train = Command::new(source(".ci/train"));
-    train.arg(binary()).arg("1").env("TMPDIR", directory.path());
+    train.arg(binary()).arg("3").env("TMPDIR", directory.path());
     // The caller's settings must not reach the nodes.
     train.env("PHALANX__CLUSTER__SHARDS", "0");
 
