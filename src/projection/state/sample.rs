@@ -1,5 +1,5 @@
 //! A build's sample: a few early and recent events of each kind, with the digests of the rows that they gave.
-//! See [`crate::control::sampling`].
+//! See `control::sampling`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
