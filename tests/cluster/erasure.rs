@@ -14,7 +14,7 @@ use harness::client::expect_success;
 use harness::cluster::Cluster;
 use harness::erasure::{
     MARKER, PERSON, PURGED_WITHIN, assert_erased, assert_purged, erase_and_start_purge,
-    keeping_copies, places, plant, wait_for_only, wait_found,
+    erase_request, keeping_copies, places, plant, wait_for_only, wait_found,
 };
 use harness::http::{Client, Request};
 use harness::postgres::Postgres;
@@ -128,5 +128,37 @@ fn no_table_of_postgresql_holds_a_purged_text() {
     for (view, kept) in [("customers", "bob"), ("accounts", "a-0")] {
         let rows = rows(&mut http, view, &positions);
         assert!(rows.len() == 1 && rows[0]["id"] == kept, "{rows:?}");
+    }
+}
+
+#[test]
+fn an_export_from_a_follower_omits_what_was_just_erased() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| setup.set("CLUSTER__SHARDS", 1));
+    cluster.start_ready();
+    for (round, node) in (1..=3).cycle().take(18).enumerate() {
+        let account = format!("account/{round}-gone");
+        for (command, body) in [
+            ("OpenAccount", r#"{"owner": "ada", "currency": "EUR"}"#),
+            ("CloseAccount", "{}"),
+        ] {
+            let request = Request::post(
+                &format!("/v1/aggregates/{account}/commands/{command}"),
+                body,
+            );
+            cluster.store_at(node, &request.key(command));
+        }
+        let is_exported = || {
+            cluster
+                .store_at(node, &Request::get("/v1/export"))
+                .text()
+                .contains(&account)
+        };
+        wait::until("the export has it", PURGED_WITHIN, || {
+            is_exported().then_some(())
+        });
+        cluster.store_at(node, &erase_request(&account));
+        assert!(!is_exported(), "{account} at node {node}");
     }
 }

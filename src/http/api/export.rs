@@ -4,6 +4,8 @@
 
 mod omitted;
 
+use std::time::Duration;
+
 use axum::extract::State;
 use bytes::{BufMut as _, BytesMut};
 use http::header::LINK;
@@ -33,6 +35,7 @@ use crate::response::{Answered, typed};
 use crate::routes::operation::{Response, Tag, at_least, query, string};
 use crate::routes::{NodeRole, Permission};
 
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Stored bytes that one page covers.
 const PAGE_BYTES: usize = 256 << 10;
 const MEDIA_TYPE: &str = "application/x-ndjson";
@@ -172,6 +175,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
     let mut cursor = FeedCursor::after(shard, after.number);
     let (mut lines, mut omitted) = (BytesMut::new(), Omitted::default());
     if after.number < until {
+        wait_for_erasures(&app, shard, until, deadline).await?;
         let mut records = read(&app, &mut cursor, deadline, ids.is_some()).await?;
         if let Some(ids) = &mut ids {
             records.retain(|record| ids.allows(&record.stream));
@@ -221,6 +225,24 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
         reply.headers_mut().insert(LINK, link);
     }
     Ok(reply)
+}
+
+/// A replica that lags would still show the events of an aggregate that is erased up to `until`.
+async fn wait_for_erasures(
+    app: &App,
+    shard: ShardId,
+    until: u64,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let feed = app.feed.as_deref().ok_or_else(nothing_to_read)?;
+    while !feed.hides_through(shard, until) {
+        if Instant::now() > deadline {
+            let detail = format!("the events of shard {shard} do not reach this node");
+            return Err(Problem::new(Code::NotReady, detail));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// At least one record, which may have to come from another member first.
