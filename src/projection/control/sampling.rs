@@ -1,6 +1,6 @@
 //! Notices that a new program gives a view other rows under the same version.
 //!
-//! The former program's code is gone by then. So whoever fills a build runs a sample of its events through the view
+//! The former program's code is gone by then. So the writing node runs a sample of its events through the view
 //! in memory, and stores the digests. Another program runs the same events, and a difference rebuilds the view.
 //!
 //! Invariant: the sample of another program is replaced only together with the result of that comparison.
