@@ -7,6 +7,7 @@ mod listing;
 pub(super) mod log;
 pub(super) mod pool;
 mod port;
+mod requests;
 pub(super) mod scrub;
 mod selection;
 mod snapshots;

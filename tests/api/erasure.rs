@@ -4,6 +4,7 @@ mod readers;
 mod requests;
 mod schedules;
 mod status;
+mod without_events;
 
 use std::time::Duration;
 
@@ -70,4 +71,14 @@ fn purge(http: &mut Client, aggregate: &str) {
     wait::until("the aggregate is purged", SOON, || {
         (http.send(&read(&format!("{aggregate}/erasure"))).json() == purged).then_some(())
     });
+}
+
+/// The result of a batch's only item, under a lasting key.
+fn lasting(http: &mut Client, item: &Value) -> Value {
+    let body = json!({"keys": "lasting", "commands": [item]}).to_string();
+    let batch = Request::post("/v1/commands", body);
+    wait::until("the command is answered", SOON, || {
+        let result = ok(&http.send_until_answered(&batch))["results"][0].take();
+        (result["status"] != 503 && result["status"] != 504).then_some(result)
+    })
 }

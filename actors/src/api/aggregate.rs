@@ -88,7 +88,7 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// Decides whether the aggregate may be erased in this state, and declares what that sets off: release its
     /// claims, and [erase](Effects::erase) the aggregates that belong to it. The default refuses.
     ///
-    /// It is pure like `decide`, and is not called for an aggregate without events. An erased aggregate takes no
+    /// It is pure like `decide`, and does not decide for an aggregate without events. An erased aggregate takes no
     /// more commands, so it gets no replies, its timers are cancelled, and setting one here fails the erasure.
     /// Commands that it has already sent are still delivered.
     ///

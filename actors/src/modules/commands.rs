@@ -293,6 +293,10 @@ impl Decider for Scripted {
         }
     }
 
+    fn is_erasable(&self, _: &Context<'_>) -> bool {
+        self.manifest().is_erasable
+    }
+
     fn guard(&self, _: &Guard<'_>) -> Result<(), GuardError> {
         Ok(())
     }

@@ -152,6 +152,17 @@ pub trait Journal: Debug + Send + Sync + 'static {
         Box::pin(async move { self.current_timer(shard, stream, name) })
     }
 
+    /// Whether the index shows a schedule for the stream, or an outcome under one of its lasting keys other than
+    /// that of an erasure. Either may exist without any event.
+    #[doc(hidden)]
+    fn has_stored_requests<'a>(
+        &'a self,
+        _shard: ShardId,
+        _stream: &'a StreamName,
+    ) -> BoxFuture<'a, Result<bool, JournalError>> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// Whether every member can read format 2: effects, lasting keys and the hidden types that came with them.
     fn accepts_format_2(&self) -> bool {
         true

@@ -147,7 +147,7 @@ impl Actor for AggregateActor {
             message.fail(failure);
             return Ok(());
         }
-        let lookup = message.key().and_then(|key| state.lookup(key));
+        let lookup = state.lookup(&message);
         let stored = match lookup {
             Some(lookup) => Box::pin(lookup.run(&state.shard_term, &state.stream)).await,
             None => Ok(Stored::default()),
@@ -255,14 +255,21 @@ impl AggregateState {
         Ok(())
     }
 
-    fn lookup<'a>(&mut self, key: &'a Key) -> Option<Lookup<'a>> {
+    fn lookup<'a>(&mut self, message: &'a AggregateMessage) -> Option<Lookup<'a>> {
+        let key = message.key()?;
+        let erases_empty =
+            message.is_erasure() && matches!(&self.phase, Phase::Live(live) if !live.has_events());
         let keys = match &mut self.phase {
             Phase::Live(live) => &mut live.keys,
             Phase::Quarantined(_, keys, _) => keys,
             Phase::Erased(erased) if key.is_of_effect() => &mut erased.keys,
             Phase::Erased(_) | Phase::Cold => return None,
         };
-        Lookup::of(key, keys.hashes_to_look_up(&self.shard_term, key))
+        Lookup::of(
+            key,
+            keys.hashes_to_look_up(&self.shard_term, key),
+            erases_empty,
+        )
     }
 
     fn handle(&mut self, message: AggregateMessage, stored: &Stored) {

@@ -113,6 +113,17 @@ impl ports::Journal for Journal {
         Box::pin(self.read(move |journal| journal.current_timer(shard, &stream, &name)))
     }
 
+    fn has_stored_requests<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+    ) -> BoxFuture<'a, Result<bool, JournalError>> {
+        let stream = stream.clone();
+        Box::pin(self.read_blocking(move |journal| {
+            Ok(journal.has_schedule(shard, &stream)? || journal.has_receipt(shard, &stream)?)
+        }))
+    }
+
     fn accepts_format_2(&self) -> bool {
         self.0.format.accepts(2)
     }

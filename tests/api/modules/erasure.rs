@@ -162,3 +162,24 @@ fn readers_hear_of_an_erasure_and_a_purge_leaves_no_byte() {
         2
     );
 }
+
+#[test]
+fn a_cascade_erases_an_id_that_has_only_rejected_a_command_but_no_unused_one() {
+    let site = serving(&["script"]);
+    let refusal =
+        json!({"send": "script", "id": "ada", "command": "Refuse", "body": {"name": MARKER}});
+    set_off(&site, "a", json!([refusal]));
+    for id in ["unused", "unused", "ada"] {
+        set_off(
+            &site,
+            "a",
+            json!([with_replies(json!({"erase": "script", "id": id}))]),
+        );
+    }
+    let not_found = "rejected:aggregate-not-found";
+    assert_eq!(
+        site.state("script/a")["notes"],
+        json!([not_found, not_found, "done"])
+    );
+    wait_erased(&site, "script/ada");
+}

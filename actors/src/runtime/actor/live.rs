@@ -164,7 +164,7 @@ impl Live {
                 Answer::Failed(Failure::new(FailureKind::NotReady, reason))
             }
             None | Some(true) => {
-                return self.decide_and_store(stream, shard_term, metrics, *message);
+                return self.decide_and_store(stream, shard_term, metrics, *message, stored);
             }
             // A replaced timer never becomes current again, so dropping it needs no receipt.
             Some(false) => Answer::Accepted(self.accepted(stream, shard_term, Arc::new([]))),
@@ -180,6 +180,7 @@ impl Live {
         shard_term: &ShardTerm,
         metrics: &CommandMetrics,
         message: CommandMessage,
+        stored: &Stored,
     ) -> Result<Option<Tombstone>, String> {
         let CommandMessage {
             command,
@@ -206,7 +207,7 @@ impl Live {
         let is_erasure = matches!(command, Instruction::Erase);
         let plan = match command {
             Instruction::Answer(answer) => Ok(Plan::Answer(*answer)),
-            Instruction::Erase if self.folded.sequence == 0 => {
+            Instruction::Erase if !self.has_events() && !stored.has_requests => {
                 Ok(Plan::Answer(erasure::not_found(&key)))
             }
             _ if !holds(precondition, self.folded.sequence) => {

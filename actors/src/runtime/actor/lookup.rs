@@ -12,6 +12,8 @@ pub(super) struct Lookup<'a> {
     hashes: [Option<u128>; 2],
     /// The name of the timer that sent it.
     timer: Option<&'a str>,
+    /// Whether it would erase an aggregate without events.
+    erases_empty: bool,
 }
 
 /// The result of a [`Lookup`].
@@ -21,13 +23,19 @@ pub(super) struct Stored {
     pub(super) records: Vec<Record>,
     /// The sequence number and effect number of the indexed timer of that name.
     pub(super) timer: Option<(u64, u32)>,
+    /// Whether an aggregate without events has schedules or receipts. Only its erasure asks.
+    pub(super) has_requests: bool,
 }
 
 impl<'a> Lookup<'a> {
     /// `None` if the journal need not be asked.
-    pub(super) fn of(key: &'a Key, hashes: [Option<u128>; 2]) -> Option<Self> {
+    pub(super) fn of(key: &'a Key, hashes: [Option<u128>; 2], erases_empty: bool) -> Option<Self> {
         let timer = key.timer().map(|(name, _)| name.as_str());
-        (timer.is_some() || hashes != [None; 2]).then_some(Self { hashes, timer })
+        (erases_empty || timer.is_some() || hashes != [None; 2]).then_some(Self {
+            hashes,
+            timer,
+            erases_empty,
+        })
     }
 
     pub(super) async fn run(
@@ -44,6 +52,11 @@ impl<'a> Lookup<'a> {
         }
         if let Some(name) = self.timer {
             stored.timer = services.journal.fetch_timer(shard, stream, name).await?;
+        }
+        if self.erases_empty {
+            let released = term.sequencer().released_position();
+            services.journal.wait_indexed(shard, released).await?;
+            stored.has_requests = services.journal.has_stored_requests(shard, stream).await?;
         }
         Ok(stored)
     }

@@ -11,6 +11,7 @@ use crate::api::effects::{EffectError, Effects, Guard, GuardError};
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::{AnyCommand, rejected};
 use crate::format::effects::StoredEffect;
+use crate::format::erasure::NOT_ERASABLE;
 use crate::format::variant;
 use crate::replay::fold;
 use crate::replay::rules::{DynEvent, DynState, Native, RuleError, Rules};
@@ -89,6 +90,12 @@ pub(crate) trait Decider: Rules {
     /// What the aggregate's erasure sets off, or why it must stay.
     fn erase(&self, state: &DynState, context: &Context<'_>)
     -> Result<Declared, Cow<'static, str>>;
+
+    /// Whether the type has an `erase` function. In Rust, only the refusal of the default one tells that.
+    fn is_erasable(&self, context: &Context<'_>) -> bool {
+        let refusal = fold::guarded(|| Ok(self.erase(&self.initial(), context).err()));
+        !matches!(refusal, Ok(Some(reason)) if reason == NOT_ERASABLE)
+    }
 
     /// Checks a command that an aggregate of this type has sent.
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;

@@ -177,7 +177,7 @@ async fn erase(
     })
 }
 
-/// Refuses to schedule the erasure of an id without events, or of a type that never allows one.
+/// Refuses to schedule the erasure of an unused id, or of a type that never allows one.
 async fn refuse_impossible(app: &App, command: &Command) -> Result<(), Problem> {
     let dry_run = CommandEnvelope::erase(CommandRequest {
         dry_run: true,

@@ -4,7 +4,7 @@ use super::{Live, Plan, checked_effects};
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::format::effects::Section;
-use crate::format::erasure::{NOT_FOUND_CODE, REFUSED_CODE, tombstone_events};
+use crate::format::erasure::{NOT_ERASABLE, NOT_FOUND_CODE, REFUSED_CODE, tombstone_events};
 use crate::format::lasting::Refusal;
 use crate::runtime::actor::erased::tombstone_event;
 use crate::runtime::actor::message::Key;
@@ -14,6 +14,10 @@ use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::Decider;
 
 impl Live {
+    pub(in crate::runtime::actor) fn has_events(&self) -> bool {
+        self.folded.sequence > 0
+    }
+
     /// Runs the aggregate's hook, and drafts the tombstone. The state stays as it is.
     pub(super) fn plan_erasure(
         &self,
@@ -22,7 +26,15 @@ impl Live {
         request: &Request<'_>,
     ) -> Plan {
         let context = self.context(stream, term, request);
-        let effects = match self.rules.erase(&self.folded.state, &context) {
+        let decided = if self.has_events() {
+            self.rules.erase(&self.folded.state, &context)
+        } else if self.rules.is_erasable(&context) {
+            // There is no state to retain, and nothing that depends on it.
+            Ok(Ok(Vec::new()))
+        } else {
+            Err(NOT_ERASABLE.into())
+        };
+        let effects = match decided {
             Ok(effects) => effects,
             Err(reason) => return Plan::Answer(refused(&*self.rules, stream, request, &reason)),
         };
@@ -58,7 +70,7 @@ impl Live {
     }
 }
 
-/// The answer to the erasure of an aggregate without events. An effect needs an outcome that can be stored.
+/// The answer to the erasure of an id for which nothing is stored. An effect needs an outcome that can be stored.
 pub(super) fn not_found(key: &Key) -> Answer {
     if !key.is_of_effect() {
         return Answer::NotFound;

@@ -1,0 +1,76 @@
+//! Finds the requests that are stored for an id outside its stream.
+
+use std::ops::ControlFlow;
+
+use jiff::Timestamp;
+use phalanx_actors::format::erasure::ERASE_COMMAND;
+use phalanx_actors::format::record::{FLAG_LASTING_KEY, RecordView};
+use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::ports::JournalError;
+
+use crate::Journal;
+use crate::format::disk::{Scan, Table};
+use crate::format::rows;
+
+impl Journal {
+    /// Whether a schedule lies beside the stream, whatever became of it.
+    pub(super) fn has_schedule(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+    ) -> Result<bool, JournalError> {
+        let prefix = schedule_id::beside(stream, "");
+        let found = self.list_streams(shard, SCHEDULE_TYPE, &prefix, None, 1)?;
+        Ok(!found.is_empty())
+    }
+
+    /// The receipt of an erasure does not count, or a second cascade would erase an id that was never used.
+    pub(super) fn has_receipt(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+    ) -> Result<bool, JournalError> {
+        let mut from = 0;
+        while let Some(hash) = self.first_key_hash(shard, stream, from)? {
+            if let Some(record) = self
+                .0
+                .shared
+                .find_key(shard, stream, hash, Timestamp::MAX)?
+                && record.flags & FLAG_LASTING_KEY != 0
+                && !RecordView::open(&record.bytes).is_ok_and(|it| it.head.command == ERASE_COMMAND)
+            {
+                return Ok(true);
+            }
+            from = hash + 1;
+        }
+        Ok(false)
+    }
+
+    /// The least hash of the stream's keys in `least..u128::MAX`.
+    fn first_key_hash(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+        least: u128,
+    ) -> Result<Option<u128>, JournalError> {
+        let shared = &self.0.shared;
+        let state = shared.readable(shard)?;
+        let (mut from, mut to) = (Vec::new(), Vec::new());
+        rows::dedup_key(&mut from, shard, stream, least);
+        rows::dedup_key(&mut to, shard, stream, u128::MAX);
+        let scan = Scan {
+            table: Table::Index,
+            from: &from,
+            to: &to,
+            within_stream: true,
+        };
+        let mut hash = None;
+        let scanned = shared.disk.scan(scan, &mut |key, _| {
+            hash = key.last_chunk().copied().map(u128::from_be_bytes);
+            ControlFlow::Break(())
+        });
+        scanned.map_err(|error| state.read_failed("the index", error))?;
+        Ok(hash)
+    }
+}
