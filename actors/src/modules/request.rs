@@ -35,7 +35,7 @@ pub struct ScriptCall<'a> {
     pub input: &'a str,
     /// The engine that has its state cached.
     pub engine: Option<usize>,
-    /// It folds many events, and may take longer.
+    /// Its work grows with an aggregate's history, so it may take longer.
     pub is_long: bool,
     /// A client waits for it, so it may be refused under overload.
     pub is_command: bool,
@@ -178,7 +178,10 @@ impl Request<'_> {
         let called = script.call(ScriptCall {
             input: std::str::from_utf8(&input).map_err(ScriptError::failed)?,
             engine,
-            is_long: matches!(self, Self::Fold { .. } | Self::Cached { .. }),
+            is_long: matches!(
+                self,
+                Self::Fold { .. } | Self::Cached { .. } | Self::Erase { .. }
+            ),
             is_command: matches!(self, Self::Decide { .. }),
         });
         let (output, engine) = called.map_err(|mut error| {

@@ -8,7 +8,7 @@ use harness::temp_dir;
 use serde_json::{Value, json};
 
 use super::effects::{set_off, with_replies};
-use super::{Modules as _, command, each, fixture, serving, subscribe};
+use super::{Modules as _, command, each, fixture, patched, serving, subscribe};
 use crate::cases::{Fixture, assert_problem};
 
 fn wait_erased(site: &Fixture, aggregate: &str) {
@@ -182,4 +182,21 @@ fn a_cascade_erases_an_id_that_has_only_rejected_a_command_but_no_unused_one() {
         json!([not_found, not_found, "done"])
     );
     wait_erased(&site, "script/ada");
+}
+
+#[test]
+fn a_cascade_may_have_more_effects_than_a_command() {
+    let site = serving(&[]);
+    let cascade = "m.aggregates.person.erase = () =>
+        Array.from({length: 1001}, (_, n) => ({erase: 'bill', id: `b${n}`}));";
+    site.deploy("bills", &patched(&fixture("bills"), cascade));
+    site.run("person/ada", "Name", json!({"name": "Ada"}));
+    let bills = ["bill/b0", "bill/b1000"];
+    for bill in bills {
+        site.run(bill, "Charge", json!({"person": "ada", "amount": 1}));
+    }
+    site.ok(&erase_request("person/ada"));
+    for bill in bills {
+        wait_erased(&site, bill);
+    }
 }

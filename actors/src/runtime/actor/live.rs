@@ -322,7 +322,8 @@ impl Live {
         }
         accepted.created = self.folded.sequence == 0;
         let declared = self.rules.apply(&mut self.folded.state, decision, &context);
-        let effects = match checked_effects(&*self.rules, shard_term, stream, declared) {
+        let limit = services.max_effects();
+        let effects = match checked_effects(&*self.rules, shard_term, stream, declared, limit) {
             Ok(effects) => effects,
             Err(failure) => {
                 self.is_stale = true;
@@ -452,13 +453,14 @@ fn checked_effects(
     term: &ShardTerm,
     source: &StreamName,
     effects: Declared,
+    limit: usize,
 ) -> Result<Vec<StoredEffect>, Failure> {
     let types = rules.is_module().then(|| term.services().types()).flatten();
     let effects = match effects {
         effects if let Some(types) = &types => {
             // A hook that has thrown is logged already.
             let has_returned = effects.is_ok();
-            let list = effects.and_then(|list| deliverable(term, list));
+            let list = effects.and_then(|list| deliverable(term, list, limit));
             let checked = check_targets(types, source, list);
             if has_returned && let Err(failure) = &checked {
                 rules.log_refusal(failure);
@@ -466,7 +468,7 @@ fn checked_effects(
             Ok(checked?)
         }
         // The node that took a scheduled command had its target's type. This one may not have it yet.
-        Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list),
+        Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list, limit),
         effects => effects,
     };
     let effects = effects.map_err(|(index, error)| {
@@ -487,9 +489,10 @@ fn checked_effects(
 fn deliverable(
     term: &ShardTerm,
     effects: Vec<StoredEffect>,
+    limit: usize,
 ) -> Result<Vec<StoredEffect>, (u32, EffectError)> {
     let services = term.services();
-    let (count, limit) = (effects.len(), services.max_effects());
+    let count = effects.len();
     if let Some(first_beyond) = effects.get(limit) {
         return Err((first_beyond.event, EffectError::TooMany { count, limit }));
     }

@@ -38,7 +38,9 @@ impl Live {
             Ok(effects) => effects,
             Err(reason) => return Plan::Answer(refused(&*self.rules, stream, request, &reason)),
         };
-        let planned = checked_effects(&*self.rules, term, stream, effects).and_then(|effects| {
+        // Unlike a command, an erasure cannot be split, so only its record's size bounds it.
+        let effects = checked_effects(&*self.rules, term, stream, effects, usize::MAX);
+        let planned = effects.and_then(|effects| {
             let sequence = self.folded.sequence + 1;
             let accepted = self.accepted(stream, term, [tombstone_event(sequence)].into());
             if request.dry_run {
@@ -93,7 +95,8 @@ fn refused(
 }
 
 fn too_large() -> Failure {
-    let detail = "nothing was stored: the effects of the erasure are too large to be replicated";
+    let detail = "nothing was stored: the effects of the erasure are too large to be replicated; raise \
+                  transport.max_message_bytes on every node";
     Failure {
         pointer: Some("/events".to_owned()),
         ..Failure::new(FailureKind::Internal, detail)
