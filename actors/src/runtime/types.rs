@@ -17,8 +17,8 @@ use serde_json::{Map, Value, json};
 
 pub use self::calls::{CallHandler, CallSetupError};
 pub(crate) use self::erased::{AnswerReceiver, ErasedType, malformed};
-pub(crate) use self::transactions::Prepared;
 pub use self::transactions::{ListItem, TransactionDescription, TransactionSetupError, list_items};
+pub(crate) use self::transactions::{Prepared, is_reordered};
 pub(crate) use self::validation::CommandSchemas;
 pub use self::validation::SchemaError;
 use super::shapes::Shapes;

@@ -354,6 +354,17 @@ async fn the_key_belongs_to_the_first_participant_until_it_expires() {
 }
 
 #[tokio::test]
+async fn a_reordered_list_is_refused_before_its_key_is_indexed() {
+    let world = funded(Options::default()).await;
+    world.journal.hold_index.store(true, Ordering::Release);
+    let mut items = [taking("a", 1), adding("b", 1)];
+    results(transact(&world, with_key("k", list(&items))).await);
+    items.reverse();
+    let again = transact(&world, with_key("k", list(&items))).await;
+    assert!(matches!(again, TransactionAnswer::KeyReused), "{again:?}");
+}
+
+#[tokio::test]
 async fn a_restricted_reply_is_replayed_to_its_sender_alone() {
     let by = |name: &str| CommandRequest {
         origin: Origin::said(Some(name.to_owned()), None),

@@ -129,7 +129,8 @@ pub fn transaction_refusal(answer: TransactionAnswer) -> Problem {
         TransactionAnswer::Invalid(invalid) => invalid.into(),
         TransactionAnswer::KeyReused => Problem::new(
             Code::IdempotencyKeyReused,
-            "the Idempotency-Key was used on the transaction's first aggregate for another request or body",
+            "the Idempotency-Key was used on the transaction's first aggregate for another request or body, or \
+             for the same items in another order",
         ),
         TransactionAnswer::TooLarge { bytes, limit } => Problem::new(
             Code::TransactionTooLarge,

@@ -328,7 +328,8 @@ codes! {
     IdempotencyKeyReused "idempotency-key-reused" UNPROCESSABLE_ENTITY false NotApplied
         "The idempotency key belongs to another command"
         "This Idempotency-Key was already used on this aggregate with another command or body or, under \
-         [auth], by another principal. A transaction's key belongs to the first aggregate that it names. Keys are kept for 24 hours by default."
+         [auth], by another principal. A transaction's key belongs to the first aggregate that it names, and \
+         also rules out the same items in another order. Keys are kept for 24 hours by default."
         "Use a new key for each new command, and the same key only for retries.";
     WhatIfFailed "what-if-failed" UNPROCESSABLE_ENTITY false NotApplied
         "The inserted events cannot be applied"

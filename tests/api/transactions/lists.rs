@@ -267,6 +267,38 @@ fn a_retry_gets_the_first_reply_also_after_a_crash() {
 }
 
 #[test]
+fn the_same_items_in_another_order_are_refused_under_their_key() {
+    let mut fixture = with_accounts();
+    // Nine items of one aggregate have more orders than are tried.
+    let lists = [1, 3, 9].map(|count| {
+        let mut items = vec![item("acme!a", "Withdraw", 1)];
+        items.extend((1..=count).map(|cents| item("acme!b", "Deposit", cents)));
+        (format!("k{count}"), items)
+    });
+    for is_restarted in [false, true] {
+        if is_restarted {
+            fixture.kill_and_restart();
+        }
+        let mut http = fixture.node.client();
+        for (key, mut items) in lists.clone() {
+            client::expect_success(&mut http, &list("", &items).key(&key));
+            items.reverse();
+            let spaced = serde_json::to_string_pretty(&json!({"commands": items})).unwrap();
+            let reversed = Request::post("/v1/transactions", spaced).key(&key);
+            assert_problem(
+                &http.send_until_answered(&reversed),
+                422,
+                "idempotency-key-reused",
+            );
+        }
+    }
+    assert_eq!(balances(&fixture), [97, 152]);
+    let back = [item("acme!b", "Withdraw", 1), item("acme!a", "Deposit", 1)];
+    client::expect_success(&mut fixture.node.client(), &list("", &back).key("k1"));
+    assert_eq!(balances(&fixture), [98, 151]);
+}
+
+#[test]
 fn a_dry_run_decides_all_items_and_keeps_neither_events_nor_its_key() {
     let fixture = with_accounts();
     let twice = |query, cents| list(query, &[transfer(cents), transfer(cents)].concat()).key("k");

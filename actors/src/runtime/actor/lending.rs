@@ -12,6 +12,7 @@
 use std::cell::LazyCell;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::decision;
@@ -29,8 +30,8 @@ use crate::runtime::types::Prepared;
 pub(crate) struct TransactionRequest {
     /// The command name in its header.
     pub(crate) name: String,
-    /// Whether the application's code names the participants. Their order may then differ in a retry.
-    pub(crate) is_named: bool,
+    /// The body, unless the transaction is a named one.
+    pub(crate) list: Option<Bytes>,
     pub(crate) key: Key,
     pub(crate) fingerprint: Fingerprint,
     pub(crate) representation: bool,
@@ -66,7 +67,7 @@ enum Arrival {
     Lent(Box<Loan>),
     /// The participant has no state to lend. The failure waits for this ticket.
     Declined(u64, Failure),
-    /// The participant has the reply, or is the first and knows the key from another request.
+    /// The participant has the reply, or knows the key from a request that rules this one out.
     Answered(Earlier),
 }
 
@@ -95,13 +96,13 @@ impl Lend {
     /// The request, for a participant that may have its key: the first of this attempt or of an earlier one.
     pub(super) fn own_request(&self) -> Option<&TransactionRequest> {
         let request = &self.barrier.request;
-        (self.place == 0 || (request.is_named && !request.key.is_new)).then_some(request)
+        (self.place == 0 || !request.key.is_new).then_some(request)
     }
 
     /// Whether an earlier use of the key answers the transaction. Another request's counts only at the first
-    /// participant, where this one would store the key.
+    /// participant, where this one would store the key, unless it had the same items.
     pub(super) fn is_answered_by(&self, earlier: &Earlier) -> bool {
-        self.place == 0 || earlier.reply.is_some()
+        self.place == 0 || earlier.reply.is_some() || earlier.is_reordered
     }
 
     pub(super) fn grant(mut self, loan: Box<Loan>) {

@@ -110,7 +110,7 @@ impl CommandModel {
     }
 
     fn transaction_request(&self, transaction: TransactionEnvelope) -> TransactionRequest {
-        let is_named = transaction.name().is_some();
+        let is_list = transaction.name().is_none();
         let mut request = transaction.request;
         let mut key = self.take_key(&mut request, None);
         key.request_digest = transaction.request_digest;
@@ -119,7 +119,7 @@ impl CommandModel {
         TransactionRequest {
             fingerprint: key.fingerprint(&name, &request.body),
             name,
-            is_named,
+            list: is_list.then_some(request.body),
             key,
             representation: request.representation,
             dry_run: request.dry_run,

@@ -2,12 +2,14 @@
 //! application's transactions and for the built-in list alike.
 
 mod list;
+mod reordered;
 
 use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 
 pub use self::list::{ListItem, list_items};
+pub(crate) use self::reordered::is_reordered;
 use super::erased::malformed;
 use super::validation::CommandSchemas;
 use super::{

@@ -13,6 +13,7 @@ use crate::replay::fold::{LoadError, check_not_erased};
 use crate::runtime::actor::lending::TransactionRequest;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{summary, without_events};
+use crate::runtime::types::is_reordered;
 
 /// The summary and the results of an accepted transaction.
 type StoredReply = (Accepted, Arc<[Accepted]>);
@@ -23,6 +24,8 @@ pub(in crate::runtime::actor) struct Earlier {
     pub(in crate::runtime::actor) ticket: u64,
     /// `None` if it was another request.
     pub(in crate::runtime::actor) reply: Option<StoredReply>,
+    /// Whether that other request was the sender's list of the same items.
+    pub(in crate::runtime::actor) is_reordered: bool,
 }
 
 impl Keys {
@@ -57,7 +60,13 @@ impl Keys {
             // Otherwise another key happens to have the same hash.
             if view.head.key == text {
                 let reply = stored_reply(home, term, request, &view).await?;
-                return Ok(Some(Earlier { ticket: 0, reply }));
+                let is_reordered =
+                    reply.is_none() && reorders_stored(term, request, &view).map_err(unreadable)?;
+                return Ok(Some(Earlier {
+                    ticket: 0,
+                    reply,
+                    is_reordered,
+                }));
             }
         }
         Ok(None)
@@ -76,7 +85,19 @@ impl Keys {
             ..pending.accepted.clone()
         };
         let results = pending.results.clone().filter(|_| repeats);
+        let is_reordered = !repeats
+            && pending.results.as_ref().is_some_and(|results| {
+                let streams: Vec<_> = results.iter().map(|result| &result.stream).collect();
+                reorders(
+                    term,
+                    request,
+                    &streams,
+                    &pending.fingerprint,
+                    pending.principal,
+                )
+            });
         Some(Earlier {
+            is_reordered,
             ticket: pending.ticket,
             reply: results.map(|results| (summary, results)),
         })
@@ -91,6 +112,37 @@ fn is_retry(
 ) -> bool {
     !is_foreign(term, &request.key, request.origin.as_deref(), principal)
         && fingerprint.matches(&request.fingerprint)
+}
+
+/// Whether the request has the items of its sender's earlier list, which were for `streams`.
+fn reorders(
+    term: &ShardTerm,
+    request: &TransactionRequest,
+    streams: &[&StreamName],
+    fingerprint: &Fingerprint,
+    principal: u128,
+) -> bool {
+    let list = request.list.as_deref();
+    !is_foreign(term, &request.key, request.origin.as_deref(), principal)
+        && list.is_some_and(|body| is_reordered(&request.name, body, streams, fingerprint))
+}
+
+fn reorders_stored(
+    term: &ShardTerm,
+    request: &TransactionRequest,
+    earlier: &RecordView<'_>,
+) -> Result<bool, CodecError> {
+    if earlier.head.command != request.name {
+        return Ok(false);
+    }
+    let (participants, items) = group::items(earlier)?;
+    let streams = items
+        .iter()
+        .filter_map(|it| participants.get(it.participant));
+    let streams: Vec<_> = streams.collect();
+    let principal = principal_hash(earlier.metadata()?.principal);
+    let fingerprint = earlier.fingerprint()?;
+    Ok(reorders(term, request, &streams, &fingerprint, principal))
 }
 
 /// Renders the reply from the header and its members; `None` if the record is of another request.

@@ -28,8 +28,8 @@ pub struct ListItem {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ListBody {
-    commands: Vec<Box<RawValue>>,
+pub(super) struct ListBody {
+    pub(super) commands: Vec<Box<RawValue>>,
 }
 
 #[derive(Deserialize)]
