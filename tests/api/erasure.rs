@@ -2,6 +2,7 @@
 
 mod readers;
 mod requests;
+mod retries;
 mod schedules;
 mod status;
 mod without_events;

@@ -17,6 +17,8 @@ use crate::runtime::admission::Charge;
 
 /// With [`FailureKind::Internal`], marks [`Failure::erased`].
 const ERASED_POINTER: &str = "/erased";
+/// The same for [`Failure::with_used_key`]. Release 0.3.0 does not know it.
+const ERASED_KEY_POINTER: &str = "/erased/key";
 /// The same for [`Failure::module_failed`].
 const MODULE_POINTER: &str = "/module";
 
@@ -282,7 +284,30 @@ impl Failure {
     /// although the kind is [`FailureKind::Internal`].
     #[must_use]
     pub fn is_erased(&self) -> bool {
-        self.kind == FailureKind::Internal && self.pointer.as_deref() == Some(ERASED_POINTER)
+        self.kind == FailureKind::Internal
+            && matches!(
+                self.pointer.as_deref(),
+                Some(ERASED_POINTER | ERASED_KEY_POINTER)
+            )
+    }
+
+    /// Turns [`Self::erased`] into the failure of a request that may have been stored before the erasure.
+    pub(crate) fn with_used_key(self) -> Self {
+        Self {
+            detail: format!(
+                "{}; an earlier request with this key may have been applied",
+                self.detail
+            ),
+            pointer: Some(ERASED_KEY_POINTER.to_owned()),
+            ..self
+        }
+    }
+
+    /// Whether the aggregate is erased, and the request may have been stored before that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_used_key(&self) -> bool {
+        self.is_erased() && self.pointer.as_deref() == Some(ERASED_KEY_POINTER)
     }
 
     /// The code of a module has failed a command. The state is intact.

@@ -262,8 +262,8 @@ impl AggregateState {
         let keys = match &mut self.phase {
             Phase::Live(live) => &mut live.keys,
             Phase::Quarantined(_, keys, _) => keys,
-            Phase::Erased(erased) if key.is_of_effect() => &mut erased.keys,
-            Phase::Erased(_) | Phase::Cold => return None,
+            Phase::Erased(erased) => &mut erased.keys,
+            Phase::Cold => return None,
         };
         Lookup::of(
             key,
@@ -369,14 +369,19 @@ impl AggregateState {
     /// If a deployment has overtaken the loan, returns the request for another one, and the state's ticket.
     async fn lend(
         &mut self,
-        lend: Lend,
+        mut lend: Lend,
         stored: Stored,
     ) -> Result<Option<(Lend, u64)>, ActorProcessingErr> {
         let keys = match &self.phase {
             Phase::Live(live) => Some(&live.keys),
             Phase::Quarantined(_, keys, _) => Some(keys),
-            Phase::Erased(_) | Phase::Cold => None,
+            Phase::Erased(erased) => Some(&erased.keys),
+            Phase::Cold => None,
         };
+        if let Some(keys) = keys {
+            lend.check_key(keys, &stored.records);
+        }
+        let keys = keys.filter(|_| !matches!(self.phase, Phase::Erased(_)));
         if let (Some(keys), Some(request)) = (keys, lend.own_request()) {
             let earlier = keys
                 .earlier_transaction(&self.stream, &self.shard_term, request, &stored.records)

@@ -451,7 +451,8 @@ async fn a_transaction_with_an_erased_participant_is_gone_even_as_a_retry() {
         for (key, term) in [("k", 2), ("k", 3), ("new", 4)] {
             let answer = transact(&world, with_key(key, list.clone())).await;
             assert!(
-                matches!(&answer, TransactionAnswer::Failed(it) if it.is_erased()),
+                matches!(&answer, TransactionAnswer::Failed(it)
+                    if it.is_erased() && it.has_used_key() == (key == "k")),
                 "{answer:?}"
             );
             world.lead(term).await;

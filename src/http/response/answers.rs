@@ -44,6 +44,9 @@ impl From<RequestError> for Problem {
             RequestError::ModuleFailed { detail } => return Self::new(Code::ModuleFailed, detail),
             RequestError::FormatGate | RequestError::Plain(_) => Failure::from(error),
         };
+        if failure.has_used_key() {
+            return Self::new(Code::AggregateErased, failure.detail).outcome_unknown();
+        }
         if failure.is_erased() {
             return Self::new(Code::AggregateErased, failure.detail);
         }

@@ -284,8 +284,8 @@ codes! {
         "Each entry of `reasons` has a `code`, and a `detail` that says what to change.";
     AggregateErased "aggregate-erased" GONE false NotApplied
         "The aggregate is erased"
-        "The aggregate was erased, so it has no state or history and takes no command. A retry of an \
-         earlier command gets this answer too, whether or not that command was stored."
+        "The aggregate was erased, so it has no state or history and takes no command. If a request was \
+         stored under the same idempotency key, `outcome` is `unknown`, and no retry changes that."
         "Delete your copies of its data. The id cannot be used again: create a new aggregate under another.";
     SequenceMismatch "sequence-mismatch" PRECONDITION_FAILED false NotApplied
         "The aggregate is at another sequence number"

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::keys::Keys;
+use super::keys::{Keys, nameless_view};
 use super::message::{AggregateMessage, CommandMessage, Instruction};
 use super::refusal::store_receipt;
 use super::request::Request;
@@ -13,7 +13,7 @@ use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, EventView, Failure};
 use crate::format::erasure::{ERASED_CODE, ERASED_EVENT};
 use crate::format::idempotency::Fingerprint;
-use crate::format::lasting::{Receipt, Refusal};
+use crate::format::lasting::{Outcome, Receipt, Refusal};
 use crate::format::record::{CommandMetadata, Record, RecordView};
 use crate::replay::erasure::last_record;
 use crate::replay::fold::LoadError;
@@ -56,7 +56,7 @@ impl Erased {
         })
     }
 
-    /// Answers a command or a read. `stored` is what the journal has under the key of an effect.
+    /// Answers a command or a read. `stored` is what the journal has under the command's key.
     pub(super) fn handle(
         &mut self,
         rules: &dyn Decider,
@@ -84,6 +84,12 @@ impl Erased {
                 });
                 (term.sequencer()).answer_after(self.ticket, answer, command.reply);
             }
+            AggregateMessage::Command(mut command) => {
+                command.key.is_of_erased = true;
+                let answer = self.answer_client(rules, stream, term, &command, stored);
+                let answer = answer.map_or_else(Answer::Failed, Answer::Accepted);
+                (term.sequencer()).answer_after(self.ticket, answer, command.reply);
+            }
             other => {
                 if let Some(reply) = other.into_reply() {
                     let answer = Answer::Failed(Failure::erased(stream));
@@ -91,6 +97,44 @@ impl Erased {
                 }
             }
         }
+    }
+
+    /// Refuses a client's command, without denying what its key has stored.
+    ///
+    /// Under a lasting key, an acceptance is repeated: its sender is a queue that stops at an unknown outcome.
+    fn answer_client(
+        &self,
+        rules: &dyn Decider,
+        stream: &StreamName,
+        term: &ShardTerm,
+        message: &CommandMessage,
+        stored: &[Record],
+    ) -> Result<Accepted, Failure> {
+        let erased = Failure::erased(stream);
+        let earlier = self
+            .keys
+            .earlier_reply(rules, stream, term, message, stored)?;
+        let Some((_, Answer::Accepted(mut reply))) = earlier else {
+            return Err(erased);
+        };
+        // A schedule reserves its key with a refusal.
+        if let Instruction::Answer(answer) = &message.command
+            && matches!(**answer, Answer::Rejected { .. })
+        {
+            return Err(of_used_key(term, erased));
+        }
+        let outcome = Outcome::of(&reply)?;
+        if outcome.refusal.is_some() {
+            return Err(erased);
+        }
+        if message.key.lasting.is_none() {
+            return Err(of_used_key(term, erased));
+        }
+        if !outcome.events.is_empty() {
+            let numbers = reply.events.iter().map(|event| event.sequence_number);
+            reply.events = numbers.map(nameless_view).collect();
+        }
+        Ok(reply)
     }
 
     /// Gives an effect its outcome: an erasure is done, and anything else is rejected.
@@ -138,6 +182,14 @@ impl Erased {
             replayed: false,
             events: Arc::new([]),
         }
+    }
+}
+
+/// Marks the failure, unless a member of release 0.3.0 may have forwarded the request. That would answer 500.
+pub(super) fn of_used_key(term: &ShardTerm, erased: Failure) -> Failure {
+    match term.services().journal.accepts_format_4() {
+        true => erased.with_used_key(),
+        false => erased,
     }
 }
 

@@ -71,6 +71,16 @@ impl Keys {
         [Some(key.hash), key.other_spelling().map(|(_, hash)| hash)]
     }
 
+    /// Whether anything was stored under a key. `stored` is what the journal has under it.
+    pub(super) fn contains(&self, key: &Key, stored: &[Record]) -> bool {
+        let is_pending = |hash| self.pending.iter().any(|pending| pending.hash == hash);
+        !stored.is_empty()
+            || is_pending(key.hash)
+            || key
+                .other_spelling()
+                .is_some_and(|(_, hash)| is_pending(hash))
+    }
+
     /// Answers a command that was answered before, or gives it back. `stored` is what the journal has
     /// under its key.
     pub(crate) fn answer_again(
@@ -105,7 +115,7 @@ impl Keys {
     }
 
     /// What an earlier command with the same key was answered, and the ticket it depends on.
-    fn earlier_reply(
+    pub(super) fn earlier_reply(
         &self,
         rules: &dyn Decider,
         stream: &StreamName,
@@ -200,7 +210,7 @@ fn is_retry(
     fingerprint: &Fingerprint,
     principal: u128,
 ) -> bool {
-    if message.key.is_of_effect() {
+    if message.key.is_of_effect() || message.key.is_of_erased {
         return true;
     }
     !is_foreign(term, &message.key, message.origin.as_deref(), principal)
@@ -268,12 +278,16 @@ fn replay_answer(
 
 /// The events of a stub, or of a record whose type this node does not have.
 fn nameless_views(record: &Record) -> Vec<EventView> {
-    let view = |index| EventView {
-        event_type: "unknown".into(),
-        sequence_number: record.first_sequence + u64::from(index),
-        data: None,
-    };
+    let view = |index| nameless_view(record.first_sequence + u64::from(index));
     (0..record.event_count).map(view).collect()
+}
+
+pub(super) fn nameless_view(sequence_number: u64) -> EventView {
+    EventView {
+        event_type: "unknown".into(),
+        sequence_number,
+        data: None,
+    }
 }
 
 /// The events of a stored record as the first reply showed them, whatever became of their types since.

@@ -16,11 +16,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::decision;
-use super::keys::Earlier;
+use super::erased::of_used_key;
+use super::keys::{Earlier, Keys};
 use super::live::Loan;
 use super::message::Key;
 use crate::api::request::{Answer, Failure, Origin};
 use crate::format::idempotency::Fingerprint;
+use crate::format::record::Record;
 use crate::runtime::sequencer::closed;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{TransactionAnswer, TransactionReply};
@@ -46,6 +48,8 @@ pub(crate) struct Lend {
     /// The participant's index.
     place: usize,
     has_arrived: bool,
+    /// Until the participant has found the key unused.
+    may_have_key: bool,
 }
 
 /// Where the participants of one transaction meet.
@@ -61,6 +65,8 @@ struct Waiting {
     reply: TransactionReply,
     arrivals: Vec<Option<Arrival>>,
     missing: usize,
+    /// Whether any participant may have stored something under the key.
+    may_have_key: bool,
 }
 
 enum Arrival {
@@ -88,6 +94,7 @@ impl Lend {
                 reply,
                 arrivals: (0..count).map(|_| None).collect(),
                 missing: count,
+                may_have_key: false,
             })),
         });
         (0..count).map(|place| barrier.lend(place)).collect()
@@ -103,6 +110,11 @@ impl Lend {
     /// participant, where this one would store the key, unless it had the same items.
     pub(super) fn is_answered_by(&self, earlier: &Earlier) -> bool {
         self.place == 0 || earlier.reply.is_some() || earlier.is_reordered
+    }
+
+    /// `stored` is what the journal has under the key at this participant.
+    pub(super) fn check_key(&mut self, keys: &Keys, stored: &[Record]) {
+        self.may_have_key = self.may_have_key && keys.contains(&self.barrier.request.key, stored);
     }
 
     pub(super) fn grant(mut self, loan: Box<Loan>) {
@@ -123,6 +135,7 @@ impl Lend {
         let place = self.place;
         let complete = self.barrier.waiting.lock().take_if(|waiting| {
             waiting.arrivals[place] = Some(arrival);
+            waiting.may_have_key |= self.may_have_key;
             waiting.missing -= 1;
             waiting.missing == 0
         });
@@ -176,6 +189,7 @@ impl Barrier {
             barrier: Arc::clone(self),
             place,
             has_arrived: false,
+            may_have_key: !self.request.key.is_new,
         }
     }
 
@@ -184,6 +198,7 @@ impl Barrier {
             prepared,
             reply,
             arrivals,
+            may_have_key,
             ..
         } = waiting;
         let mut loans = Vec::with_capacity(arrivals.len());
@@ -193,6 +208,10 @@ impl Barrier {
             match arrival {
                 Arrival::Lent(loan) => loans.push(loan),
                 Arrival::Declined(ticket, failure) if failure.is_erased() => {
+                    let failure = match may_have_key {
+                        true => of_used_key(&self.term, failure),
+                        false => failure,
+                    };
                     erased = erased.or(Some((ticket, failure)));
                 }
                 Arrival::Declined(ticket, failure) => {

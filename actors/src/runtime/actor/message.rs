@@ -67,6 +67,8 @@ pub(crate) struct Key {
     pub(crate) is_internal: bool,
     /// As in the command's envelope.
     pub(crate) request_digest: Option<[u8; 16]>,
+    /// Its aggregate is erased. Stubs have no fingerprint, so any use of the key counts as the same request.
+    pub(super) is_of_erased: bool,
 }
 
 impl Key {
@@ -86,6 +88,7 @@ impl Key {
             lasting,
             is_internal: false,
             request_digest: None,
+            is_of_erased: false,
         }
     }
 

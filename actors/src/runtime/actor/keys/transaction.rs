@@ -152,6 +152,13 @@ async fn stored_reply(
     request: &TransactionRequest,
     header: &RecordView<'_>,
 ) -> Result<Option<StoredReply>, Failure> {
+    // A purge has removed the fingerprint. Only a retry with a digest can leave the erased participant out.
+    if header.head.command.is_empty() && request.key.request_digest.is_some() {
+        return Err(Failure {
+            detail: "a participant of the transaction under this key is erased".to_owned(),
+            ..Failure::erased(home)
+        });
+    }
     let fingerprint = header.fingerprint().map_err(unreadable)?;
     let principal = principal_hash(header.metadata().map_err(unreadable)?.principal);
     if !is_retry(term, request, &fingerprint, principal) {

@@ -38,7 +38,12 @@ pub(super) async fn schedule_id(
     }
     let is_format_3 = app.router.accepts_format_3().await;
     if key.is_some() && exists(app, &format_2_id).await? {
-        return refuse_erased(app, target).await.map(|()| format_2_id);
+        return match refuse_erased(app, target).await {
+            Err(problem) if problem.code() == Code::AggregateErased => {
+                Err(problem.outcome_unknown())
+            }
+            checked => checked.map(|()| format_2_id),
+        };
     }
     let id = match is_format_3 {
         true => schedule_id::beside(target, &format_2_id),
