@@ -41,6 +41,8 @@ export type SendResult<Api, T extends string> =
 export interface Scheduled extends Accepted {
   schedule_id: string;
   due: string;
+  /** Set if the schedule under this key is cancelled. The command will not run; schedule it under another key. */
+  status?: "cancelled";
 }
 
 export interface AggregateState<S> {

@@ -106,6 +106,19 @@ fn a_cancelled_command_leaves_no_timer() {
 }
 
 #[test]
+fn the_retry_of_a_cancelled_schedule_says_so() {
+    let fixture = bank();
+    let request = withdraw("delay=30d", 30).key("rent");
+    let path = schedule(&fixture, &request);
+    let mut expected = fixture.send(&request).json();
+    assert_eq!(expected.get("status"), None);
+    assert_eq!(fixture.send(&Request::new("DELETE", &path)).status, 200);
+    expected["status"] = "cancelled".into();
+    let again = fixture.send(&request);
+    assert_eq!((again.status, again.json()), (202, expected));
+}
+
+#[test]
 fn bad_input_names_its_cause_and_stores_nothing() {
     let fixture = bank();
     for (query, parameter) in [

@@ -58,7 +58,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     // A schema here would change the type of every command's reply in generated clients.
     let scheduled = Response::new(
         202,
-        "Scheduled. The body is JSON with `schedule_id` and `due`.",
+        "Scheduled. The body is JSON with `schedule_id` and `due`, and with the `status` `cancelled` if the \
+         key's schedule is cancelled.",
     );
     let refused = json!({"oneOf": [slot("rejection"), reference("Problem")]});
     vec![

@@ -60,7 +60,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         .content(JSON, erased);
     let scheduled = Response::new(
         202,
-        "Scheduled. The body is JSON with `schedule_id` and `due`.",
+        "Scheduled. The body is JSON with `schedule_id` and `due`, and with the `status` `cancelled` if the \
+         key's schedule is cancelled.",
     );
     let mut waiting_for = array(string());
     waiting_for["description"] = "`purge`, `effects`, `node-N`, `backup` or `timeline-T`.".into();

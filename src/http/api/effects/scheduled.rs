@@ -142,12 +142,19 @@ pub(crate) async fn create(
         }
         other => return Err(refusal(other).into()),
     };
-    let due_us = match stored_due_us(&accepted) {
-        Some(due_us) => due_us,
-        None => read(app, &stream).await?.due_us,
+    let (due_us, is_cancelled) = match stored_due_us(&accepted) {
+        Some(due_us) => (due_us, false),
+        None => {
+            let state = read(app, &stream).await?;
+            (state.due_us, state.is_cancelled)
+        }
     };
     let due = Timestamp::from_microsecond(due_us).ok();
-    let mut reply = rendered(&json!({"schedule_id": id, "due": due}))?;
+    let mut body = json!({"schedule_id": id, "due": due});
+    if is_cancelled {
+        body["status"] = "cancelled".into();
+    }
+    let mut reply = rendered(&body)?;
     *reply.status_mut() = StatusCode::ACCEPTED;
     let headers = reply.headers_mut();
     if let Ok(location) = format!("{}/v1/scheduled/{id}", app.public_url.path()).try_into() {
