@@ -97,12 +97,14 @@ impl Missing {
     fn report(&self) -> ExitCode {
         const DROPPED: &str = "an export holds only events, so an import of it will lack";
         const ADVICE: &str = "a backup keeps them";
+        const REUSABLE: &str = "so their ids can be created again";
         match self.omitted {
-            Some(none) if none == Omitted::default() => {}
+            Some(it) if (it.claims, it.timers, it.commands) == (0, 0, 0) => {}
             Some(Omitted {
                 claims,
                 timers,
                 commands,
+                ..
             }) => settings::warn(&format!(
                 "{DROPPED} {timers} timers and scheduled commands, {claims} claims of unique values and \
                  {commands} pending commands of effects; {ADVICE}"
@@ -111,6 +113,15 @@ impl Missing {
                 "{DROPPED} any timers, claims and pending effects, which this node's release does not count; \
                  {ADVICE}"
             )),
+        }
+        let omitted = self.omitted.unwrap_or_default();
+        if omitted.may_lack_erasures {
+            settings::warn(&format!(
+                "{DROPPED} any erasures, which this node's release does not count, {REUSABLE}; {ADVICE}"
+            ));
+        } else if omitted.erasures > 0 {
+            let count = omitted.erasures;
+            settings::warn(&format!("{DROPPED} {count} erasures, {REUSABLE}; {ADVICE}"));
         }
         offline::report_left_out(&self.left_out)
     }
@@ -247,7 +258,9 @@ async fn from_backup(
     while let Some((shard, records)) = cut.next(&mut |_| {}).await? {
         for record in &records {
             omitted.observe(record)?;
-            if !erasure::is_erased(record) && !erasures.contains(&record.stream) {
+            if erasure::is_erased(record) || erasures.contains(&record.stream) {
+                omitted.observe_erased(record);
+            } else {
                 exporter.put(&mut lines, shard, record)?;
             }
         }
@@ -287,8 +300,9 @@ fn from_directory(
                 if let LogPayload::Records(records) = &entry.payload {
                     for record in records.iter() {
                         omitted.observe(record)?;
-                        if !erasure::is_erased(record) && !journal.is_hidden(shard, &record.stream)
-                        {
+                        if erasure::is_erased(record) || journal.is_hidden(shard, &record.stream) {
+                            omitted.observe_erased(record);
+                        } else {
                             exporter.put(&mut lines, shard, record)?;
                         }
                     }

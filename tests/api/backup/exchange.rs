@@ -6,7 +6,7 @@ use std::time::Duration;
 use harness::backup::{Ran, balance, ended, point, state, transfer};
 use harness::http::Request;
 use harness::node::NodeSetup;
-use harness::{client, wait};
+use harness::{client, erasure, wait};
 use serde_json::{Value, json};
 
 use super::{Site, fund, phalanx};
@@ -135,6 +135,27 @@ fn an_export_warns_of_the_timers_claims_and_commands_that_it_drops() {
     phalanx(&["export", "--url", &url]).fails(0, expected);
     node.stop();
     phalanx(&["export", "--from", &site.url]).fails(0, expected);
+    phalanx(&["export", "--data-dir", setup.data_dir.to_str().unwrap()]).fails(0, expected);
+}
+
+#[test]
+fn an_export_counts_the_erasures_that_it_drops() {
+    let site = Site::new();
+    let setup = site.node("a");
+    let mut node = setup.start();
+    let mut http = node.client();
+    erasure::plant(&mut http);
+    point(&mut http, "before");
+    // The purge also erases the account's schedule, which does not count.
+    erasure::erase_and_start_purge(&mut http, &["account/ada"]);
+    erasure::wait_for_only(&mut http, &["account/ada"], &[]);
+    client::store(&mut http, &erasure::erase_request("customer/ada"));
+    point(&mut http, "after");
+
+    let expected = "lack 2 erasures, so their ids can be created again";
+    phalanx(&["export", "--url", &format!("http://{}", node.address)]).fails(0, expected);
+    node.stop();
+    phalanx(&["export", "--from", &site.url, "--point", "before"]).fails(0, expected);
     phalanx(&["export", "--data-dir", setup.data_dir.to_str().unwrap()]).fails(0, expected);
 }
 

@@ -19,6 +19,10 @@ pub struct Omitted {
     pub timers: i64,
     /// Commands of effects that have no outcome yet.
     pub commands: i64,
+    /// Erased aggregates, whose ids an imported cluster would accept.
+    pub erasures: i64,
+    /// Whether a page came from a release that does not count those.
+    pub may_lack_erasures: bool,
 }
 
 impl Omitted {
@@ -34,7 +38,15 @@ impl Omitted {
             claims: count("claims")?,
             timers: count("timers")?,
             commands: count("commands")?,
+            erasures: count("erasures").unwrap_or(0),
+            may_lack_erasures: count("erasures").is_none(),
         })
+    }
+
+    /// Takes a record of an erased stream. The first counts, since the tombstone may lie beyond the export's end.
+    pub(super) fn count_erased(&mut self, record: &Record) {
+        let is_hidden_type = record.stream.aggregate_type().starts_with('_');
+        self.erasures += i64::from(record.first_sequence == 1 && !is_hidden_type);
     }
 
     /// A claim's events alternate between taking and releasing it, so it is held after an odd number.
@@ -57,6 +69,8 @@ impl Add for Omitted {
             claims: self.claims + other.claims,
             timers: self.timers + other.timers,
             commands: self.commands + other.commands,
+            erasures: self.erasures + other.erasures,
+            may_lack_erasures: self.may_lack_erasures || other.may_lack_erasures,
         }
     }
 }
@@ -64,7 +78,8 @@ impl Add for Omitted {
 impl fmt::Display for Omitted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (claims, timers, commands) = (self.claims, self.timers, self.commands);
-        write!(f, "claims={claims}, timers={timers}, commands={commands}")
+        write!(f, "claims={claims}, timers={timers}, commands={commands}")?;
+        write!(f, ", erasures={}", self.erasures)
     }
 }
 
@@ -72,7 +87,7 @@ impl fmt::Display for Omitted {
 /// are pending at one time.
 #[derive(Debug, Default)]
 pub struct OmittedCounter {
-    claims: Omitted,
+    counted: Omitted,
     /// With its name, if the effect is a timer.
     pending: HashMap<EffectId, Option<String>>,
     timers: HashMap<(StreamName, String), EffectId>,
@@ -81,7 +96,7 @@ pub struct OmittedCounter {
 impl OmittedCounter {
     /// Takes every record, in each shard's order.
     pub fn observe(&mut self, record: &Record) -> Result<(), CodecError> {
-        self.claims.count_claims(record);
+        self.counted.count_claims(record);
         for change in effects::changes(record)? {
             let ended = match change {
                 Change::Add(effect) => {
@@ -103,11 +118,16 @@ impl OmittedCounter {
         Ok(())
     }
 
+    /// Also takes each record that is left out because its stream is erased.
+    pub fn observe_erased(&mut self, record: &Record) {
+        self.counted.count_erased(record);
+    }
+
     pub fn total(&self) -> Omitted {
         Omitted {
             timers: signed(self.timers.len()),
             commands: signed(self.pending.len() - self.timers.len()),
-            ..self.claims
+            ..self.counted
         }
     }
 }
