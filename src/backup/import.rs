@@ -124,6 +124,8 @@ pub struct Imported {
     pub unsorted: u64,
     /// Repeats of earlier events, which were skipped.
     pub duplicates: u64,
+    /// Events of an export that violate their current schema, and were kept.
+    pub nonconforming: u64,
     pub timeline: u64,
 }
 
@@ -272,7 +274,9 @@ impl Importer<'_> {
         if let Some(number) = number {
             stream.check_order(&name, number)?;
         }
-        if given.is_some_and(|time| time.duration_since(self.now) > MAX_TIME_AHEAD) {
+        let is_exported = event.is_exported();
+        if !is_exported && given.is_some_and(|time| time.duration_since(self.now) > MAX_TIME_AHEAD)
+        {
             return Err(EventError::Future);
         }
         let given_us = given.unwrap_or(self.now).as_microsecond();
@@ -299,7 +303,15 @@ impl Importer<'_> {
             },
         };
         let correlation_id = text(event.correlationid);
-        let draft = (stream.folded).append_correlated(&foreign, correlation_id.as_deref());
+        let draft = if is_exported {
+            let appended = (stream.folded).append_exported(&foreign, correlation_id.as_deref());
+            appended.map(|(draft, conforms)| {
+                self.summary.nonconforming += u64::from(!conforms);
+                draft
+            })
+        } else {
+            (stream.folded).append_correlated(&foreign, correlation_id.as_deref())
+        };
         let draft = draft.map_err(|failure| match failure.pointer {
             Some(pointer) => EventError::Refused(format!("{pointer}: {}", failure.detail)),
             None => EventError::Refused(failure.detail),

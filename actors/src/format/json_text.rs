@@ -48,6 +48,13 @@ pub(crate) fn with_integers(text: &[u8]) -> Option<Vec<u8>> {
     (out != text).then_some(out)
 }
 
+/// Valid JSON without the white space between its tokens.
+pub(crate) fn compact(text: &[u8]) -> Vec<u8> {
+    let mut scanner = Scanner(text);
+    let tokens = std::iter::from_fn(|| scanner.token());
+    tokens.flat_map(<[u8]>::trim_ascii).copied().collect()
+}
+
 /// One spelling for each JSON value: no white space, members in the order of their names, only the
 /// necessary escapes, one form for each number. `text` must be valid JSON; `None` when it is nested too deeply.
 ///

@@ -14,11 +14,11 @@ use super::state::{self, Event, State};
 use crate::api::evolution::Upcast;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::{self, CodecError};
-use crate::format::erasure;
 use crate::format::modules::{ModuleEvent, revision_of};
 use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
 use crate::format::state_hash::StateHash;
 use crate::format::variant::{self, Mismatch};
+use crate::format::{erasure, json_text};
 use crate::replay::builds::Maker;
 use crate::replay::fold::{LoadError, Replayed};
 use crate::replay::rules::{DynEvent, DynState, RuleError, Rules};
@@ -372,6 +372,16 @@ impl Rules for Scripted {
             (Some(invalid), _) => Err(malformed(invalid.into())),
             (None, None) => Err(Failure::module_failed("the event's schema gives no data")),
         }
+    }
+
+    fn unchecked_event(&self, name: &str, data: &RawValue) -> Option<DynEvent> {
+        let text = json_text::compact(data.get().as_bytes());
+        read_object(&text).ok()?;
+        let data: Box<RawValue> = serde_json::from_slice(&text).ok()?;
+        Some(DynEvent::new(Event {
+            name: self.static_name(name),
+            data: data.into(),
+        }))
     }
 
     fn encode(&self, events: &mut [DynEvent]) -> Result<EncodedEvents, (usize, CodecError)> {

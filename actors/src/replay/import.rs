@@ -61,6 +61,17 @@ pub trait StreamImport {
             None => self.append(event),
         }
     }
+
+    /// The same for an event that a cluster has stored, perhaps under a looser schema. Also returns whether it
+    /// fits the current one.
+    #[doc(hidden)]
+    fn append_exported(
+        &mut self,
+        event: &ForeignEvent<'_>,
+        correlation_id: Option<&str>,
+    ) -> Result<(Draft, bool), Failure> {
+        Ok((self.append_correlated(event, correlation_id)?, true))
+    }
 }
 
 pub(crate) struct Importing {
@@ -91,7 +102,33 @@ impl StreamImport for Importing {
         foreign: &ForeignEvent<'_>,
         correlation_id: Option<&str>,
     ) -> Result<Draft, Failure> {
-        let mut events = [parse(&*self.rules, foreign)?];
+        let event = parse(&*self.rules, foreign)?;
+        self.fold(event, foreign, correlation_id)
+    }
+
+    fn append_exported(
+        &mut self,
+        foreign: &ForeignEvent<'_>,
+        correlation_id: Option<&str>,
+    ) -> Result<(Draft, bool), Failure> {
+        let (rules, name) = (&*self.rules, foreign.event_type);
+        let checked = parse(rules, foreign);
+        let conforms = checked.is_ok();
+        let data = foreign.data.filter(|_| rules.event_names().contains(&name));
+        let unchecked = data.and_then(|data| rules.unchecked_event(name, data));
+        let event = unchecked.map_or(checked, Ok)?;
+        Ok((self.fold(event, foreign, correlation_id)?, conforms))
+    }
+}
+
+impl Importing {
+    fn fold(
+        &mut self,
+        event: DynEvent,
+        foreign: &ForeignEvent<'_>,
+        correlation_id: Option<&str>,
+    ) -> Result<Draft, Failure> {
+        let mut events = [event];
         self.sequence += 1;
         let draft = fold::guarded(|| {
             self.rules.evolve(&mut self.state, &events)?;

@@ -111,6 +111,12 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// the request. It does not panic.
     fn parse_event(&self, name: &str, data: &RawValue, pointer: &str) -> Result<DynEvent, Failure>;
 
+    /// An event that a cluster has stored, read as a replay reads it: no schema refuses or changes it. `None`
+    /// where only [`Self::parse_event`] can read it.
+    fn unchecked_event(&self, _name: &str, _data: &RawValue) -> Option<DynEvent> {
+        None
+    }
+
     /// Encodes events, and replaces each by what replay will read. An error has the index of its event.
     fn encode(&self, events: &mut [DynEvent]) -> Result<EncodedEvents, (usize, CodecError)>;
 

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
-use phalanx_actors::names::StreamName;
+use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::runtime::types::TypeRegistry;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -33,6 +33,8 @@ pub(super) struct CloudEvent<'a> {
     sequence: Option<&'a RawValue>,
     #[serde(borrow)]
     part: Option<&'a RawValue>,
+    #[serde(borrow)]
+    position: Option<&'a RawValue>,
     pub(super) occurredat: Option<String>,
     pub(super) command: Option<String>,
     pub(super) causationid: Option<String>,
@@ -61,6 +63,20 @@ impl<'a> CloudEvent<'a> {
             .map_err(|error| EventError::Id("source", error))
     }
 
+    /// Whether it has the attributes that every release gives a stored event.
+    pub(super) fn is_exported(&self) -> bool {
+        self.source.starts_with("/v1/aggregates/")
+            && self.version().is_some()
+            && text(self.position).is_some_and(|text| text.parse::<Position>().is_ok())
+    }
+
+    /// Only a schema address of the form that exports have says a version.
+    fn version(&self) -> Option<u16> {
+        let (rest, version) = self.dataschema.as_deref()?.rsplit_once('/')?;
+        let rest = rest.strip_suffix(&*self.event_type)?;
+        rest.ends_with("/events/").then(|| version.parse().ok())?
+    }
+
     pub(super) fn check_versions(
         &self,
         types: &TypeRegistry,
@@ -69,16 +85,9 @@ impl<'a> CloudEvent<'a> {
         if self.specversion != "1.0" {
             return Err(EventError::SpecVersion);
         }
-        // Only a schema address of the form that exports have says a version.
-        let named = self.dataschema.as_deref().and_then(|url| {
-            let (rest, version) = url.rsplit_once('/')?;
-            let rest = rest.strip_suffix(&*self.event_type)?;
-            rest.ends_with("/events/")
-                .then(|| version.parse::<u16>().ok())?
-        });
         let mut events = types.get(kind).into_iter().flat_map(|kind| &kind.events);
         let known = events.find(|event| event.name == self.event_type);
-        match (named, known) {
+        match (self.version(), known) {
             (Some(found), Some(known)) if found != known.version => Err(EventError::Version {
                 event: self.event_type.to_string(),
                 found,

@@ -100,6 +100,7 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
         nudged,
         unsorted,
         duplicates,
+        nonconforming,
         timeline,
     } = imported;
     let data_dir = data_dir.display();
@@ -109,6 +110,10 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
     if *duplicates > 0 {
         let why = "each repeats an earlier one, with its `source` and `id`";
         writeln!(text, "{duplicates} events were skipped: {why}").ok();
+    }
+    if *nonconforming > 0 {
+        let what = "violate their current schema, and were kept as they were exported";
+        writeln!(text, "{nonconforming} events {what}").ok();
     }
     if *renumbered > 0 {
         let why = "their aggregates' numbers did not run 1, 2, 3";

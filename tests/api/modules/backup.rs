@@ -228,3 +228,39 @@ fn the_offline_tools_use_the_stored_code_or_a_candidate() {
     add_to_all(&node, 4);
     assert_totals(&node, 7);
 }
+
+#[test]
+fn an_export_imports_unchanged_under_a_stricter_schema_and_foreign_events_do_not() {
+    // A Standard Schema that refuses 1, and changes what it accepts.
+    const STANDARD: &str = "const json = t.events.Added.schema;
+        t.events.Added.schema = {'~standard': {version: 1, jsonSchema: {input: () => json, output: () => json},
+            validate: ({amount}) => amount < 2 ? {issues: [{message: 'small', path: ['amount']}]} : {value: {amount: 9}}}};";
+    const MINIMUM: &str = "t.events.Added.schema.properties.amount = {...integer, minimum: 2};";
+    let directory = temp_dir();
+    let node = setup(directory.path(), "source").start();
+    node.deploy("tally", &fixture("tally"));
+    for amount in [1, 2] {
+        node.add("tally/a", amount);
+    }
+    node.deploy("tally", &tally("tally", MINIMUM));
+    let exported = phalanx(&["export", "--url", &format!("http://{}", node.address)]).ok();
+    for (name, schema) in [("minimum", MINIMUM), ("standard", STANDARD)] {
+        let module = write_tally(directory.path(), name, schema);
+        let (target, file) = (
+            setup(directory.path(), name),
+            directory.path().join("events"),
+        );
+        let import = |text: String| {
+            fs::write(&file, text).unwrap();
+            Ran::of(target.subcommand(&["import", file.to_str().unwrap(), "--module", &module]))
+        };
+        import(exported.replace("position", "other")).fails(1, "/data/amount");
+        import(exported.replace("Added", "Other")).fails(1, "no event `Other`");
+        let said = import(exported.replace("{\"amount", "{\n \"amount")).ok();
+        assert!(said.contains("\n1 events violate"), "{said}");
+        let again = phalanx(&["export", "--data-dir", target.data_dir.to_str().unwrap()]).ok();
+        let data = |line| serde_json::from_str::<Value>(line).unwrap()["data"].take();
+        let data: Value = again.lines().map(data).collect();
+        assert_eq!(data, json!([{"amount": 1}, {"amount": 2}]));
+    }
+}
