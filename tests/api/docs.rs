@@ -1,5 +1,6 @@
 //! The commands in the documentation do what it says.
 
+mod export_page;
 pub(crate) mod history_page;
 mod modules_page;
 pub(crate) mod readme_tour;
