@@ -4,7 +4,7 @@
  * @typedef {null | boolean | number | bigint | string | JsonArray | JsonObject} Json
  * @typedef {Json[]} JsonArray
  * @typedef {{[name: string]: Json}} JsonObject
- * @typedef {{events: number, seconds: number}} Lag
+ * @typedef {{events: number, seconds: number, dead_letters?: number}} Lag
  *
  * @typedef {object} Schema
  * @property {string | string[]} [type]
@@ -34,8 +34,10 @@
  *
  * @typedef {{percent: number, events_left: number, seconds_left: number | null, failure?: string}} Rebuild
  * @typedef {{name: string, description: string, state: string, whole?: boolean, lag: Lag, events_per_second: number, dead_letters: number,
- *   rebuild: Rebuild | null, kept_rows?: boolean, shards: {shard: number, committed: number, failure?: string}[]}} Projection
- * @typedef {{store: {standing: {state: string, reason?: string}} | null, projections: Projection[]}} Projections
+ *   rebuild: Rebuild | null, kept_rows?: boolean, store?: string, moving_to?: string,
+ *   shards: {shard: number, committed: number, failure?: string, node?: number | null}[]}} Projection
+ * @typedef {{name?: string, standing: {state: string, reason?: string}}} ViewStore
+ * @typedef {{store: ViewStore | null, stores?: ViewStore[], projections: Projection[], unavailable?: {name: string, reason: string}[]}} Projections
  * @typedef {{id: number | string, aggregate_type: string, aggregate_id: string, sequence_number: number,
  *   event_type: string | null, reason: string, attempts: number, parked_at: string, state?: string, provisional?: boolean}} DeadLetter
  * @typedef {{node: number, attempted: number, failed: number, reason: string | null, next_cursor: string | null}} RetriedAll

@@ -8,7 +8,9 @@ import { count, lag } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { rawButton } from "../lib/raw.js";
 import { scalar } from "../lib/values.js";
-import { card, empty, field, form, pager, select, table } from "../lib/widgets.js";
+import { card, empty, field, form, pager, select, table, tabs } from "../lib/widgets.js";
+import { downloadButton } from "../reports/download.js";
+import { groupsOf, isGrouped } from "../reports/groups.js";
 
 /** @import { Json, JsonObject, Lag, Page } from "../lib/types.js" */
 
@@ -16,7 +18,7 @@ const PAGE_SIZE = "25";
 const REFRESH_MS = 5000;
 /** @type {[suffix: string, text: string][]} */
 const OPERATORS = [["", "="], ["[ne]", "≠"], ["[gt]", ">"], ["[gte]", "≥"], ["[lt]", "<"], ["[lte]", "≤"], ["[in]", "one of"], ["[is]", "is"],
-  ["[prefix]", "begins with"], ["[has]", "has"], ["[search]", "has the words"]];
+  ["[prefix]", "begins with"], ["[has]", "has"], ["[lacks]", "lacks"], ["[search]", "has the words"], ["[match]", "matches"]];
 
 /** The aggregate type whose ids a column holds, by convention: one named after a type, or else `id`. @param {string} view @param {string[]} columns */
 function linkedColumns(view, columns) {
@@ -46,7 +48,7 @@ function searchForm(view, query) {
 
 /** @param {URLSearchParams} query */
 function activeFilters(query) {
-  return [...query].filter(([name]) => !["sort", "cursor", "limit"].includes(name));
+  return [...query].filter(([name]) => !["sort", "cursor", "limit"].includes(name) && !name.startsWith("group["));
 }
 
 /** @param {string} view @param {URLSearchParams} query */
@@ -76,7 +78,7 @@ function filters(view, query) {
 }
 
 /** @param {string} view @param {Page} page */
-export function rowsCard(view, { query, signal }) {
+function rowsOf(view, { query, signal }) {
   const request = new URLSearchParams(query);
   if (!request.has("limit")) request.set("limit", PAGE_SIZE);
   // Of a whole view, a count at each refresh would cost too much.
@@ -101,5 +103,15 @@ export function rowsCard(view, { query, signal }) {
         pager(["First page", query.has("cursor") && withQuery({ cursor: null })], ["Next page", found.next_cursor && withQuery({ cursor: found.next_cursor })])),
     ];
   }, REFRESH_MS);
-  return card("Rows", null, searchForm(view, query), filters(view, query), rows.element);
+  return rows.element;
+}
+
+/** @param {string} view @param {Page} page */
+export function rowsCard(view, page) {
+  const { query, signal } = page;
+  const grouped = isGrouped(query);
+  const filtered = (/** @type {[string, string][]} */ ...more) => href(["views", view], new URLSearchParams([...activeFilters(query), ...more]));
+  return card("Rows", downloadButton(view, query, signal), searchForm(view, query), filters(view, query),
+    tabs([["List", filtered(), !grouped], ["Groups", filtered(["group[select]", "count"]), grouped]]),
+    grouped ? groupsOf(view, page) : rowsOf(view, page));
 }

@@ -13,6 +13,8 @@ import { rowsCard } from "./rows.js";
 
 /** @import { DeadLetter, Page, Projection, Projections, RetriedAll } from "../lib/types.js" */
 
+const DEFAULT_STORE = "default";
+
 /** @param {string} name */
 function description(name) {
   return session.api.components.schemas[`${name}.Row`]?.description;
@@ -30,12 +32,34 @@ function title(name) {
   return [h("a", { class: "id", href: href(["views", name]) }, name), h("div", {}, h("small", {}, description(name)))];
 }
 
+/** @param {Projection} projection */
+function storeOf({ store = DEFAULT_STORE, moving_to: next }) {
+  return next ? `${store}, moving to ${next}` : store;
+}
+
+/** The view's store and the nodes that fill it, as far as the answer names them. @param {Projection} projection */
+function placement(projection) {
+  const [store, shards] = [storeOf(projection), projection.shards];
+  const nodes = [...new Set(shards.flatMap(({ node }) => node ?? []))].toSorted((a, b) => a - b);
+  const chip = (/** @type {string} */ subject, /** @type {number | null} */ node) => {
+    const held = shards.filter((one) => (one.node ?? null) === node).map(({ shard }) => shard);
+    return held.length > 0 && h("span", { class: "chip" }, `${subject} fills ${held.length === 1 ? "shard" : "shards"} ${held.join(", ")}`);
+  };
+  return h("div", { class: "chips" }, store !== DEFAULT_STORE && h("span", { class: "chip" }, `Store ${store}`),
+    nodes.map((node) => chip(`Node ${node}`, node)), nodes.length > 0 && chip("No node", null));
+}
+
 async function list() {
   if (!may("operate")) return table(["View"], viewNames().map((name) => [title(name)]));
   /** @type {Projections} */
-  const { projections } = await call("/v1/projections");
-  return table(["View", "State", "Lag", "Events/s", "Dead letters"], projections.map((one) => [
-    title(one.name), [stateBadge(one), one.kept_rows && [" ", badge("warn", "kept rows")]], lag(one.lag), compact(one.events_per_second), alarm(one.dead_letters)]));
+  const { projections, unavailable = [] } = await call("/v1/projections");
+  const hasStores = projections.some((one) => storeOf(one) !== DEFAULT_STORE);
+  return [
+    unavailable.map(({ name, reason }) => notice("bad", `View ${name} is unavailable: ${reason}`)),
+    table(["View", ...(hasStores ? ["Store"] : []), "State", "Lag", "Events/s", "Dead letters"], projections.map((one) => [
+      title(one.name), ...(hasStores ? [storeOf(one)] : []),
+      [stateBadge(one), one.kept_rows && [" ", badge("warn", "kept rows")]], lag(one.lag), compact(one.events_per_second), alarm(one.dead_letters)])),
+  ];
 }
 
 /** @param {string} target The path of the projection. @param {number} node @param {string} verb */
@@ -70,6 +94,7 @@ async function operations(name) {
       !rebuild && action("Rebuild", order("rebuild", "is being rebuilt"), { ask: { title: `Rebuild ${name}?`, text, verb: "Rebuild" } }),
     ],
     stats([["State", stateBadge(projection)], ["Lag", lag(projection.lag)], ["Events/s", compact(projection.events_per_second)], ["Dead letters", alarm(projection.dead_letters)]]),
+    placement(projection),
     rebuild && h("div", {}, h("progress", { max: 100, value: rebuild.percent, "aria-label": "Rebuild" }),
       h("small", {}, `${count(rebuild.events_left, "event")} left`, rebuild.seconds_left !== null && `, about ${duration(rebuild.seconds_left)}`)),
     projection.kept_rows && notice("warn", "A deployment has kept rows that earlier code wrote. They may differ from a replay until the view is rebuilt."),

@@ -1,0 +1,166 @@
+// A view's rows in groups: the form that asks for them, their charts and their table.
+
+import { go, withQuery } from "../app/router.js";
+import { session } from "../app/session.js";
+import { call, path } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { count, lag } from "../lib/format.js";
+import { isObject, stringify } from "../lib/json.js";
+import { live } from "../lib/live.js";
+import { rawButton } from "../lib/raw.js";
+import { scalar } from "../lib/values.js";
+import { empty, field, form, notice, select, table } from "../lib/widgets.js";
+import { bars, columns } from "./bars.js";
+
+/** @import { Json, JsonObject, Lag, Page } from "../lib/types.js" */
+/** @typedef {JsonObject & {by?: JsonObject}} Group */
+/** @typedef {[value: string, text: string]} Choice */
+
+const MAX_GROUPS = "1000";
+/** Each refresh reads all matching rows. */
+const REFRESH_MS = 60_000;
+const DAY_MS = 86_400_000;
+/** Each bucket's usual length, and how many characters of its start name it. */
+const BUCKETS = new Map([
+  ["minute", { ms: 60_000, characters: 16 }],
+  ["hour", { ms: 3_600_000, characters: 16 }],
+  ["day", { ms: DAY_MS, characters: 10 }],
+  ["week", { ms: 7 * DAY_MS, characters: 10 }],
+  ["month", { ms: 30 * DAY_MS, characters: 7 }],
+  ["year", { ms: 365 * DAY_MS, characters: 4 }],
+]);
+
+/** @param {URLSearchParams} query */
+export function isGrouped(query) {
+  return query.has("group[by]") || query.has("group[select]");
+}
+
+/** @param {URLSearchParams} query */
+function groupingOf(query) {
+  return { keys: query.get("group[by]")?.split(",") ?? [], measures: query.get("group[select]")?.split(",") ?? ["count"] };
+}
+
+/** @param {string} key Such as `paid_at:day`. */
+function keyName(key) {
+  return key.replace(":", " by ");
+}
+
+/** @param {string} measure Such as `sum:cents`. */
+function measureName(measure) {
+  return measure.replace(":", " of ");
+}
+
+/** What a view can be grouped by, and what can be computed of it. @param {string} view */
+function choicesOf(view) {
+  const { properties = {}, required = [] } = session.api.components.schemas[`${view}.Row`] ?? {};
+  // A JSON column has no type.
+  const typed = required.filter((name) => properties[name]?.type);
+  const numbers = typed.filter((name) => [properties[name]?.type].flat().some((type) => type === "integer" || type === "number"));
+  return {
+    keys: typed.flatMap((name) => (properties[name]?.format === "date-time" ? [...BUCKETS.keys()].map((bucket) => `${name}:${bucket}`) : name)),
+    measures: ["count", ...numbers.flatMap((name) => ["sum", "avg", "min", "max"].map((verb) => `${verb}:${name}`))],
+  };
+}
+
+/** @param {string} view @param {URLSearchParams} query */
+function groupForm(view, query) {
+  const [offered, chosen] = [choicesOf(view), groupingOf(query)];
+  /** @type {Choice[]} */
+  const keys = ["", ...offered.keys].map((key) => [key, keyName(key) || "–"]);
+  const [first, second] = [select(keys, chosen.keys[0]), select(keys, chosen.keys[1])];
+  const measure = select(offered.measures.map((one) => [one, measureName(one)]), chosen.measures[0]);
+  const order = select([["", "by group"], ["-", "largest first"]], query.get("sort")?.[0]);
+  const zone = h("input", { value: query.get("group[zone]") ?? Intl.DateTimeFormat().resolvedOptions().timeZone, autocomplete: "off" });
+  const submit = () => {
+    const by = [...new Set([first.value, second.value])].filter(Boolean).join(",");
+    go(withQuery({
+      "group[by]": by,
+      "group[select]": measure.value,
+      "group[zone]": by.includes(":") ? zone.value.trim() : null,
+      sort: order.value && `-${measure.value}`,
+    }));
+  };
+  return form("toolbar", submit, field("Group by", first), field("Then by", second), field("Measure", measure), field("Order", order),
+    offered.keys.some((key) => key.includes(":")) && field("Time zone", zone), h("button", {}, "Group"));
+}
+
+/** @param {string} key */
+function bucketOf(key) {
+  return BUCKETS.get(key.split(":")[1] ?? "");
+}
+
+/** @param {Group} group @param {string} key */
+function keyValue(group, key) {
+  return group.by?.[key.split(":")[0] ?? ""] ?? null;
+}
+
+/** A bucket keeps the zone that it was asked in. Its offset tells a repeated hour's two buckets apart. @param {Group} group @param {string} key */
+function shortValue(group, key) {
+  const [value, bucket] = [keyValue(group, key), bucketOf(key)];
+  if (!bucket || typeof value !== "string") return value;
+  const start = value.slice(0, bucket.characters).replace("T", " ");
+  return bucket.ms < DAY_MS ? `${start} ${value.slice("0000-00-00T00:00:00".length)}` : start;
+}
+
+/** @param {Group} group @param {string[]} keys */
+function labelOf(group, keys) {
+  return keys.map((key) => shortValue(group, key)).map((value) => (typeof value === "string" && value ? value : stringify(value))).join(" · ");
+}
+
+/** @param {Group} group @param {string} measure @returns {Json | undefined} */
+function measured(group, measure) {
+  const [verb = "", column = ""] = measure.split(":");
+  const value = group[verb];
+  return isObject(value) ? value[column] : value;
+}
+
+/** @param {Group[]} groups @param {string[]} keys @param {string} measure */
+function drawing(groups, keys, measure) {
+  const points = groups.flatMap((group) => {
+    const value = measured(group, measure);
+    if (typeof value !== "number" && typeof value !== "bigint") return [];
+    const text = value.toLocaleString("en", Math.abs(Number(value)) < 1 ? { maximumSignificantDigits: 3 } : {});
+    return [{ group, value: Number(value), text }];
+  });
+  const time = keys.find(bucketOf) ?? "";
+  const bucket = bucketOf(time);
+  if (!bucket) return bars(points.map(({ group, value, text }) => ({ value, text, label: labelOf(group, keys) })));
+  const others = keys.filter((key) => key !== time);
+  const timed = points.map(({ group, value, text }) =>
+    ({ value, text, label: labelOf(group, [time]), series: labelOf(group, others), timeMs: Date.parse(String(keyValue(group, time))) }));
+  return columns(timed.filter(({ timeMs }) => !Number.isNaN(timeMs)), bucket.ms);
+}
+
+/** @param {Group[]} groups @param {string[]} keys @param {string} measure */
+function figure(groups, keys, measure) {
+  const { element, drawn } = drawing(groups, keys, measure);
+  return drawn > 0 && h("figure", { class: "report", "aria-label": measureName(measure) },
+    h("figcaption", { class: "heading" }, h("strong", {}, measureName(measure)),
+      drawn < groups.length && h("small", {}, `The chart shows ${drawn} of the table's ${count(groups.length, "group")}.`)),
+    element);
+}
+
+/** @param {string} view @param {Page} page */
+export function groupsOf(view, { query, signal }) {
+  const { keys, measures } = groupingOf(query);
+  const request = new URLSearchParams(query);
+  if (!request.has("limit")) request.set("limit", MAX_GROUPS);
+  const result = live(signal, async () => {
+    /** @type {{groups: Group[], truncated: boolean, lag: Lag}} */
+    const found = await call(`${path`/v1/views/${view}`}?${request}`);
+    const { groups } = found;
+    const setAside = found.lag.dead_letters ?? 0;
+    const incomplete = setAside > 0 && notice("warn", `The view has ${count(setAside, "dead letter")}, whose events these figures lack.`);
+    if (!groups.length) return [incomplete, empty("No rows")];
+    const zone = keys.some(bucketOf) && ` in ${query.get("group[zone]") ?? "UTC"}`;
+    return [
+      incomplete,
+      found.truncated && notice("warn", `The result is cut off after ${count(groups.length, "group")}. Add a filter, or choose larger groups.`),
+      keys.length > 0 && measures.map((measure) => figure(groups, keys, measure)),
+      table([...keys.map(keyName), ...measures.map(measureName)], groups.map((group) =>
+        keys.map((key) => scalar(shortValue(group, key), key)).concat(measures.map((measure) => scalar(measured(group, measure), measure))))),
+      h("div", { class: "actions" }, rawButton("these groups", found), h("small", {}, count(groups.length, "group"), zone, ` · Lag: ${lag(found.lag)}`)),
+    ];
+  }, REFRESH_MS);
+  return [groupForm(view, query), result.element];
+}

@@ -1,0 +1,143 @@
+// Groups a module's view, reads the charts and downloads CSV, in a browser in Berlin. The argument is the node's URL.
+
+import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
+
+import { client, inBrowser, until } from "./browser.mjs";
+
+const { ask, command } = client();
+const MARKUP = "<b>=Café, north</b>";
+const MODULE = `
+  const properties = { shop: { type: "string" }, cents: { type: "integer" }, at: { type: ["integer", "null"] }, tags: { type: "array" } };
+  const schema = { type: "object", properties };
+  export default {
+    api: 1,
+    aggregates: {
+      sale: {
+        initial: {},
+        commands: { Sell: { schema, decide: (_, data) => [{ type: "Sold", data }] } },
+        events: { Sold: { schema, evolve: (_, data) => data } },
+      },
+    },
+    views: {
+      sales: {
+        from: "sale",
+        store: "reports",
+        key: "id",
+        columns: { id: "text", shop: { type: "text", searchable: true }, cents: "integer", at: { type: "time", nullable: true }, tags: "list" },
+      },
+    },
+  };`;
+const SALES = [
+  // In Berlin it is the 24th already.
+  ["south", 400, "2026-10-23T22:30:00Z", ["paid"]],
+  // 02:30 comes twice in that night.
+  ["south", 300, "2026-10-25T00:30:00Z", ["paid"]],
+  [MARKUP, 500, "2026-10-25T01:30:00Z", []],
+  [MARKUP, -200, "2026-10-29T12:00:00Z", ["paid"]],
+  ["west", -100, null, []],
+];
+
+await ask("PUT", "/v1/modules/sales", MODULE, "text/javascript");
+for (const [index, [shop, cents, at, tags]] of SALES.entries()) {
+  const { position } = await command(`sale/s-${index}`, "Sell", { shop, cents, at: at && Date.parse(at), tags });
+  await ask("GET", `/v1/views/sales?after=${position}&wait=5s`);
+}
+await ask("GET", "/v1/views/sales?group[select]=count");
+
+await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tolerating, look }) => {
+  const tableIs = (...cells) => until(`the table has ${cells}`, async () =>
+    (await card("Rows").locator("td").allTextContents()).join("|") === cells.join("|"));
+  const boxes = () => page.locator("figure rect").evaluateAll((all) => all.map((one) => {
+    const { x, y, width, height } = one.getBBox();
+    return { x, y, width, height };
+  }));
+  const download = async () => {
+    const [file] = await Promise.all([page.waitForEvent("download"), press("Download CSV")]);
+    assert.equal(file.suggestedFilename(), "sales.csv");
+    return readFile(await file.path(), "utf8");
+  };
+  const lookAtChart = async (name) => {
+    await card("Rows").evaluate((element) => element.scrollIntoView());
+    await look(name);
+  };
+
+  // The file has all rows, not only the page.
+  await open("views/sales?limit=2");
+  await follow("Next page");
+  await see("s-2");
+  assert.equal((await download()).match(/s-\d/g).length, SALES.length);
+
+  await follow("Groups");
+  await tableIs(5);
+  await choose("Group by", "shop");
+  await choose("Measure", "sum of cents");
+  await choose("Order", "largest first");
+  await press("Group");
+  await tableIs("south", 700, MARKUP, 300, "west", -100);
+  await see(MARKUP, page.getByRole("figure"));
+  const [south, , west] = await boxes();
+  assert.equal(Math.round(south.width / west.width), 7);
+  assert(Math.abs(west.x + west.width - south.x) < 1, "a negative bar ends where the others begin");
+  await lookAtChart("groups");
+  assert.equal(await download(), `shop,sum:cents\r\nsouth,700\r\n"${MARKUP}",300\r\nwest,-100\r\n`);
+
+  // Days are those of the browser's zone, and one without rows leaves a gap.
+  await choose("Group by", "at by day");
+  await choose("Order", "by group");
+  await press("Group");
+  await tableIs("null", -100, "2026-10-24", 400, "2026-10-25", 800, "2026-10-29", -200);
+  await see("The chart shows 3 of the table's 4 groups.");
+  const [first, second, last] = await boxes();
+  assert.deepEqual([(last.x - second.x) / (second.x - first.x), second.height / first.height].map(Math.round), [4, 2]);
+  assert(Math.abs(first.y + first.height - last.y) < 1, "a negative column hangs from the axis");
+  await choose("Then by", "shop");
+  await press("Group");
+  await see(MARKUP, page.locator(".key"));
+  await lookAtChart("time-series");
+
+  await open("views/sales?group[by]=at:hour&group[zone]=Europe/Berlin&cents[in]=300,500");
+  await tableIs("2026-10-25 02:00 +02:00", 1, "2026-10-25 02:00 +01:00", 1);
+
+  // A result that is cut off says so, and its file is whole.
+  await open("views/sales?group[by]=shop&limit=2");
+  await see("The result is cut off after 2 groups.");
+  assert.match(await download(), /west,1/);
+
+  // Filters keep the grouping, and the list keeps the filters.
+  for (const [column, operator, value, cells] of [["tags", "lacks", "paid", [MARKUP, 1, "west", 1]], ["shop", "matches", "cafe nor", [MARKUP, 1]]]) {
+    await choose("Column", column);
+    await choose("Operator", operator);
+    await fill("Value", value);
+    await press("Filter");
+    await tableIs(...cells);
+  }
+  assert.equal(await page.getByText("cut off").count(), 0);
+  await follow("List");
+  await see("1 row ·");
+
+  await tolerating([400], async () => {
+    await open("views/sales?group[by]=at:day&group[zone]=Mars");
+    await see("invalid-query");
+  });
+
+  // A state that gives no row is a dead letter.
+  await command("sale/broken", "Sell", { cents: 1 });
+  await until("a dead letter", async () => (await ask("GET", "/v1/views/sales?group[select]=count")).lag.dead_letters);
+  await open("views/sales?group[by]=shop");
+  await see("The view has 1 dead letter, whose events these figures lack.");
+  await download();
+  await see("but lacks the events");
+
+  await see("Store reports");
+  await follow("Views");
+  await see(/^reports$/, card("All views"));
+
+  // One node shares a view with no other, so this answer is edited.
+  const projection = await ask("GET", "/v1/projections/accounts");
+  const shards = [4, 5, 4, null].map((node, shard) => ({ shard, node }));
+  await page.route("**/v1/projections/accounts", (route) => route.fulfill({ json: { ...projection, moving_to: "reports", shards } }));
+  await open("views/accounts");
+  for (const text of ["Store default, moving to reports", "Node 4 fills shards 0, 2", "Node 5 fills shard 1", "No node fills shard 3"]) await see(text);
+  await look("placement");
+});
