@@ -129,6 +129,17 @@ class Arguments(Case):
         self.assertEqual(self.sent("tags[has]", iter("ab")), ["a", "b"])
         self.assertRaisesRegex(ValueError, "one value", self.sent, "id", iter("ab"))
 
+    def test_a_mapping_that_repeats_a_name_gives_separate_filters(self):
+        multi_dict = mock.Mock(items=lambda: [("id[in]", ["a"]), ("id[in]", ["b"])])
+        self.db.view("accounts").list(multi_dict)
+        self.assertEqual(self.requests[-1].url.params.multi_items(), [("id[in]", "a"), ("and1.id[in]", "b")])
+
+    def test_no_filter_is_dropped_in_silence(self):
+        view = self.db.view("accounts")
+        self.assertRaisesRegex(ValueError, "given twice", view.list, [{"page[offset]": 1}, {"page[offset]": 2}])
+        self.assertRaisesRegex(ValueError, "methods group and walk", view.list, {"group[by]": "owner"})
+        self.assertRaisesRegex(ValueError, "at least one item", view.changes, {"id[any]": []})
+
     def test_a_filter_takes_only_values_with_a_text_form(self):
         for value in (UUID(int=1), date(2030, 1, 2), Decimal("1.50"), 1.5):
             self.assertEqual(self.sent("id", value), [str(value)])

@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import io
 import sys
 
 from phalanx_api.models import AccountCommandDeposit, AccountCommandOpenAccount, AccountCommandWithdraw, AccountState
@@ -17,6 +18,12 @@ def mistakes(account: phalanx_client.Aggregate) -> None:
     account.send("Deposit", 5)  # type: ignore[arg-type]
     account.send("Deposit", idempotency_key="k")  # type: ignore[call-arg]
     print(account.send("Deposit").position)  # type: ignore[union-attr]
+
+
+def mistaken_reports(view: phalanx_client.View) -> None:
+    view.walk(edge=("id",), start="a")  # type: ignore[arg-type]
+    view.csv(to=io.StringIO())  # type: ignore[arg-type]
+    print(view.group(select="sum:cents").groups[0].sum["cents"] + 1)  # type: ignore[operator]
 
 
 async def deposit() -> int:
@@ -34,3 +41,6 @@ with phalanx_client.connect(sys.argv[1]) as db:
     assert not result.ok
     assert result.rejection.code == "insufficient-funds"
     assert InsufficientFunds.from_dict(result.problem.body).balance_cents == 5
+    own = {"id[in]": ["typed"]}
+    assert db.view("accounts").group([own, {"owner": "ada"}], by=["currency"]).groups[0].count == 1
+    db.view("accounts").csv(own, to=io.BytesIO())

@@ -8,6 +8,7 @@ export type { Problem } from "./errors.js";
 export type { LiveQuery, LiveSnapshot, Page } from "./live.js";
 export type { CallOptions, ClientOptions, TokenSource } from "./options.js";
 export type { Queue, QueueEntry, QueueOptions } from "./queue/queue.js";
+export type { CsvQuery, Group, GroupKey, GroupQuery, Groups, Measure, Walk, WalkQuery, Where } from "./reports.js";
 export type { Condition, Version } from "./session.js";
 export { indexedDbStore } from "./queue/store.js";
 export type { QueueStore, StoredCommand } from "./queue/store.js";

@@ -94,7 +94,7 @@ export class ResumingStream<T> implements Stream<T> {
       const reply = await call.send({
         path: withQuery(path, { ...query, ...(id === undefined && start), checkpoints: true }),
         headers: { "Last-Event-ID": id, "Phalanx-Timeline": timeline },
-        isStream: true,
+        streams: "text/event-stream",
       });
       onConnection?.(undefined);
       return reply;

@@ -15,8 +15,8 @@ export interface Request {
   waitMs?: number | undefined;
   /** A member that the reply must have. It tells a node's answer from a captive portal's. */
   expects?: string;
-  /** The reply is an event stream, and is not read here. */
-  isStream?: boolean;
+  /** The reply is a stream of this media type, and is not read here. */
+  streams?: "text/event-stream" | "text/csv";
 }
 
 export interface Reply {
@@ -204,7 +204,7 @@ export class Call {
     // The error of `Headers` would quote the token.
     if (token && !/^[ -~]+$/.test(token)) throw new PhalanxError("token-failed", "the token has a line break or is not ASCII");
     const all = {
-      Accept: request.isStream ? "text/event-stream" : "application/json",
+      Accept: request.streams ?? "application/json",
       Authorization: token ? `Bearer ${token}` : undefined,
       "Content-Type": request.body === undefined ? undefined : "application/json",
       ...request.headers,
@@ -216,10 +216,10 @@ export class Call {
     const { status, ok, headers } = response;
     const named = headers.get("Phalanx-Timeline");
     const timeline = named ?? "0";
-    const isStream = ok && request.isStream && headers.get("Content-Type")?.startsWith("text/event-stream");
+    const isStream = ok && request.streams && headers.get("Content-Type")?.startsWith(request.streams);
     const body = isStream ? undefined : parseIfJson(await response.text());
     const isExpected = typeof body === "object" && body !== null && (!request.expects || request.expects in body);
-    if (isStream || (ok && !request.isStream && isExpected)) {
+    if (isStream || (ok && !request.streams && isExpected)) {
       this.#transport.session.observe(timeline, before);
       return { body, response, timeline, url };
     }

@@ -9,8 +9,8 @@ export type Fields = Record<string, unknown>;
 export type WithBigInt<Api> = Api & { bigint: true };
 
 type Widened<T> = T extends number ? number | bigint : T extends object ? { [K in keyof T]: Widened<T[K]> } : T;
-type Numbers<Api, T> = Api extends { bigint: true } ? Widened<T> : T;
-type Typed<Api, Generated, Untyped> = unknown extends Api ? Untyped : Generated;
+export type Numbers<Api, T> = Api extends { bigint: true } ? Widened<T> : T;
+export type Typed<Api, Generated, Untyped> = unknown extends Api ? Untyped : Generated;
 
 /** `T[A][B]...`, or `never` if one of them is missing. */
 type At<T, Path> = Path extends [infer Head, ...infer Rest]
@@ -44,7 +44,10 @@ export type State<Api, T extends string> = Typed<Api, Numbers<Api, At<Ok<Api, Ag
 export type Row<Api, V extends string> = Typed<Api, Numbers<Api, Ok<Api, `/v1/views/${V}/{key}`, "get">>, Fields>;
 
 type Parameters<Api, Path> = Numbers<Api, At<Api, [Path, "get", "parameters", "query"]>>;
-type Reserved = "after" | "wait" | "ticket";
+type Reserved = "after" | "wait" | "ticket" | `group[${"by" | "select" | "zone"}]` | `walk[${"edge" | "from" | "depth"}]`;
+
+/** An item of a view's parameter that is a list of names. */
+export type Choice<Api, V extends string, Name> = Typed<Api, At<Parameters<Api, `/v1/views/${V}`>, [Name, number]>, string> & string;
 
 /** Filters, `sort`, `limit`, `cursor` and `page[...]`, under the node's names. */
 export type ViewQuery<Api, V extends string> = Typed<
@@ -52,7 +55,7 @@ export type ViewQuery<Api, V extends string> = Typed<
   Lenient<Omit<Parameters<Api, `/v1/views/${V}`>, Reserved>>,
   Record<string, Query[string] | null>
 >;
-type Lenient<Q> = { [K in keyof Q]: Q[K] | undefined | (K extends `${string}[has]` ? string[] : K extends "cursor" ? null : never) };
+type Lenient<Q> = { [K in keyof Q]: Q[K] | undefined | (K extends `${string}[${"has" | "lacks"}]` ? string[] : K extends "cursor" ? null : never) };
 
 /** An event as CloudEvents 1.0. */
 export interface CloudEvent {

@@ -1,12 +1,16 @@
 // A read model. Its reads include the client's own writes, or fail.
 
 import { type Feed, type ViewChange, changesOf } from "./changes.js";
+import { download } from "./download.js";
 import { hasCode } from "./errors.js";
+import { filtersOf } from "./filters.js";
 import { type FetchPage, LiveQuery, type Page } from "./live.js";
 import type { CallOptions } from "./options.js";
+import type { CsvQuery, Group, GroupKey, GroupQuery, Groups, Measure, Walk, WalkQuery } from "./reports.js";
+import { csvParameters, groupParameters, walkParameters } from "./reports.js";
 import { Positions } from "./session.js";
 import { ResumingStream, type Stream, type StreamOptions } from "./stream.js";
-import { duration } from "./time.js";
+import { checkAtLeast, duration } from "./time.js";
 import { Call, type Reply, type Request, type Transport } from "./transport.js";
 import type { Row, ViewName, ViewQuery } from "./types.js";
 import { type Query, segment, withQuery } from "./url.js";
@@ -16,7 +20,13 @@ export interface ViewOptions extends CallOptions {
   after?: string | undefined;
   /** Does not wait for the client's own writes. */
   allowStale?: boolean | undefined;
+  /** Fails with `view-behind` rather than return an answer that may be older. The other nodes are tried first. */
+  maxLagMs?: number | undefined;
 }
+
+/** A row must match the filters of all parts of an array, also if they name the same column. */
+type Queries<Api, V extends string> = ViewQuery<Api, V> | readonly ViewQuery<Api, V>[];
+type Expected = Pick<Request, "expects" | "streams">;
 
 export interface LiveOptions<Api> extends CallOptions {
   /** The views that `"page[with]"` leads to. Their changes repeat the query too. */
@@ -47,7 +57,7 @@ export class View<Api, V extends string> {
     // Unescaped, this key would be the route of the change stream.
     const path = `${this.#path}/${key === "changes" ? "%63hanges" : segment(key)}`;
     try {
-      const { body, timeline } = await this.#read(path, {}, "lag", options);
+      const { body, timeline } = await this.#read(path, {}, { expects: "lag" }, options);
       this.#transport.session.gaveRow(body as object, timeline);
       return this.#transport.checked(body as Row<Api, V>);
     } catch (error) {
@@ -57,12 +67,35 @@ export class View<Api, V extends string> {
   }
 
   /** One page of rows. Pass its `next_cursor` as `cursor` for the next, until that is `null`. */
-  async list(query?: ViewQuery<Api, V>, options: ViewOptions = {}): Promise<Page<Row<Api, V>>> {
-    return this.#pageOf(await this.#read(this.#path, filtersOf(query), "rows", options));
+  async list(query?: Queries<Api, V>, options: ViewOptions = {}): Promise<Page<Row<Api, V>>> {
+    return this.#pageOf<Page<Row<Api, V>>>(await this.#read(this.#path, filtersOf(query), { expects: "rows" }, options));
+  }
+
+  /** Counts, sums and the like of the matching rows, for each combination of the values in `by`. */
+  async group<K extends GroupKey<Api, V> = never, M extends Measure<Api, V> = "count">(
+    query: GroupQuery<Api, V, K, M> = {},
+    options: ViewOptions = {},
+  ): Promise<Groups<Group<Api, V, K, M>>> {
+    const { body } = await this.#read(this.#path, groupParameters(query), { expects: "groups" }, options);
+    const { groups, truncated, lag } = this.#transport.checked(body as Groups<Group<Api, V, K, M>>);
+    return { groups, truncated, lag };
+  }
+
+  /** Takes the matching rows as the edges of a graph, and returns those that can be reached from one value. */
+  async walk(query: WalkQuery<Api, V>, options: ViewOptions = {}): Promise<Walk<Row<Api, V>>> {
+    const reply = await this.#read(this.#path, walkParameters(query), { expects: "truncated" }, options);
+    const { rows, truncated, lag } = this.#pageOf<Walk<Row<Api, V>>>(reply);
+    return { rows, truncated, lag };
+  }
+
+  /** All matching rows or groups, as CSV in UTF-8. Read the stream or cancel it. It fails if the answer breaks off. */
+  async csv(query: CsvQuery<Api, V> = {}, options: ViewOptions = {}): Promise<ReadableStream<Uint8Array>> {
+    const reply = await this.#read(this.#path, csvParameters(query), { streams: "text/csv" }, options);
+    return download(reply, this.#transport.settings.timeoutMs, options.signal);
   }
 
   /** One page of rows, again after each change of the view. */
-  live(query?: ViewQuery<Api, V>, options: LiveOptions<Api> = {}): LiveQuery<Row<Api, V>> {
+  live(query?: Queries<Api, V>, options: LiveOptions<Api> = {}): LiveQuery<Row<Api, V>> {
     const filters = filtersOf(query);
     if (filters["page[with]"] !== undefined && !options.linked) {
       throw new TypeError('a live query with "page[with]" needs the option linked, or it would miss the changes of those views');
@@ -70,7 +103,7 @@ export class View<Api, V extends string> {
     const fetchPage: FetchPage<Row<Api, V>> = async (after, signal, onRetry) => {
       const call = new Call(this.#transport, { signal });
       call.onRetry = onRetry;
-      return this.#pageOf(await call.send(this.#request(this.#path, filters, "rows", after)));
+      return this.#pageOf<Page<Row<Api, V>>>(await call.send(this.#request(this.#path, filters, { expects: "rows" }, after)));
     };
     const feeds = Array.from(new Set([this.#name, ...(options.linked ?? [])]), (view) => this.#feedOf(view));
     return new LiveQuery(this.#transport, feeds, fetchPage, options.signal);
@@ -83,28 +116,23 @@ export class View<Api, V extends string> {
     return new ResumingStream(this.#transport, { ...source, query: options.where ?? {}, read }, options);
   }
 
-  #read(path: string, query: Query, expects: string, options: ViewOptions): Promise<Reply> {
+  #read(path: string, query: Query, expected: Expected, options: ViewOptions): Promise<Reply> {
+    checkAtLeast(0, { maxLagMs: options.maxLagMs });
     const { session } = this.#transport;
     const own = options.allowStale ? "" : session.after();
-    const request = this.#request(path, query, expects, String(new Positions().add(own).add(options.after ?? "")));
+    const request = this.#request(path, query, expected, String(new Positions().add(own).add(options.after ?? "")));
+    request.headers = { "Phalanx-Max-Lag": duration(options.maxLagMs) };
     return session.reading(own, () => this.#transport.request(request, { signal: options.signal }));
   }
 
-  #request(path: string, query: Query, expects: string, after: string): Request {
+  #request(path: string, query: Query, expected: Expected, after: string): Request {
     const waitMs = after ? this.#transport.settings.viewWaitMs : undefined;
-    return { path: withQuery(path, { ...query, after: after || undefined, wait: duration(waitMs) }), waitMs, expects };
+    return { path: withQuery(path, { ...query, after: after || undefined, wait: duration(waitMs) }), waitMs, ...expected };
   }
 
-  #pageOf({ body, timeline }: Reply): Page<Row<Api, V>> {
-    const page = this.#transport.checked(body as Page<Row<Api, V>>);
+  #pageOf<P extends { rows: unknown[] }>({ body, timeline }: Reply): P {
+    const page = this.#transport.checked(body as P);
     for (const row of page.rows) this.#transport.session.gaveRow(row as object, timeline);
     return page;
   }
-}
-
-function filtersOf(query: unknown): Query {
-  const filters = { ...(query as Query | undefined) };
-  filters.cursor ??= undefined;
-  if ("after" in filters || "wait" in filters) throw new TypeError("a query takes no after or wait; use the options after and viewWaitMs");
-  return filters;
 }

@@ -70,7 +70,9 @@ class Client:
         return [result(each["body"]) for each in self.ask("commands", listed(items))["results"]]
 
     def rows(self, call: Members) -> Members:
-        return {"rows": self.ask(f"views/{call['view']}?{urlencode(call['where'])}")["rows"]}
+        parts = call["where"] if isinstance(call["where"], list) else [call["where"]]
+        query = "&".join(urlencode(part, doseq=True) for part in parts)
+        return {"rows": self.ask(f"views/{call['view']}?{query}")["rows"]}
 
     def stream(self, path: str) -> Iterator[tuple[str, str, Any]]:
         """Begins again from the first request whenever the stream ends, and skips what it does not like."""

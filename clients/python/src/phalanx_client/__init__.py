@@ -1,6 +1,6 @@
 """A client for Phalanx. Start with `connect`, or `connect_async` for asyncio."""
 
-from ._async import AsyncAggregate, AsyncClient, AsyncView, connect_async
+from ._async import AsyncAggregate, AsyncClient, connect_async
 from ._commands import BatchResult
 from ._errors import (
     NotAppliedError,
@@ -12,6 +12,8 @@ from ._errors import (
     unknown_outcome,
 )
 from ._json import Body
+from ._query import Where
+from ._reads import AsyncView
 from ._streams import AsyncStream
 from ._sync import Aggregate, Client, Stream, View, Worker, connect
 from ._values import (
@@ -19,6 +21,8 @@ from ._values import (
     Command,
     Committed,
     Condition,
+    Group,
+    Groups,
     Message,
     Page,
     Rejected,
@@ -26,6 +30,7 @@ from ._values import (
     SagaOutcome,
     SequenceNumber,
     State,
+    Walk,
 )
 from ._worker import AsyncWorker, Refusal
 
@@ -43,6 +48,8 @@ __all__ = [
     "Command",
     "Committed",
     "Condition",
+    "Group",
+    "Groups",
     "Message",
     "NotAppliedError",
     "Page",
@@ -59,6 +66,8 @@ __all__ = [
     "StreamError",
     "UnknownOutcomeError",
     "View",
+    "Walk",
+    "Where",
     "Worker",
     "connect",
     "connect_async",

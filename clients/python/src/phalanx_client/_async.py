@@ -1,22 +1,20 @@
 """The asyncio interface. The blocking interface runs these same classes over blocking I/O."""
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, TypeVar
-from uuid import UUID
 
 import httpx
 
-from . import _commands, _positions
+from . import _commands
 from ._commands import BatchResult
-from ._errors import PositionUnknownError
-from ._http import Call, Cluster, Failure, Reply, Request, duration, segment
+from ._http import Call, Cluster, Reply, Request, segment
 from ._io import AsyncIo
 from ._json import Body
 from ._positions import Positions
-from ._query import filters_of, joined, text_of
+from ._query import joined
+from ._reads import AsyncView, found, read_at
 from ._streams import AsyncStream
 from ._values import (
     Accepted,
@@ -24,17 +22,13 @@ from ._values import (
     Command,
     Committed,
     Condition,
-    Page,
     Rejected,
     SequenceNumber,
     State,
     condition,
     id_of,
-    with_timeline,
 )
 from ._worker import AsyncWorker, Event
-
-T = TypeVar("T")
 
 
 def connect_async(
@@ -221,92 +215,9 @@ class AsyncAggregate:
         headers = {"Phalanx-Justification": justification} if justification else {}
         request = Request("GET", self._path, headers=headers)
         after = after or self._positions.of(self._name)
-        result = await _read(self._cluster, self._positions, request, after, parse)
-        return _found(result, "aggregate-not-found")
+        result = await read_at(self._positions, request, after, lambda it: Call(self._cluster).fetch(it, parse))
+        return found(result, "aggregate-not-found")
 
     def watch(self, *, cursor: str | None = None) -> AsyncStream:
         """Streams the aggregate's `state`, and then each `change`."""
         return AsyncStream(self._cluster, self._positions, f"{self._path}/watch", [], cursor, is_watch=True)
-
-
-class AsyncView:
-    """A read model. A read includes this client's writes and the positions in `after`, or fails with `view-behind`.
-
-    `allow_stale=True` leaves the client's writes out of that.
-    """
-
-    def __init__(self, cluster: Cluster, positions: Positions, name: str) -> None:
-        self._cluster = cluster
-        self._positions = positions
-        self._path = f"/v1/views/{segment(name)}"
-
-    async def get(self, key: str | int | UUID, *, after: str = "", allow_stale: bool = False) -> dict[str, Any] | None:
-        """The row with this key, or `None`."""
-
-        def parse(reply: Reply) -> dict[str, Any]:
-            del reply.body["lag"]
-            return with_timeline(reply.body, reply.timeline)
-
-        # Unescaped, this key is the route of the change stream.
-        name = "%63hanges" if key == "changes" else segment(text_of(key))
-        return _found(await self._read(f"{self._path}/{name}", [], after, allow_stale, parse), "row-not-found")
-
-    async def list(
-        self,
-        where: Mapping[str, object] | None = None,
-        *,
-        sort: str | None = None,
-        limit: int | None = None,
-        cursor: str | None = None,
-        after: str = "",
-        allow_stale: bool = False,
-    ) -> Page:
-        """One page of rows. `where` holds query parameters, as in `{"owner[in]": ["ada"], "page[count]": True}`."""
-
-        def parse(reply: Reply) -> Page:
-            body = reply.body
-            rows = [with_timeline(row, reply.timeline) for row in body["rows"]]
-            return Page(rows, body["next_cursor"], body["lag"], body.get("total"), body.get("total_capped", False))
-
-        paging = {"sort": sort, "limit": limit, "cursor": cursor}
-        query = filters_of(where) + [(name, joined(value)) for name, value in paging.items() if value is not None]
-        result = await self._read(self._path, query, after, allow_stale, parse)
-        if isinstance(result, Failure):
-            raise result.error()
-        return result
-
-    def changes(self, where: Mapping[str, object] | None = None, *, cursor: str | None = None) -> AsyncStream:
-        """Streams the keys of changed rows; after a `reset`, read all rows again. `where` filters the key column."""
-        return AsyncStream(self._cluster, self._positions, f"{self._path}/changes", filters_of(where), cursor)
-
-    async def _read(
-        self, path: str, query: Sequence[tuple[str, str]], after: str, allow_stale: bool, parse: Callable[[Reply], T]
-    ) -> T | Failure:
-        after = _positions.render(_positions.parse(after, "" if allow_stale else self._positions.export()))
-        wait = self._cluster.view_wait if after else 0
-        request = Request("GET", path, [*query, ("wait", duration(wait))] if after else query, wait=wait)
-        return await _read(self._cluster, self._positions, request, after, parse)
-
-
-async def _read(
-    cluster: Cluster, positions: Positions, request: Request, after: str, parse: Callable[[Reply], T]
-) -> T | Failure:
-    """Reads at `after`. Raises `PositionUnknownError` for positions of another history, and drops them."""
-    if _positions.parse(after):
-        request = replace(request, query=[*request.query, ("after", after)])
-    result = await Call(cluster).fetch(request, parse)
-    if isinstance(result, Failure) and result.problem:
-        # A position from a cluster with another number of shards may name a wrong shard.
-        is_malformed = result.code == "invalid-query" and result.problem.body.get("parameter") == "after"
-        if result.code == "position-unknown" or is_malformed:
-            positions.drop(after, result.timeline)
-            raise PositionUnknownError(result.message, replace(result.problem, code="position-unknown"))
-    return result
-
-
-def _found(result: T | Failure, absent_code: str) -> T | None:
-    if not isinstance(result, Failure):
-        return result
-    if result.code == absent_code:
-        return None
-    raise result.error()

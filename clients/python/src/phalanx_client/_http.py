@@ -215,12 +215,12 @@ class Call:
             if not isinstance(result, Failure) or not await self.should_retry(request, result):
                 return result
 
-    async def open(self, request: Request) -> Exchange | Failure:
+    async def open(self, request: Request, media_type: str = "text/event-stream") -> Exchange | Failure:
         """The same for a stream, whose body is left to the caller."""
 
         async def keep(exchange: Exchange) -> Exchange:
-            if not exchange.response.headers.get("content-type", "").startswith("text/event-stream"):
-                raise ValueError("expected an event stream")
+            if not exchange.response.headers.get("content-type", "").startswith(media_type):
+                raise ValueError(f"expected {media_type}")
             timeline_of(exchange.response)
             return exchange
 

@@ -1,27 +1,74 @@
 """Filters as query parameters. A value without a text form is refused, because its `repr` would match no row."""
 
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime
 from enum import Enum
 from numbers import Number
-from typing import TypeGuard
+from typing import TypeAlias, TypeGuard
 from uuid import UUID
 
 from ._json import timestamp
 
+Where: TypeAlias = Mapping[str, object] | Sequence[Mapping[str, object]]
+"""Filters under the node's names. A row must match all, also those of several mappings that name the same column."""
 
-def filters_of(where: Mapping[str, object] | None) -> list[tuple[str, str]]:
-    query: list[tuple[str, str]] = []
-    for name, value in (where or {}).items():
-        if not _is_list(value):
-            query.append((name, text_of(value)))
-        elif name.endswith("[has]"):
-            query.extend((name, text_of(item)) for item in value)
-        elif name.endswith("[in]") or name.startswith("page["):
-            query.append((name, joined(value)))
-        else:
-            raise ValueError(f"the filter {name} takes one value; for several, use {name}[in]")
+_PREFIX = re.compile(r"^(and[0-9]+\.)+")
+_PAGING = re.compile(r"sort|limit|cursor|after|wait|page\[(offset|count|fields|with)\]")
+_OF_REPORTS = re.compile(r"group\[(by|select|zone)\]|walk\[(edge|from|depth)\]")
+
+
+def query_of(where: Where | None, options: Mapping[str, object]) -> list[tuple[str, str]]:
+    """The filters, and those options that are not `None`."""
+    return filters_of(where) + [(name, joined(value)) for name, value in options.items() if value is not None]
+
+
+def filters_of(where: Where | None) -> list[tuple[str, str]]:
+    """A node reads a repeated `[in]` as a union, and a name with the prefix `andN.` as a filter of its own."""
+    merged: dict[str, list[str]] = {}
+    for part in where if isinstance(where, Sequence) else [where or {}]:
+        for given, value in part.items():
+            for name, texts in _parameters(_PREFIX.sub("", given), value):
+                merged[_free_name(name, merged)] = texts
+    return [(name, text) for name, texts in merged.items() for text in texts]
+
+
+def key_filters_of(where: Mapping[str, object] | None) -> list[tuple[str, str]]:
+    query = filters_of(where)
+    if any(_PREFIX.match(name) for name, _ in query):
+        raise ValueError("a change stream takes each filter once, and a list must have at least one item")
     return query
+
+
+def _parameters(name: str, value: object) -> Iterator[tuple[str, list[str]]]:
+    if _OF_REPORTS.fullmatch(name):
+        raise ValueError(f"{name} is no filter; use the methods group and walk")
+    if not _is_list(value) or _PAGING.fullmatch(name):
+        yield name, [joined(value)]
+        return
+    column, texts = name.partition("[")[0], [text_of(item) for item in value]
+    if name.endswith(("[has]", "[lacks]", "[search]", "[match]")):
+        yield name, texts
+    elif not name.endswith(("[in]", "[any]")):
+        raise ValueError(f"the filter {name} takes one value; for several, use {column}[in]")
+    elif not texts:
+        # No row matches both.
+        yield f"{column}[is]", ["null"]
+        yield f"{column}[is]", ["notnull"]
+    elif name.endswith("[any]") or any("," in text for text in texts):
+        yield f"{column}[any]", texts
+    else:
+        yield name, [",".join(texts)]
+
+
+def _free_name(name: str, taken: Mapping[str, object]) -> str:
+    if name in taken and _PAGING.fullmatch(name):
+        raise ValueError(f"{name} is given twice")
+    free, number = name, 0
+    while free in taken:
+        number += 1
+        free = f"and{number}.{name}"
+    return free
 
 
 def joined(value: object) -> str:

@@ -6,10 +6,11 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 import httpx
 
-from ._async import AsyncAggregate, AsyncClient, AsyncView
+from ._async import AsyncAggregate, AsyncClient
 from ._http import Cluster
 from ._io import BlockingIo, run_blocking
 from ._positions import Positions
+from ._reads import AsyncView
 from ._streams import AsyncStream
 from ._values import Message
 from ._worker import AsyncWorker
@@ -96,11 +97,15 @@ class Aggregate(_Wrapper[AsyncAggregate]):
 class View(_Wrapper[AsyncView]):
     """A read model. A read includes this client's writes and the positions in `after`, or fails with `view-behind`.
 
-    `allow_stale=True` leaves the client's writes out of that.
+    `allow_stale=True` leaves the client's writes out of that. With `max_lag`, a read also fails rather than return an
+    answer that may be more than that many seconds old; the other nodes are tried first.
     """
 
     get = _blocking(AsyncView.get)
     list = _blocking(AsyncView.list)
+    group = _blocking(AsyncView.group)
+    walk = _blocking(AsyncView.walk)
+    csv = _blocking(AsyncView.csv)
     changes = _forward(AsyncView.changes, Stream)
 
 

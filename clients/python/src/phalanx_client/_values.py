@@ -183,6 +183,36 @@ class Page:
 
 
 @dataclass(frozen=True)
+class Group:
+    """The rows with the values in `by`. It has what was selected, by column; a measure of no values is `None`."""
+
+    by: dict[str, Any]
+    count: int | None
+    sum: dict[str, int | float | None]
+    avg: dict[str, float | None]
+    min: dict[str, Any]
+    max: dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Groups:
+    """With a numeric `limit`, `truncated` says that there are more groups. Each one here is complete."""
+
+    groups: list[Group]
+    truncated: bool
+    lag: dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Walk:
+    """Edges with their `_depth`, the nearest first. With a numeric `limit`, `truncated` says that there are more."""
+
+    rows: list[dict[str, Any]]
+    truncated: bool
+    lag: dict[str, Any]
+
+
+@dataclass(frozen=True)
 class Message:
     """A message of a stream. Store its `cursor` to resume behind it.
 

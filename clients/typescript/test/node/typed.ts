@@ -42,6 +42,18 @@ export async function run(urls: string): Promise<void> {
 
   const page = await db.view("accounts").list({ "balance_cents[gte]": 20, "id[in]": ["acme!a", "acme!b"], sort: "-balance_cents" });
   same<number[]>(page.rows.map((row) => row.balance_cents), [30, 20]);
+  const accounts = db.view("accounts");
+  const where = [{ "id[any]": ["acme!a", "acme!b"] }, { "owner[match]": "ad" }];
+  const [group] = (await accounts.group({ where, by: ["currency"], select: ["count", "sum:balance_cents", "max:id"] })).groups;
+  if (!group) throw new Error("there is no group");
+  same<[string, number, number | null, string | null]>([group.by.currency, group.count, group.sum.balance_cents, group.max.id], ["EUR", 2, 50, "acme!b"]);
+  same<number | undefined>((await accounts.group()).groups[0]?.count, 2);
+  const days = await db.view("maintenance_jobs").group({ by: ["start:day"], zone: "Europe/Berlin" });
+  same<(string | null)[]>(days.groups.map(({ by }) => by.start), []);
+  const walk = await accounts.walk({ edge: ["id", "owner"], from: "acme!a" }, { maxLagMs: 60_000 });
+  same<[string, number][]>(walk.rows.map((edge) => [edge.owner, edge["_depth"]]), [["ada", 1]]);
+  same(await new Response(await accounts.csv({ where, fields: ["id"] })).text(), "id\r\nacme!a\r\nacme!b\r\n");
+
   const row = await db.view("accounts").get("acme!a");
   same((await a.send("Deposit", { amount_cents: 1 }, { ifMatch: row })).ok, true);
   const stale = await a.send("Deposit", { amount_cents: 1 }, { ifMatch: row }).catch((error: unknown) => error);
@@ -116,6 +128,30 @@ export async function mistakes(db: Client<Api>, exact: Client<WithBigInt<Api>>, 
   void (await db.view("accounts").get("a"))?.colour;
   // @ts-expect-error: it may be a bigint
   (await exact.view("accounts").get("a"))?.balance_cents.toFixed();
+
+  const accounts = db.view("accounts");
+  // @ts-expect-error: no such column
+  await accounts.list([{ owner: "ada" }, { colour: "red" }]);
+  // @ts-expect-error: a list has no groups
+  await accounts.list({ "group[by]": ["owner"] });
+  // @ts-expect-error: only a time has buckets
+  await accounts.group({ by: ["owner:day"] });
+  // @ts-expect-error: a text has no sum
+  await accounts.group({ select: ["sum:owner"] });
+  // @ts-expect-error: groups have no pages
+  await accounts.group({ where: { cursor: "c" } });
+  // @ts-expect-error: no such column
+  await accounts.walk({ edge: ["id", "colour"], from: "a" });
+  for (const group of (await accounts.group({ by: ["owner"], select: ["sum:balance_cents"] })).groups) {
+    // @ts-expect-error: not selected
+    void group.count;
+    // @ts-expect-error: not grouped by
+    void group.by.currency;
+    // @ts-expect-error: it may be null
+    group.sum.balance_cents.toFixed();
+  }
+  // @ts-expect-error: it may be a bigint
+  (await exact.view("accounts").group({ select: ["sum:balance_cents"] })).groups[0]?.sum.balance_cents?.toFixed();
 
   // @ts-expect-error: no such transaction
   await db.transaction("MoveAll", {});

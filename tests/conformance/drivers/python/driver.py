@@ -7,6 +7,7 @@ thread of its own. There, `cancel` raises `KeyboardInterrupt` in that thread.
 import asyncio
 import contextlib
 import ctypes
+import io
 import json
 import logging
 import os
@@ -15,7 +16,7 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 import httpx
@@ -209,6 +210,10 @@ class Driver:
     def aggregate(self, request: Json) -> Any:
         return self.db(request).aggregate(request["type"], request["id"])
 
+    async def read_view(self, request: Json, method: str, first: str, **options: Any) -> Any:
+        view = self.db(request).view(request["view"])
+        return await call(getattr(view, method), request.get(first), **options, **seconds(request, "max_lag"))
+
     async def op_hello(self, _: Json) -> Json:
         return {"capabilities": ["cancel", "watch", "worker"]}
 
@@ -264,10 +269,23 @@ class Driver:
         return {"state": read.state, "sequence_number": read.sequence_number, "version": read.version}
 
     async def op_row(self, request: Json) -> Json:
-        return {"row": await call(self.db(request).view(request["view"]).get, request["key"])}
+        return {"row": await self.read_view(request, "get", "key")}
 
     async def op_list(self, request: Json) -> Json:
-        return {"rows": (await call(self.db(request).view(request["view"]).list, request.get("where"))).rows}
+        return {"rows": (await self.read_view(request, "list", "where")).rows}
+
+    async def op_group(self, request: Json) -> Json:
+        options = present(request, "by", "select", "zone", "sort", "limit")
+        return asdict(await self.read_view(request, "group", "where", **options))
+
+    async def op_walk(self, request: Json) -> Json:
+        options = present(request, "edge", "depth", "limit")
+        return asdict(await self.read_view(request, "walk", "where", start=request["from"], **options))
+
+    async def op_csv(self, request: Json) -> Json:
+        file, options = io.BytesIO(), present(request, "fields", "by", "select", "zone", "sort")
+        await self.read_view(request, "csv", "where", to=file, **options)
+        return {"text": file.getvalue().decode()}
 
     async def op_events(self, request: Json) -> None:
         stream = self.db(request).events(**present(request, "after", "cursor", "aggregate_type", "event_type"))

@@ -6,6 +6,8 @@ const OWN_CODES = new Set(["unsafe-integer", "cancelled"]);
 const decode = (line) => JSON.parse(line, (_, value) => (typeof value?.$int === "string" ? BigInt(value.$int) : value));
 const encode = (answer) => JSON.stringify(answer, (_, value) => (typeof value === "bigint" ? { $int: String(value) } : value));
 const itemOf = ({ type, id, command, body, key, if_match }) => ({ type, id, command, body, key, ifMatch: if_match });
+const pick = (call, ...names) => Object.fromEntries(names.map((name) => [name, call[name]]));
+const lagOf = (call) => ({ maxLagMs: call.max_lag_ms });
 
 function codeOf(error) {
   return error?.problem?.code ?? (OWN_CODES.has(error?.code) ? error.code : "other");
@@ -129,8 +131,14 @@ export function createDriver(library, platform) {
       if (!found) throw Object.assign(new Error("there is no such aggregate"), { problem: { code: "aggregate-not-found" } });
       return found;
     },
-    row: async (call) => ({ row: (await db(call).view(call.view).get(call.key)) ?? null }),
-    list: (call) => db(call).view(call.view).list(call.where),
+    row: async (call) => ({ row: (await db(call).view(call.view).get(call.key, lagOf(call))) ?? null }),
+    list: (call) => db(call).view(call.view).list(call.where, lagOf(call)),
+    group: (call) => db(call).view(call.view).group(pick(call, "where", "by", "select", "zone", "sort", "limit"), lagOf(call)),
+    walk: (call) => db(call).view(call.view).walk(pick(call, "where", "edge", "from", "depth", "limit"), lagOf(call)),
+    async csv(call) {
+      const stream = await db(call).view(call.view).csv(pick(call, "where", "fields", "by", "select", "zone", "sort"), lagOf(call));
+      return { text: await new Response(stream).text() };
+    },
 
     events(call) {
       const stream = db(call).events({ after: call.after, aggregateType: call.aggregate_type, eventType: call.event_type });

@@ -1,0 +1,210 @@
+"""Reads at positions, and the views that use them."""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Literal, Protocol, TypeVar
+from uuid import UUID
+
+import httpx
+
+from . import _positions
+from ._errors import NotAppliedError, PositionUnknownError
+from ._http import Call, Cluster, Failure, Reply, Request, duration, segment
+from ._io import Exchange
+from ._positions import Positions
+from ._query import Where, key_filters_of, query_of, text_of
+from ._streams import AsyncStream
+from ._values import Group, Groups, Page, Walk, with_timeline
+
+T = TypeVar("T")
+_Send = Callable[[Request], Awaitable[T | Failure]]
+
+
+class _BinaryFile(Protocol):
+    def write(self, data: bytes, /) -> object: ...
+
+
+class AsyncView:
+    """A read model. A read includes this client's writes and the positions in `after`, or fails with `view-behind`.
+
+    `allow_stale=True` leaves the client's writes out of that. With `max_lag`, a read also fails rather than return an
+    answer that may be more than that many seconds old; the other nodes are tried first.
+    """
+
+    def __init__(self, cluster: Cluster, positions: Positions, name: str) -> None:
+        self._cluster = cluster
+        self._positions = positions
+        self._path = f"/v1/views/{segment(name)}"
+
+    async def get(
+        self, key: str | int | UUID, *, after: str = "", allow_stale: bool = False, max_lag: float | None = None
+    ) -> dict[str, Any] | None:
+        """The row with this key, or `None`."""
+
+        def parse(reply: Reply) -> dict[str, Any]:
+            del reply.body["lag"]
+            return with_timeline(reply.body, reply.timeline)
+
+        # Unescaped, this key is the route of the change stream.
+        name = "%63hanges" if key == "changes" else segment(text_of(key))
+        result = await self._read(f"{self._path}/{name}", [], after, allow_stale, max_lag, self._json(parse))
+        return found(result, "row-not-found")
+
+    async def list(
+        self,
+        where: Where | None = None,
+        *,
+        sort: str | None = None,
+        limit: int | None = None,
+        cursor: str | None = None,
+        after: str = "",
+        allow_stale: bool = False,
+        max_lag: float | None = None,
+    ) -> Page:
+        """One page of rows. `where` holds query parameters, as in `{"owner[in]": ["ada"], "page[count]": True}`.
+
+        It may be a list of such mappings. All their filters hold, also those that name the same column.
+        """
+
+        def parse(reply: Reply) -> Page:
+            body = reply.body
+            rows = [with_timeline(row, reply.timeline) for row in body["rows"]]
+            return Page(rows, body["next_cursor"], body["lag"], body.get("total"), body.get("total_capped", False))
+
+        query = query_of(where, {"sort": sort, "limit": limit, "cursor": cursor})
+        return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(parse)))
+
+    async def group(
+        self,
+        where: Where | None = None,
+        *,
+        by: str | Sequence[str] | None = None,
+        select: str | Sequence[str] = "count",
+        zone: str | None = None,
+        sort: str | None = None,
+        limit: int | Literal["all"] = "all",
+        after: str = "",
+        allow_stale: bool = False,
+        max_lag: float | None = None,
+    ) -> Groups:
+        """Groups the matching rows, as in `by=["status", "paid_at:day"], select=["count", "sum:cents"]`.
+
+        Without `by`, there is one total. `zone` is the buckets' time zone, by default UTC.
+        """
+
+        def parse(reply: Reply) -> Groups:
+            groups = [
+                Group(each["by"], each.get("count"), *(each.get(verb, {}) for verb in ("sum", "avg", "min", "max")))
+                for each in reply.body["groups"]
+            ]
+            return Groups(groups, reply.body["truncated"], reply.body["lag"])
+
+        query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "limit": limit})
+        return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(parse)))
+
+    async def walk(
+        self,
+        where: Where | None = None,
+        *,
+        edge: tuple[str, str],
+        start: str | int | UUID,
+        depth: int = 1,
+        limit: int | Literal["all"] = "all",
+        after: str = "",
+        allow_stale: bool = False,
+        max_lag: float | None = None,
+    ) -> Walk:
+        """The matching rows within `depth` steps of `start`. A row leads from `edge`'s first column to its second."""
+
+        def parse(reply: Reply) -> Walk:
+            rows = [with_timeline(row, reply.timeline) for row in reply.body["rows"]]
+            return Walk(rows, reply.body["truncated"], reply.body["lag"])
+
+        query = query_of(
+            where, {"walk[edge]": edge, "walk[from]": text_of(start), "walk[depth]": depth, "limit": limit}
+        )
+        return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(parse)))
+
+    async def csv(
+        self,
+        where: Where | None = None,
+        *,
+        to: _BinaryFile,
+        fields: str | Sequence[str] | None = None,
+        by: str | Sequence[str] | None = None,
+        select: str | Sequence[str] | None = None,
+        zone: str | None = None,
+        sort: str | None = None,
+        after: str = "",
+        allow_stale: bool = False,
+        max_lag: float | None = None,
+    ) -> None:
+        """Writes all matching rows, or with `by` or `select` all groups, to a binary file as CSV in UTF-8.
+
+        If it raises, the file may hold a part. With `connect_async`, the file's `write` may be `async`.
+        """
+
+        async def send(request: Request) -> Exchange | Failure:
+            request.headers["Accept"] = "text/csv"
+            return await Call(self._cluster).open(request, "text/csv")
+
+        query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "page[fields]": fields})
+        exchange = _required(await self._read(self._path, query, after, allow_stale, max_lag, send))
+        try:
+            while (chunk := await exchange.read()) is not None:
+                await self._cluster.io.resolve(to.write(chunk))
+        except httpx.RequestError as error:
+            raise NotAppliedError(f"the CSV broke off: {error!r}") from error
+        finally:
+            await exchange.close()
+
+    def changes(self, where: Mapping[str, object] | None = None, *, cursor: str | None = None) -> AsyncStream:
+        """Streams the keys of changed rows; after a `reset`, read all rows again. `where` filters the key column."""
+        return AsyncStream(self._cluster, self._positions, f"{self._path}/changes", key_filters_of(where), cursor)
+
+    def _json(self, parse: Callable[[Reply], T]) -> _Send[T]:
+        return lambda request: Call(self._cluster).fetch(request, parse)
+
+    async def _read(
+        self,
+        path: str,
+        query: Sequence[tuple[str, str]],
+        after: str,
+        allow_stale: bool,
+        max_lag: float | None,
+        send: _Send[T],
+    ) -> T | Failure:
+        after = _positions.render(_positions.parse(after, "" if allow_stale else self._positions.export()))
+        wait = self._cluster.view_wait if after else 0
+        request = Request("GET", path, [*query, ("wait", duration(wait))] if after else query, wait=wait)
+        if max_lag is not None:
+            request.headers["Phalanx-Max-Lag"] = duration(max_lag)
+        return await read_at(self._positions, request, after, send)
+
+
+def _grouping(by: Sequence[str] | None, select: Sequence[str] | None, zone: str | None) -> dict[str, object]:
+    return {"group[by]": by or None, "group[select]": select, "group[zone]": zone}
+
+
+async def read_at(positions: Positions, request: Request, after: str, send: _Send[T]) -> T | Failure:
+    """Reads at `after`. Raises `PositionUnknownError` for positions of another history, and drops them."""
+    if _positions.parse(after):
+        request = replace(request, query=[*request.query, ("after", after)])
+    result = await send(request)
+    if isinstance(result, Failure) and result.problem:
+        # A position from a cluster with another number of shards may name a wrong shard.
+        is_malformed = result.code == "invalid-query" and result.problem.body.get("parameter") == "after"
+        if result.code == "position-unknown" or is_malformed:
+            positions.drop(after, result.timeline)
+            raise PositionUnknownError(result.message, replace(result.problem, code="position-unknown"))
+    return result
+
+
+def found(result: T | Failure, absent_code: str) -> T | None:
+    return None if isinstance(result, Failure) and result.code == absent_code else _required(result)
+
+
+def _required(result: T | Failure) -> T:
+    if isinstance(result, Failure):
+        raise result.error()
+    return result

@@ -1,0 +1,41 @@
+// A long response as a stream that ends only if the response is whole.
+
+import { PhalanxError, messageOf } from "./errors.js";
+import { onAbort, startTimer } from "./time.js";
+import type { Reply } from "./transport.js";
+
+/** `timeoutMs` limits the wait for each chunk, so a slow consumer never times out. */
+export function download({ response, url }: Reply, timeoutMs: number, signal: AbortSignal | undefined): ReadableStream<Uint8Array> {
+  const reader = (response.body ?? new Blob().stream()).getReader();
+  let stopListening: (() => void) | undefined;
+  let isOpen = true;
+  const release = (): void => {
+    isOpen = false;
+    stopListening?.();
+    reader.cancel().catch(() => {});
+  };
+  const fail = (stream: ReadableStreamDefaultController, error: unknown): void => {
+    stream.error(error);
+    release();
+  };
+  return new ReadableStream<Uint8Array>({
+    start(stream) {
+      stopListening = onAbort(signal, () => fail(stream, signal?.reason));
+    },
+    async pull(stream) {
+      const stopTimer = startTimer(timeoutMs, () => fail(stream, new PhalanxError("timeout", `the answer of ${url} stalled`, { retryable: true })));
+      try {
+        const { done, value } = await reader.read();
+        if (!isOpen) return;
+        if (!done) return stream.enqueue(value);
+        stream.close();
+        release();
+      } catch (cause) {
+        fail(stream, new PhalanxError("unreachable", `the answer of ${url} broke off: ${messageOf(cause)}`, { retryable: true, cause }));
+      } finally {
+        stopTimer();
+      }
+    },
+    cancel: release,
+  });
+}

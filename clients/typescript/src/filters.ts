@@ -1,0 +1,49 @@
+// Merges the parts of a view's query so that every filter holds. A node reads a repeated `[in]` as a union, and a
+// name with the prefix `andN.` as a filter of its own.
+
+import type { Query } from "./url.js";
+
+const PAGING = /^(sort|limit|cursor|page\[(offset|count|fields|with)\])$/;
+const OF_REPORTS = /^(group\[(by|select|zone)\]|walk\[(edge|from|depth)\])$/;
+const TAKES_SEVERAL = /\[(has|lacks|search|match)\]$/;
+
+/** Each argument is a query, an array of them, or `undefined`. */
+export function filtersOf(...queries: unknown[]): Query {
+  const merged: Query = Object.create(null);
+  for (const [given, value] of queries.flat().flatMap(entriesOf)) {
+    const name = given.replace(/^(and\d+\.)+/, "");
+    if (name === "after" || name === "wait") throw new TypeError("a query takes no after or wait; use the options after and viewWaitMs");
+    if (value === undefined || (name === "cursor" && value === null)) continue;
+    if (OF_REPORTS.test(name)) throw new TypeError(`${name} is no filter; use the methods group and walk`);
+    if (!PAGING.test(name)) addFilter(merged, name, value);
+    else if (name in merged) throw new TypeError(`${name} is given twice`);
+    else merged[name] = value;
+  }
+  return merged;
+}
+
+/** `Object.entries` would find no filter in these two. */
+function entriesOf(query: unknown): [string, Query[string]][] {
+  return query instanceof URLSearchParams || query instanceof Map ? [...query] : Object.entries(query ?? {});
+}
+
+function addFilter(query: Query, name: string, value: Query[string]): void {
+  if (!Array.isArray(value) || TAKES_SEVERAL.test(name)) return add(query, name, value);
+  const column = /^(.*)\[(in|any)\]$/.exec(name)?.[1];
+  if (column === undefined) {
+    if (value.length !== 1) throw new TypeError(`the filter ${name} takes one value; for one of several, use [in]`);
+    add(query, name, value);
+  } else if (value.length === 0) {
+    // No row matches both.
+    add(query, `${column}[is]`, "null");
+    add(query, `${column}[is]`, "notnull");
+  } else {
+    add(query, value.some((item) => typeof item === "string" && item.includes(",")) ? `${column}[any]` : name, value);
+  }
+}
+
+function add(query: Query, name: string, value: Query[string]): void {
+  let free = name;
+  for (let number = 1; free in query; number++) free = `and${number}.${name}`;
+  query[free] = value;
+}

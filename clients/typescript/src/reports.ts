@@ -1,0 +1,110 @@
+// Groupings, walks and CSV: what they take, and what they return for a view's generated types.
+
+import { filtersOf } from "./filters.js";
+import type { Page } from "./live.js";
+import type { Choice, Fields, Numbers, Row, Typed, ViewQuery } from "./types.js";
+import type { Query } from "./url.js";
+
+/** A row must match all filters, also those of an array that name the same column. */
+export type Where<Api, V extends string> = Filters<Api, V> | readonly Filters<Api, V>[];
+type Filters<Api, V extends string> = Omit<ViewQuery<Api, V>, "sort" | "limit" | "cursor" | `page[${"offset" | "count" | "fields" | "with"}]`>;
+
+/** A column, or a time with its bucket, such as `"paid_at:day"`. */
+export type GroupKey<Api, V extends string> = Choice<Api, V, "group[by]">;
+/** `"count"`, or `sum`, `avg`, `min` or `max` with a column, such as `"sum:cents"`. */
+export type Measure<Api, V extends string> = Choice<Api, V, "group[select]"> | "count";
+type Column<Api, V extends string> = Choice<Api, V, "page[fields]">;
+
+export interface GroupQuery<Api, V extends string, K extends string = GroupKey<Api, V>, M extends string = Measure<Api, V>> {
+  where?: Where<Api, V> | undefined;
+  /** Up to three. Without any, there is one total. */
+  by?: readonly K[] | undefined;
+  /** Default `["count"]`. */
+  select?: readonly M[] | undefined;
+  /** The buckets' time zone, such as `"Europe/Berlin"`. Default UTC. */
+  zone?: string | undefined;
+  /** Items of `by` and `select`, such as `"-sum:cents,status"`. */
+  sort?: string | undefined;
+  /** Default `"all"`, which fails if the node cannot return all. */
+  limit?: number | "all" | undefined;
+}
+
+export interface WalkQuery<Api, V extends string> {
+  where?: Where<Api, V> | undefined;
+  /** Each row leads from its value in the first column to that in the second. */
+  edge: readonly [Column<Api, V>, Column<Api, V>];
+  from: string | number | bigint;
+  /** 1 to 32. Default 1. */
+  depth?: number | undefined;
+  /** Default `"all"`, which fails if the node cannot return all. */
+  limit?: number | "all" | undefined;
+}
+
+/** Rows, or with `by` or `select`, groups. */
+export interface CsvQuery<Api, V extends string> extends Omit<GroupQuery<Api, V>, "limit"> {
+  /** Only these columns of the rows. */
+  fields?: readonly Column<Api, V>[] | undefined;
+}
+
+type Cell<R, C> = C extends keyof R ? R[C] : never;
+/** A list groups by item, and an empty one under `null`. */
+type Item<T> = T extends readonly (infer I)[] ? I | null : T;
+type ColumnOf<K> = K extends `${infer C}:${string}` ? C : K;
+type Measured<M, Verb extends string> = M extends `${Verb}:${infer C}` ? C : never;
+type Measures<Api, R, M extends string> = {
+  [Verb in ColumnOf<M>]: Verb extends "count"
+    ? number
+    : { [C in Measured<M, Verb>]: (Verb extends "sum" | "avg" ? Numbers<Api, number> : Cell<R, C>) | null };
+};
+
+/** Has what was selected. A measure of no values is `null`. */
+export type Group<Api, V extends string, K extends string, M extends string> = Typed<
+  Api,
+  { by: { [C in ColumnOf<K>]: Item<Cell<Row<Api, V>, C>> } } & Measures<Api, Row<Api, V>, M>,
+  { by: Fields; count?: number; sum?: Fields; avg?: Fields; min?: Fields; max?: Fields }
+>;
+
+export interface Groups<G> {
+  groups: G[];
+  /** With a numeric `limit`: there are more groups. Each one here is complete. */
+  truncated: boolean;
+  lag: Page<unknown>["lag"];
+}
+
+export interface Walk<R> {
+  /** Each edge once, the nearest first. Those of the start have `_depth` 1. */
+  rows: (R & { _depth: number })[];
+  /** With a numeric `limit`: there are more edges. */
+  truncated: boolean;
+  lag: Page<unknown>["lag"];
+}
+
+type Untyped<Q> = Omit<Q, "where"> & { where?: unknown };
+
+/** @internal */
+export function groupParameters({ where, by, select, zone, sort, limit = "all", ...rest }: Untyped<GroupQuery<unknown, string>>): Query {
+  refuseUnknown(rest);
+  return { ...filtersOf(where, { sort, limit }), ...grouping(by, select ?? ["count"], zone) };
+}
+
+/** @internal */
+export function walkParameters({ where, edge, from, depth, limit = "all", ...rest }: Untyped<WalkQuery<unknown, string>>): Query {
+  refuseUnknown(rest);
+  return { ...filtersOf(where, { limit }), "walk[edge]": edge, "walk[from]": from, "walk[depth]": depth };
+}
+
+/** @internal */
+export function csvParameters({ where, by, select, zone, sort, fields, ...rest }: Untyped<CsvQuery<unknown, string>>): Query {
+  refuseUnknown(rest);
+  return { ...filtersOf(where, { sort, "page[fields]": fields }), ...grouping(by, select, zone) };
+}
+
+function grouping(by: readonly string[] | undefined, select: readonly string[] | undefined, zone: string | undefined): Query {
+  return { "group[by]": by?.length ? by : undefined, "group[select]": select, "group[zone]": zone };
+}
+
+/** A filter outside `where` would be ignored, and the answer would cover all rows. */
+function refuseUnknown(rest: object): void {
+  const [name] = Object.keys(rest);
+  if (name !== undefined) throw new TypeError(`this query has no member "${name}"; filters belong in where`);
+}
