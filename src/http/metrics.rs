@@ -144,11 +144,11 @@ pub(crate) fn audit_entries(outcome: &'static str) -> Counter {
 
 pub(crate) fn describe_inbox(inbox: &'static str) {
     describe_counter!(INBOX_EVENTS, "Events that an inbox has acknowledged");
-    describe_counter!(INBOX_COMMANDS, "Commands of an inbox that have an outcome");
+    describe_counter!(INBOX_COMMANDS, "Commands of an inbox, by their outcome");
     for outcome in ["handled", "ignored"] {
         inbox_events(inbox, outcome).increment(0);
     }
-    for outcome in ["accepted", "rejected", "repeated", "conflict"] {
+    for outcome in ["accepted", "rejected", "repeated", "conflict", "retryable"] {
         inbox_commands(inbox, outcome).increment(0);
     }
 }

@@ -4,6 +4,7 @@ mod access;
 mod clusters;
 mod forms;
 mod repeats;
+mod retryable;
 
 use std::fs;
 use std::path::Path;

@@ -15,6 +15,7 @@ use super::aggregate::Aggregate;
 use super::effects::{EffectError, delivery};
 use super::names::StreamName;
 use crate::format::effects::JsonCommand;
+use crate::format::variant;
 
 /// The events that are taken at `POST /v1/inbox/NAME`, with their mapping to commands.
 ///
@@ -101,7 +102,8 @@ impl Attributes {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Commands {
-    pub(crate) list: Vec<(StreamName, JsonCommand)>,
+    /// Each with the codes of its retryable rejections.
+    pub(crate) list: Vec<(StreamName, JsonCommand, Vec<String>)>,
     pub(crate) mistake: Option<Mistake>,
 }
 
@@ -110,6 +112,7 @@ pub struct Commands {
 pub(crate) enum Mistake {
     Refused(String),
     Command(EffectError),
+    Rejection(serde_json::Error),
 }
 
 impl Commands {
@@ -129,9 +132,27 @@ impl Commands {
     where
         T::Command: Serialize,
     {
-        match delivery::<T>(id, &command) {
-            Ok(delivery) => self.list.push((delivery.target, delivery.command)),
-            Err(error) => _ = self.mistake.get_or_insert(Mistake::Command(error)),
+        self.send_retryable::<T>(id, command, &[]);
+    }
+
+    /// Like [`Self::send`], but these rejections are not final: nothing is stored, the sender gets 503, and its
+    /// repeat is decided again. The request's later commands for that aggregate wait for the repeat.
+    ///
+    /// Rejections are compared by their variant; their fields do not matter.
+    pub fn send_retryable<T: Aggregate>(
+        &mut self,
+        id: &str,
+        command: T::Command,
+        rejections: &[T::Rejection],
+    ) where
+        T::Command: Serialize,
+    {
+        let code = |it: &T::Rejection| variant::code_and_fields(it).map(|(code, _)| code);
+        let codes: Result<Vec<String>, _> = rejections.iter().map(code).collect();
+        match (delivery::<T>(id, &command), codes) {
+            (Ok(sent), Ok(codes)) => self.list.push((sent.target, sent.command, codes)),
+            (Err(error), _) => _ = self.mistake.get_or_insert(Mistake::Command(error)),
+            (_, Err(error)) => _ = self.mistake.get_or_insert(Mistake::Rejection(error)),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! An ordinary key remembers only commands that stored events, so a rejected command is decided
 //! again on a retry. Under a lasting key a late duplicate must not do that, so an outcome without
-//! events is stored as a *receipt*.
+//! events is stored as a *receipt*. A rejection that the command names as *retryable* is no outcome.
 //!
 //! The released functions and the wire take a lasting key inside `CommandRequest::idempotency_key`; within
 //! a node it is a field of the `CommandEnvelope`. A receipt travels inside an `Accepted`, and the request to
@@ -47,12 +47,30 @@ pub struct LastingKey {
     pub timer: Option<(String, EffectId)>,
 }
 
+/// A [`LastingKey`], and what protocol 9 adds to it.
+#[derive(Serialize, Deserialize)]
+struct EncodedKey<K> {
+    #[serde(flatten)]
+    key: K,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    retryable: Vec<String>,
+}
+
 impl LastingKey {
     /// The value for `CommandRequest::idempotency_key`.
     #[must_use]
     pub fn encode(&self) -> String {
+        self.encode_with(Vec::new())
+    }
+
+    /// With the codes of the command's retryable rejections.
+    pub(crate) fn encode_with(&self, retryable: Vec<String>) -> String {
+        let encoded = EncodedKey {
+            key: self,
+            retryable,
+        };
         // Strings and numbers always have a JSON form.
-        let json = serde_json::to_string(self).unwrap_or_default();
+        let json = serde_json::to_string(&encoded).unwrap_or_default();
         format!("{MARKER}{json}")
     }
 
@@ -62,8 +80,9 @@ impl LastingKey {
         key.starts_with(MARKER)
     }
 
-    pub(crate) fn decode(key: &str) -> Option<Self> {
-        serde_json::from_str(key.strip_prefix(MARKER)?).ok()
+    pub(crate) fn decode(key: &str) -> Option<(Self, Vec<String>)> {
+        let encoded: EncodedKey<Self> = serde_json::from_str(key.strip_prefix(MARKER)?).ok()?;
+        Some((encoded.key, encoded.retryable))
     }
 }
 

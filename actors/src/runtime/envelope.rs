@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::api::request::CommandRequest;
+use crate::api::request::{Answer, CommandRequest};
 use crate::format::effects::EffectId;
 use crate::format::erasure::ERASE_COMMAND;
 use crate::format::lasting::{Cause, LastingKey};
@@ -28,12 +28,20 @@ pub struct CommandEnvelope {
 }
 
 /// What a command under a [lasting key](crate::format::lasting) carries besides the key.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Lasting {
     /// `None` for a client's command.
     pub(crate) cause: Option<Cause>,
     /// The command is dropped unless this effect still is the aggregate's timer of this name.
     pub(crate) timer: Option<(String, EffectId)>,
+    /// The codes of the rejections that get no receipt.
+    retryable: Vec<String>,
+}
+
+impl Lasting {
+    pub(crate) fn is_retryable(&self, answer: &Answer) -> bool {
+        matches!(answer, Answer::Rejected { code, .. } if self.retryable.contains(code))
+    }
 }
 
 impl CommandEnvelope {
@@ -67,8 +75,31 @@ impl CommandEnvelope {
     #[must_use]
     pub fn lasting(mut self, cause: Option<Cause>, timer: Option<(String, EffectId)>) -> Self {
         let has_key = self.request.idempotency_key.is_some();
-        self.lasting = has_key.then(|| Arc::new(Lasting { cause, timer }));
+        self.lasting = has_key.then(|| {
+            Arc::new(Lasting {
+                cause,
+                timer,
+                retryable: Vec::new(),
+            })
+        });
         self
+    }
+
+    /// Names the rejections that are not stored under its lasting key, so that a repeat is decided again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_retryable(mut self, codes: Vec<String>) -> Self {
+        if let Some(lasting) = &mut self.lasting {
+            Arc::make_mut(lasting).retryable = codes;
+        }
+        self
+    }
+
+    /// Whether it names any such rejection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_retryable(&self) -> bool {
+        (self.lasting.as_ref()).is_some_and(|it| !it.retryable.is_empty())
     }
 
     /// Whether its key never expires.
@@ -87,11 +118,15 @@ impl CommandEnvelope {
     #[must_use]
     pub fn from_released(mut request: CommandRequest) -> Self {
         let encoded = request.idempotency_key.as_deref();
-        let Some(LastingKey { key, cause, timer }) = encoded.and_then(LastingKey::decode) else {
+        let Some((LastingKey { key, cause, timer }, retryable)) =
+            encoded.and_then(LastingKey::decode)
+        else {
             return Self::new(request);
         };
         request.idempotency_key = Some(key);
-        Self::new(request).lasting(cause, timer)
+        Self::new(request)
+            .lasting(cause, timer)
+            .with_retryable(retryable)
     }
 
     /// The idempotency key in the released form.
@@ -106,6 +141,6 @@ impl CommandEnvelope {
             cause: lasting.cause.clone(),
             timer: lasting.timer.clone(),
         };
-        Some(released.encode().into())
+        Some(released.encode_with(lasting.retryable.clone()).into())
     }
 }

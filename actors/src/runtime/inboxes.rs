@@ -69,6 +69,8 @@ pub struct InboxCommand {
     pub command: JsonCommand,
     /// Its idempotency key.
     pub key: String,
+    /// The codes of the rejections that are not stored under the key.
+    pub retryable: Vec<String>,
 }
 
 /// A registered inbox.
@@ -132,13 +134,18 @@ impl InboxDefinition {
                 return Err(MappingError::Refused(variant::brief(reason)));
             }
             Some(Mistake::Command(error)) => return Err(error.into()),
+            Some(Mistake::Rejection(error)) => {
+                let reason = format!("a retryable rejection has no code: {error}");
+                return Err(MappingError::Failed(reason));
+            }
             None => {}
         }
         // Keys are stored, so their form must never change. A client's key has no spaces, so no client can take
         // one of these. They count for each target, so that a mapping can gain commands for other aggregates.
         let event = digest(&unescaped(&attributes.source), &unescaped(&attributes.id));
         let mut counts: HashMap<StreamName, usize> = HashMap::new();
-        let keyed = commands.list.into_iter().map(|(target, command)| {
+        let list = commands.list.into_iter();
+        let keyed = list.map(|(target, command, retryable)| {
             let index = counts.entry(target.clone()).or_default();
             let key = format!("inbox {} {event} {index}", self.name);
             *index += 1;
@@ -146,6 +153,7 @@ impl InboxDefinition {
                 target,
                 command,
                 key,
+                retryable,
             }
         });
         Ok(keyed.collect())

@@ -91,7 +91,9 @@ impl Received {
         let mistake = wanted.mistake;
         assert!(mistake.is_none(), "the expectation is wrong: {mistake:?}");
         let mapped = passed(self.mapped.ok_or("the inbox does not know the type"));
-        let sent = passed(mapped).into_iter().map(|it| (it.target, it.command));
+        let sent = passed(mapped)
+            .into_iter()
+            .map(|it| (it.target, it.command, it.retryable));
         assert_eq!(sent.collect::<Vec<_>>(), wanted.list);
         self.test
     }

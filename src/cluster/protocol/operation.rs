@@ -6,7 +6,9 @@ use phalanx_actors::request::{Accepted, Answer};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::model::{comparison_weight, weight};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
-use phalanx_net::handshake::{PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3};
+use phalanx_net::handshake::{
+    PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3, PROTOCOL_WITH_FORMAT_4,
+};
 use phalanx_net::leader_cache::LeaderHint;
 use phalanx_net::rpc::transport::{CallKind, Lane};
 
@@ -36,6 +38,8 @@ impl OperationRef<'_> {
     /// The oldest supported version of the protocol between nodes that knows it.
     pub(crate) fn known_since(self) -> u32 {
         match self {
+            // An older node would store the rejection.
+            Self::Command(command) if command.has_retryable() => PROTOCOL_WITH_FORMAT_4,
             Self::Command(command) if command.is_trusted() => PROTOCOL_WITH_FORMAT_3,
             Self::Transaction(_) => PROTOCOL_WITH_FORMAT_3,
             // An older node would take it for an ordinary key.

@@ -400,6 +400,11 @@ codes! {
          database with its read models cannot be reached, or a view has not caught up. /readyz?verbose and \
          /v1/projections say why."
         "Retry as Retry-After says. If the error persists, check the node's log.";
+    RetryableRejection "retryable-rejection" SERVICE_UNAVAILABLE true NotApplied
+        "The event cannot be applied yet"
+        "An aggregate has rejected a command of the event, and the inbox declares that rejection \
+         retryable. `rejection` is the domain's code. The decision is not stored."
+        "Repeat the event with the same `source` and `id`. It is applied once the aggregate accepts it.";
     OutcomeUnknown "outcome-unknown" GATEWAY_TIMEOUT true Unknown
         "It is not known whether the command took effect"
         "The command had been proposed when the request timed out or the leader changed. Its events may or \

@@ -24,18 +24,19 @@ fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
     let mut node = original.start();
     let mut http = node.client();
     client::store(&mut http, &client::open("a"));
-    let batch = structured(&json!([payment("1", "a", 5), payment("2", "late", 7)]));
+    client::store(&mut http, &client::open("b"));
+    let batch = structured(&json!([payment("1", "a", 5), payment("2", "b", 0)]));
     assert_eq!(
         outcomes(&http.send(&batch)),
-        ["accepted", "account-not-open"]
+        ["accepted", "amount-not-positive"]
     );
     assert_eq!(counted(&mut http, "commands", "rejected"), 1);
     let log = node.log();
     assert!(
         (log.lines()).any(|line| {
             let named = [
-                "account/late",
-                "account-not-open",
+                "account/b",
+                "amount-not-positive",
                 r#""source":"/bank""#,
                 r#""id":"2""#,
             ];
@@ -43,17 +44,13 @@ fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
         }),
         "{log}"
     );
-    client::store(&mut http, &client::open("late"));
     let assert_repeat = |http: &mut Client| {
         let reply = http.send_until_answered(&batch);
         assert_eq!(
             outcomes(&reply),
-            ["accepted again", "account-not-open again"]
+            ["accepted again", "amount-not-positive again"]
         );
-        assert_eq!(
-            (amounts(http, "a"), amounts(http, "late")),
-            (vec![5], vec![])
-        );
+        assert_eq!((amounts(http, "a"), amounts(http, "b")), (vec![5], vec![]));
     };
 
     let ordinary = client::open("clock");

@@ -387,7 +387,8 @@ impl Live {
         request: &Request<'_>,
         reply: Reply,
     ) {
-        if request.key.lasting.is_some()
+        if let Some(lasting) = &request.key.lasting
+            && !lasting.is_retryable(&answer)
             && !request.dry_run
             && let Some(receipt) = Receipt::of(stream, self.folded.sequence, &answer)
         {

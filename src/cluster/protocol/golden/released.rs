@@ -86,6 +86,18 @@ fn a_lasting_key_is_sent_inside_the_key_and_only_to_version_7() {
 }
 
 #[test]
+fn retryable_rejections_are_sent_inside_the_key_and_only_to_version_9() {
+    let lasting = command(Some("k")).lasting(None, None);
+    let typed = lasting.with_retryable(vec!["early".to_owned()]);
+    assert_eq!(OperationRef::Command(&typed).known_since(), 9);
+    let key = concat!(
+        "\0",
+        r#"{"key":"k","cause":null,"timer":null,"retryable":["early"]}"#
+    );
+    assert_eq!(encode(&typed), encode(&command(Some(key))));
+}
+
+#[test]
 fn a_command_without_a_key_is_never_lasting() {
     assert!(!command(None).lasting(None, None).is_lasting());
 }

@@ -140,8 +140,6 @@ impl<'a> Run<'a> {
     }
 
     async fn one(&self, event: &Event, sent: &InboxCommand) -> Result<CommandResult, Box<Problem>> {
-        let request = self.request(event, &sent.command, Some(sent.key.clone()));
-        let envelope = CommandEnvelope::new(request).lasting(None, None);
         let mut result = CommandResult {
             aggregate_type: sent.target.aggregate_type().to_owned(),
             aggregate_id: sent.target.id().to_owned(),
@@ -151,7 +149,7 @@ impl<'a> Run<'a> {
             position: None,
             replayed: true,
         };
-        match self.send(&sent.target, envelope).await {
+        match self.decide(event, sent).await {
             Ok(Answer::Accepted(reply)) => {
                 let outcome = Outcome::of(&reply).map_err(Problem::from)?;
                 result.replayed = reply.replayed;
@@ -164,6 +162,12 @@ impl<'a> Run<'a> {
             }
             // The key has an outcome, so this is a repeat by `source` and `id`.
             Ok(Answer::KeyReused) => {}
+            Ok(Answer::Rejected { code, .. }) if sent.retryable.contains(&code) => {
+                inbox_commands(self.inbox.name, "retryable").increment(1);
+                let detail = format!("rejected with `{code}`, which a repeat may pass");
+                let problem = Problem::new(Code::RetryableRejection, detail);
+                return Err(Box::new(problem.with("rejection", code)));
+            }
             Ok(other) => return Err(Box::new(refusal(other))),
             // That is final, and an error would only make the sender repeat the event.
             Err(problem) if problem.code() == Code::AggregateErased => {
@@ -175,6 +179,25 @@ impl<'a> Run<'a> {
         }
         self.report(event, sent, &result);
         Ok(result)
+    }
+
+    /// A stored rejection comes as a receipt, and a retryable one as [`Answer::Rejected`].
+    async fn decide(&self, event: &Event, sent: &InboxCommand) -> Result<Answer, Box<Problem>> {
+        let request = self.request(event, &sent.command, Some(sent.key.clone()));
+        let envelope = CommandEnvelope::new(request).lasting(None, None);
+        if sent.retryable.is_empty() || self.app.router.accepts_format(4).await {
+            let envelope = envelope.with_retryable(sent.retryable.clone());
+            return self.send(&sent.target, envelope).await;
+        }
+        // A leader of release 0.3.0 stores every rejection, except that of a dry run.
+        let mut dry_run = envelope.clone();
+        dry_run.request.dry_run = true;
+        let answer = self.send(&sent.target, dry_run).await?;
+        match &answer {
+            Answer::Rejected { code, .. } if sent.retryable.contains(code) => Ok(answer),
+            Answer::Failed(_) => Ok(answer),
+            _ => self.send(&sent.target, envelope).await,
+        }
     }
 
     /// Senders seldom read the body of a 200, so what was not applied is also counted and logged.
