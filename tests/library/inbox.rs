@@ -185,8 +185,8 @@ fn a_mapping_that_fails_or_refuses_stops_its_whole_request() {
         (event("2", "panic", json!({})), 500, "internal", "a bug"),
         (
             event("2", "transfer", json!({})),
-            500,
-            "internal",
+            503,
+            "not-ready",
             "`StartTransfer` for `transfer`",
         ),
         (

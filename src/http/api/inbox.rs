@@ -10,6 +10,7 @@ mod run;
 use axum::extract::State;
 use bytes::Bytes;
 use http::request::Parts;
+use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
@@ -27,11 +28,11 @@ use self::run::{CommandResult, Run};
 use crate::api::aggregates::command::is_public;
 use crate::api::app::App;
 use crate::api::extract::{AppState, NoQuery, Segments};
-use crate::api::{Endpoint, access};
+use crate::api::{Endpoint, access, roles};
 use crate::metrics::inbox_events;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, rendered};
+use crate::response::{Answered, Reply, rendered};
 use crate::routes::operation::{Tag, any_object, array, object, string};
 use crate::routes::{NodeRole, Permission, Rules};
 
@@ -108,6 +109,24 @@ pub(crate) fn checks_signature(app: &App, rules: &Rules, parts: &Parts) -> bool 
     let [name] = rules.parameters(parts.uri.path());
     parts.headers.contains_key(webhook_signature::SIGNATURE)
         && find(app, name).is_some_and(|inbox| inbox.secrets.is_some())
+}
+
+/// Adds an inbox's consent to the reply to `OPTIONS`, if that is the validation request of a CloudEvents webhook
+/// (section 4 of that specification). Consent grants no access, so every origin gets it.
+pub(crate) fn answer_handshake(app: &App, rules: &Rules, parts: &Parts, reply: &mut Reply) {
+    if rules.permission != Permission::Inbox || roles::check(app, rules.role).is_err() {
+        return;
+    }
+    let [name] = rules.parameters(parts.uri.path());
+    if let Some(origin) = parts.headers.get("webhook-request-origin")
+        && find(app, name).is_some()
+    {
+        // The specification names no status; 200 is the safest for senders that check one.
+        *reply.status_mut() = StatusCode::OK;
+        let headers = reply.headers_mut();
+        headers.insert("webhook-allowed-origin", origin.clone());
+        headers.insert("webhook-allowed-rate", HeaderValue::from_static("*"));
+    }
 }
 
 fn find<'a>(app: &'a App, segment: &str) -> Option<&'a ServedInbox> {
@@ -188,10 +207,8 @@ fn map_all(
         }
         let commands = inbox.commands(&event.attributes, &event.data.clone()?);
         for command in commands.map_err(|error| unmapped(inbox, event, error))? {
-            let (kind, name) = (command.target.aggregate_type(), &command.command.name);
-            if !is_public(app, &command.target, name) {
-                let reason = format!("this node takes no command `{name}` for `{kind}`");
-                return Err(unmapped(inbox, event, MappingError::Failed(reason)));
+            if !is_public(app, &command.target, &command.command.name) {
+                return Err(unknown_command(app, inbox, event, &command));
             }
             all.push((place, command));
         }
@@ -201,6 +218,23 @@ fn map_all(
         }
     }
     Ok(all)
+}
+
+/// A module may bring a missing type at any time, and a node that lags may lack a command of its modules.
+fn unknown_command(
+    app: &App,
+    inbox: &InboxDefinition,
+    event: &Event,
+    sent: &InboxCommand,
+) -> Box<Problem> {
+    let (kind, name) = (sent.target.aggregate_type(), &sent.command.name);
+    let reason = format!("this node takes no command `{name}` for `{kind}`");
+    let problem = unmapped(inbox, event, MappingError::Failed(reason));
+    Box::new(match app.router.with_type(kind, |_| ()) {
+        Some(()) => problem.not_applied().by_local_modules(),
+        None => Problem::new(Code::NotReady, problem.detail().to_owned())
+            .and("deploy the module that has this type, or register it"),
+    })
 }
 
 fn unmapped(inbox: &InboxDefinition, event: &Event, error: MappingError) -> Box<Problem> {

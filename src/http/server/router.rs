@@ -14,11 +14,11 @@ use http::{HeaderValue, Method, StatusCode};
 
 use super::admission::violation;
 use super::layer::{self, Route};
-use crate::api::Endpoint;
 use crate::api::aggregates::{command, state};
 use crate::api::app::App;
 use crate::api::extract::{AppState, Connection};
 use crate::api::problem_reply::problem_reply_under;
+use crate::api::{Endpoint, inbox};
 use crate::metrics::RouteMetrics;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -61,8 +61,10 @@ pub(super) fn build(app: &Arc<App>, endpoints: Vec<Endpoint>) -> (axum::Router, 
         let can_write = endpoints.iter().any(|it| !it.method.is_safe());
         let metrics = Arc::new(RouteMetrics::new(template, can_write));
         let allow = allow(|method| endpoints.iter().any(|it| it.method == method));
-        let other = any(move |app, connection, parts| other_method(app, connection, parts, allow));
-        let mut handlers = admitted(other, route(None, first.rules, &metrics));
+        let rules = first.rules;
+        let other =
+            any(move |app, connection, parts| other_method(app, connection, parts, rules, allow));
+        let mut handlers = admitted(other, route(None, rules, &metrics));
         for endpoint in endpoints {
             let route = route(Some(endpoint.method), endpoint.rules, &metrics);
             handlers = handlers.merge(admitted(endpoint.handler, Arc::clone(&route)));
@@ -98,6 +100,7 @@ async fn other_method(
     State(app): AppState,
     Extension(connection): Connection,
     parts: Parts,
+    rules: Rules,
     allow: HeaderValue,
 ) -> Answered {
     if layer::is_refused(&parts)
@@ -112,7 +115,9 @@ async fn other_method(
         ));
     }
     if parts.method == Method::OPTIONS {
-        return Ok(options(allow));
+        let mut reply = options(allow);
+        inbox::answer_handshake(&app, &rules, &parts, &mut reply);
+        return Ok(reply);
     }
     Err(Box::new(Problem::method(allow)))
 }

@@ -244,3 +244,33 @@ fn mistakes_in_the_settings_are_named() {
     assert!(!node.wait_end(SOON).unwrap().success());
     assert!(node.log().contains("no such inbox"), "{}", node.log());
 }
+
+#[test]
+fn only_an_inbox_consents_to_the_webhook_handshake_which_grants_no_access() {
+    let directory = temp_dir();
+    let file = directory.path().join("policy.toml");
+    fs::write(&file, policy()).unwrap();
+    let setup = NodeSetup::new(directory.path()).set("AUTH__POLICY_FILE", file.display());
+    let node = setup.start();
+    let from_bank = |request: Request| request.header("WebHook-Request-Origin", "bank.example");
+    let handshake = |path: &str| from_bank(Request::new("OPTIONS", path));
+    let consent = node.send(&handshake(INBOX).header("WebHook-Request-Rate", "120"));
+    assert_eq!(
+        ["webhook-allowed-origin", "webhook-allowed-rate", "allow"].map(|it| consent.header(it)),
+        ["bank.example", "*", "POST, OPTIONS"].map(Some)
+    );
+    assert_eq!(consent.status, 200);
+    for other in [
+        handshake("/v1/inbox/orders"),
+        handshake("/v1/subscriptions/payments"),
+        Request::new("OPTIONS", INBOX),
+    ] {
+        let reply = node.send(&other);
+        assert_eq!(
+            (reply.status, reply.header("webhook-allowed-origin")),
+            (204, None)
+        );
+    }
+    let delivery = from_bank(structured(&payment("1", "a", 5)));
+    assert_problem(&node.send(&delivery), 401, "unauthenticated");
+}
