@@ -8,6 +8,9 @@ use super::Backoff;
 
 /// Failures in a row that open a circuit.
 pub const FAILURES_TO_OPEN: u32 = 5;
+/// The pace of first attempts while a breaker is open. They are the best probes, because all that
+/// has failed so far may be at fault itself.
+pub const FIRST_ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// The default is closed. It reads no clock, and `jitter` scales the pause before the next probe.
@@ -33,6 +36,11 @@ impl Circuit {
         if self.next_probe.is_none() {
             self.schedule_probe(now, jitter);
         }
+    }
+
+    /// Ends the present pause by this time.
+    pub fn probe_by(&mut self, latest: Instant) {
+        self.next_probe = self.next_probe.map(|at| at.min(latest));
     }
 
     /// Begins the next, longer pause. Does nothing while the circuit is closed.

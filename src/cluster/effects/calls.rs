@@ -12,6 +12,7 @@ pub mod outcomes;
 mod provider;
 mod runner;
 pub mod status;
+mod waiters;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use self::outcomes::Outcomes;
-use self::provider::{Claim, Lane, Provider, Slot};
+use self::provider::{Claim, Provider, Slot};
 use self::status::CallStatus;
 use super::delivery::Undeliverable;
 
@@ -132,7 +133,7 @@ impl Calls {
         if left.is_zero() {
             return Err(Undeliverable::Overdue);
         }
-        let admitted = provider.admit(Lane::of(&attempt));
+        let admitted = provider.admit(attempt.number());
         let Ok(slot) = tokio::time::timeout(left, admitted).await else {
             return Ok(None);
         };

@@ -11,16 +11,13 @@ mod tests;
 use std::time::Duration;
 
 use phalanx_base::util::Backoff;
-use phalanx_base::util::circuit::Circuit;
+use phalanx_base::util::circuit::{Circuit, FIRST_ATTEMPT_INTERVAL};
 use tokio::time::Instant;
 
 use crate::calls::BreakerState;
 
 pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETRY_DELAY);
-/// The pace of first attempts while the breaker is open. They are the best probes, because all that
-/// has failed so far may be at fault itself.
-const FIRST_ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
 /// The end of an outage can look like one round, and a relapse like another.
 const ROUNDS_TO_PARK: u32 = 3;
 /// The accepted chance that a sink which fails at random parks a message.

@@ -7,6 +7,9 @@
 //! Invariant: a lane is in exactly one state: ready, delayed, defective, empty with a backlog, or taken.
 //! So only the front of a lane is ever on its way, and an aggregate's messages leave in order.
 
+#[cfg(test)]
+mod tests;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -113,6 +116,8 @@ pub(super) struct Window {
     lanes: HashMap<StreamName, Lane>,
     /// By [`Queue`].
     ready: [VecDeque<Ready>; 2],
+    /// Whether the last probe of each queue took its newest lane.
+    has_probed_newest: [bool; 2],
     tickets: u64,
     delayed: BinaryHeap<Reverse<(Instant, StreamName)>>,
     defective: Vec<Arc<Message>>,
@@ -236,11 +241,23 @@ impl Window {
         Some((stream, backlog))
     }
 
-    /// Makes the lane that came last the next one. It is the least likely to share a fault with those
-    /// that have failed.
-    pub(super) fn prefer_newest(&mut self) {
-        let first = &mut self.ready[Queue::First as usize];
-        first.rotate_right(first.len().min(1));
+    /// Every other probe goes to the newest of the lanes with the fewest attempts, which is the least likely to
+    /// share a fault with those that have failed. The others go in order, so that no lane starves.
+    pub(super) fn choose_probe(&mut self, queue: Queue) {
+        let is_newest = &mut self.has_probed_newest[queue as usize];
+        *is_newest = !*is_newest;
+        let ready = &mut self.ready[queue as usize];
+        let attempts = |at: &usize| {
+            self.lanes
+                .get(&ready[*at].stream)
+                .map(|it| it.attempts.count)
+        };
+        if *is_newest
+            && let Some(newest) = (0..ready.len()).rev().min_by_key(attempts)
+            && let Some(lane) = ready.remove(newest)
+        {
+            ready.push_front(lane);
+        }
     }
 
     /// Takes the fronts of ready lanes. Each must be given back by [`Self::release`],

@@ -253,8 +253,8 @@ impl<'a> Worker<'a> {
                 Ok(admitted) => admitted,
                 Err(until) => return until,
             };
-            if permit.is_probe && queue == Queue::First {
-                self.window.prefer_newest();
+            if permit.is_probe {
+                self.window.choose_probe(queue);
             }
             self.retries_in_flight += usize::from(queue == Queue::Retries);
             let runs = self.window.take(queue, limits.batch_messages);

@@ -152,6 +152,25 @@ fn a_dead_provider_is_visible_and_stops_nothing_else() {
 }
 
 #[test]
+fn a_healthy_call_overtakes_calls_that_always_fail() {
+    let builder = Node::builder().aggregate::<Cart>();
+    let node = TestNode::start(builder.call(|charge: Charge, _| async move {
+        match charge.cents {
+            13 => Err(CallError::retry("no such tenant")),
+            cents => receipt(cents),
+        }
+    }));
+    for cart in 0..40 {
+        send(&node, &cart.to_string(), "Pay", &json!({"cents": 13}));
+    }
+    wait::until("the breaker opens", SOON, || {
+        Some(charge_status(&node)).filter(|it| it["breaker"] == "open")
+    });
+    send(&node, "healthy", "Pay", &json!({"cents": 5}));
+    assert_eq!(reply(&node, "healthy"), json!({"receipt": {"id": "5"}}));
+}
+
+#[test]
 fn a_handler_that_panics_hangs_or_blocks_is_tried_again() {
     // Never sent to: it blocks its receiver until the test ends.
     let (_end, ended) = mpsc::channel::<()>();

@@ -1,7 +1,8 @@
 //! Admits the attempts of one call name on this node: a limit on those that run, and a circuit breaker.
 //!
 //! First attempts and retries are counted and probed apart, so calls that always fail hold up no new one. Within
-//! its lane, an attempt is admitted in the order of arrival.
+//! its lane, an attempt is admitted in the order of arrival. But every other probe goes to the newest of the least
+//! tried calls, which is the least likely to share a fault with those that have failed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,13 +15,14 @@ use phalanx_actors::effects::Attempt;
 use phalanx_actors::effects::calls::Returned;
 use phalanx_actors::runtime::types::CallHandler;
 use phalanx_base::settings::CallSettings;
-use phalanx_base::util::circuit::Circuit;
+use phalanx_base::util::circuit::{Circuit, FIRST_ATTEMPT_INTERVAL};
 use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::runner::{RunError, Runner};
 use super::status::{Breaker, CallStatus};
+use super::waiters::Waiters;
 
 const ATTEMPTS: &str = "phalanx_call_attempts_total";
 const DURATION: &str = "phalanx_call_duration_seconds";
@@ -34,14 +36,14 @@ const MAX_ERROR_CHARS: usize = 300;
 
 /// The index of an attempt's queue and circuit.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Lane {
+enum Lane {
     First,
     Retry,
 }
 
 impl Lane {
-    pub(super) fn of(attempt: &Attempt) -> Self {
-        match attempt.number() {
+    fn of(number: u32) -> Self {
+        match number {
             1 => Self::First,
             _ => Self::Retry,
         }
@@ -79,8 +81,10 @@ pub(super) struct Provider {
     settings: CallSettings,
     runner: Runner,
     state: watch::Sender<State>,
-    /// Held by the attempt of each lane that is admitted next. The locks are fair.
-    lanes: [tokio::sync::Mutex<()>; 2],
+    /// Held by the attempt of each lane that is admitted next. The locks are fair. Each holds whether the last
+    /// slot went to the newest attempt.
+    lanes: [tokio::sync::Mutex<bool>; 2],
+    waiters: [Waiters<Slot>; 2],
     /// The keys of the attempts under way.
     claimed: Mutex<HashSet<String>>,
     gauges: [Gauge; 3],
@@ -101,6 +105,7 @@ impl Provider {
             runner: Runner::new(handler),
             state: watch::Sender::new(State::default()),
             lanes: Default::default(),
+            waiters: Default::default(),
             claimed: Mutex::default(),
             gauges: [BREAKER_OPEN, IN_FLIGHT, WAITING].map(gauge),
             logged: LogThrottle::default(),
@@ -144,9 +149,33 @@ impl Provider {
         }
     }
 
-    /// Waits until one more attempt may run. Safe to cancel.
-    pub(super) async fn admit(self: &Arc<Self>, lane: Lane) -> Slot {
-        let _next = self.lanes[lane as usize].lock().await;
+    /// Waits until the attempt with this number may run. Safe to cancel.
+    pub(super) async fn admit(self: &Arc<Self>, number: u32) -> Slot {
+        let lane = Lane::of(number);
+        tokio::select! {
+            biased;
+            Some(slot) = self.waiters[lane as usize].wait(number) => slot,
+            slot = self.admit_in_order(lane) => slot,
+        }
+    }
+
+    /// The attempt at the front of a lane takes the slots, and passes every other probe on.
+    async fn admit_in_order(self: &Arc<Self>, lane: Lane) -> Slot {
+        let mut is_for_newest = self.lanes[lane as usize].lock().await;
+        loop {
+            let (slot, is_probe) = self.next_slot(lane).await;
+            *is_for_newest = is_probe && !*is_for_newest;
+            if !*is_for_newest {
+                return slot;
+            }
+            if let Err(slot) = self.waiters[lane as usize].give_to_newest(slot) {
+                return slot;
+            }
+        }
+    }
+
+    /// Also tells whether the slot is a probe.
+    async fn next_slot(self: &Arc<Self>, lane: Lane) -> (Slot, bool) {
         let mut changes = self.state.subscribe();
         loop {
             let (in_flight, next_probe) = {
@@ -160,7 +189,7 @@ impl Provider {
                     let _due_or_changed =
                         tokio::time::timeout_at(probe_at, changes.changed()).await;
                 }
-                _ if self.take_slot(lane) => return Slot(Arc::clone(self)),
+                _ if self.take_slot(lane) => return (Slot(Arc::clone(self)), next_probe.is_some()),
                 _ => {}
             }
         }
@@ -200,7 +229,10 @@ impl Provider {
             state.last_error = Some(error);
             state.circuits[Lane::Retry as usize].fail(Instant::now(), NO_JITTER);
             if matches!(lane, Lane::First) {
-                state.circuits[Lane::First as usize].fail(Instant::now(), NO_JITTER);
+                let circuit = &mut state.circuits[Lane::First as usize];
+                circuit.fail(Instant::now(), NO_JITTER);
+                // Counted from the failure, so that probes which hang do not take up every slot.
+                circuit.probe_by(Instant::now() + FIRST_ATTEMPT_INTERVAL);
             }
             if state.is_open() && !was_open {
                 phalanx_base::warn!(call = %self.name, "a call keeps failing; its breaker is open");
@@ -250,7 +282,7 @@ pub(super) struct Slot(Arc<Provider>);
 
 impl Slot {
     pub(super) async fn run(self, input: String, attempt: Attempt) -> Returned {
-        let (provider, lane, started) = (&self.0, Lane::of(&attempt), Instant::now());
+        let (provider, lane, started) = (&self.0, Lane::of(attempt.number()), Instant::now());
         let timeout = Duration::from_millis(provider.settings.timeout_ms);
         let ran = provider.runner.run(input, attempt, timeout).await;
         let result = match &ran {
@@ -291,8 +323,12 @@ mod tests {
     }
 
     async fn wait_for_slot(provider: &Arc<Provider>) -> u128 {
+        wait_for_attempt(provider, 1).await
+    }
+
+    async fn wait_for_attempt(provider: &Arc<Provider>, number: u32) -> u128 {
         let started = Instant::now();
-        drop(provider.admit(Lane::First).await);
+        drop(provider.admit(number).await);
         started.elapsed().as_millis()
     }
 
@@ -306,8 +342,8 @@ mod tests {
         }
         for pause_ms in [500, 1000, 2000, 4000, 8000, 10_000, 10_000] {
             assert_eq!(provider.status().breaker, Breaker::Open);
-            assert!(wait_for_slot(&provider).await.abs_diff(pause_ms) <= 2);
-            provider.failed(Lane::First, "down");
+            assert!(wait_for_attempt(&provider, 2).await.abs_diff(pause_ms) <= 2);
+            provider.failed(Lane::Retry, "down");
         }
         provider.passed();
         assert_eq!(wait_for_slot(&provider).await, 0);
@@ -328,7 +364,7 @@ mod tests {
             let provider = Arc::clone(&provider);
             retrying.spawn(async move {
                 loop {
-                    let _slot = provider.admit(Lane::Retry).await;
+                    let _slot = provider.admit(2).await;
                     provider.failed(Lane::Retry, "bad input");
                 }
             });
@@ -341,11 +377,45 @@ mod tests {
         }
     }
 
+    /// Starts 40 calls that always fail, each with the attempt of this number.
+    fn spawn_failing(provider: &Arc<Provider>, first: u32) {
+        for _ in 0..40 {
+            let provider = Arc::clone(provider);
+            tokio::spawn(async move {
+                for number in first..u32::MAX {
+                    let _slot = provider.admit(number).await;
+                    provider.failed(Lane::of(number), "bad input");
+                }
+            });
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_newest_call_gets_one_of_the_next_two_probes() {
+        for (number, probe_ms) in [(1, 250), (2, 10_000)] {
+            let provider = provider(8);
+            let _pending = provider.enter();
+            spawn_failing(&provider, number);
+            tokio::time::sleep(Duration::from_millis(1100)).await;
+            let waited_ms = wait_for_attempt(&provider, number).await;
+            assert!((1..=2 * probe_ms).contains(&waited_ms), "{waited_ms}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn newer_calls_do_not_starve_the_oldest() {
+        let provider = provider(8);
+        let _pending = provider.enter();
+        (0..FAILURES_TO_OPEN).for_each(|_| provider.failed(Lane::First, "down"));
+        spawn_failing(&provider, 2);
+        assert!(wait_for_attempt(&provider, 30).await.abs_diff(1500) <= 4);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn an_attempt_waits_for_a_free_slot_and_for_its_key() {
         let (provider, minute) = (provider(1), Duration::from_secs(60));
-        let held = (provider.admit(Lane::First).await, provider.claim("k").await);
-        let slot = tokio::time::timeout(minute, provider.admit(Lane::First)).await;
+        let held = (provider.admit(1).await, provider.claim("k").await);
+        let slot = tokio::time::timeout(minute, provider.admit(1)).await;
         let claim = tokio::time::timeout(minute, provider.claim("k")).await;
         assert!(slot.is_err() && claim.is_err());
         drop(held);

@@ -1,0 +1,54 @@
+//! The attempts that wait for admission, so that a probe can go to one of them out of turn.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// The number of an attempt, and its place in the order of arrival.
+type Rank = (u32, Reverse<u64>);
+
+#[derive(Debug)]
+pub(super) struct Waiters<T> {
+    arrivals: AtomicU64,
+    senders: Mutex<BTreeMap<Rank, oneshot::Sender<T>>>,
+}
+
+impl<T> Default for Waiters<T> {
+    fn default() -> Self {
+        Self {
+            arrivals: AtomicU64::new(0),
+            senders: Mutex::default(),
+        }
+    }
+}
+
+impl<T> Waiters<T> {
+    /// Waits for what [`Self::give_to_newest`] gives this attempt. Safe to cancel.
+    pub(super) async fn wait(&self, number: u32) -> Option<T> {
+        let arrival = self.arrivals.fetch_add(1, Ordering::Relaxed);
+        let entry = Entry(self, (number, Reverse(arrival)));
+        let (sender, receiver) = oneshot::channel();
+        self.senders.lock().insert(entry.1, sender);
+        receiver.await.ok()
+    }
+
+    /// Chooses the newest of the attempts with the lowest number. Returns the value if none takes it.
+    pub(super) fn give_to_newest(&self, value: T) -> Result<(), T> {
+        let newest = self.senders.lock().pop_first();
+        match newest {
+            Some((_, sender)) => sender.send(value),
+            None => Err(value),
+        }
+    }
+}
+
+struct Entry<'a, T>(&'a Waiters<T>, Rank);
+
+impl<T> Drop for Entry<'_, T> {
+    fn drop(&mut self) {
+        self.0.senders.lock().remove(&self.1);
+    }
+}
