@@ -13,6 +13,7 @@ mod measurements;
 mod nats;
 mod operating;
 mod pull;
+mod relay;
 mod restored;
 mod support;
 mod traces;

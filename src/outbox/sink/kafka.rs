@@ -5,13 +5,14 @@
 //! of one aggregate. Partitions fail one by one: a partition without a leader holds up no other.
 
 mod broker;
+mod discovery;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_base::settings::SinkSettings;
@@ -19,7 +20,8 @@ use phalanx_net::http_client::describe;
 use rskafka::protocol::error::Error as ErrorCode;
 use tokio::time::Instant;
 
-use self::broker::{Address, Batches, Broker, BrokerError, Security};
+use self::broker::{Address, Batches, Broker, BrokerError, Security, Topic};
+use self::discovery::Discovery;
 use super::connection::Connection;
 use super::{Delivery, DeliveryError, SetupError, Sink, SinkLimits, within};
 use crate::message::{Message, Run};
@@ -28,8 +30,6 @@ use crate::message::{Message, Run};
 const METADATA_MAX_AGE: Duration = Duration::from_secs(300);
 /// After a failure it is read again, but no more often than this.
 const METADATA_MIN_AGE: Duration = Duration::from_millis(500);
-/// A topic that our question creates appears a moment later.
-const NEW_TOPIC_PAUSE: Duration = Duration::from_millis(300);
 
 /// What became of each partition's batch.
 type Outcomes = BTreeMap<usize, Result<(), DeliveryError>>;
@@ -37,6 +37,7 @@ type Outcomes = BTreeMap<usize, Result<(), DeliveryError>>;
 #[derive(Debug)]
 pub(super) struct Kafka {
     settings: SinkSettings,
+    discovery: Discovery,
     metadata: Connection<Metadata>,
     /// The leaders of the last metadata. A broker handles one request of a connection at a time.
     links: Mutex<BTreeMap<Address, Arc<tokio::sync::Mutex<Link>>>>,
@@ -44,6 +45,8 @@ pub(super) struct Kafka {
 
 #[derive(Debug)]
 struct Metadata {
+    /// The broker that gave it.
+    source: Address,
     /// By partition.
     leaders: Vec<Option<Address>>,
     read: Instant,
@@ -70,43 +73,21 @@ impl Kafka {
         Security::read(settings)?;
         Ok(Self {
             settings: settings.clone(),
+            discovery: Discovery::default(),
             metadata: Connection::new(),
             links: Mutex::default(),
         })
     }
 
-    /// Asks the configured brokers and the known leaders at once, so that a silent one delays nothing.
     async fn read_metadata(&self) -> Result<Metadata, DeliveryError> {
-        let mut addresses: BTreeSet<Address> = self.links.lock().keys().cloned().collect();
-        addresses.extend((self.settings.brokers.iter()).filter_map(|it| Address::parse(it)));
-        if addresses.is_empty() {
-            return Err(DeliveryError::unavailable("`brokers` has no address"));
-        }
-        let mut asks = Vec::new();
-        for address in &addresses {
-            asks.push(Box::pin(async move {
-                let leaders = self.ask_leaders(address).await;
-                leaders.map_err(|error| failed(address, &error))
-            }));
-        }
-        let (leaders, _) = select_ok(asks).await?;
+        let (source, Topic { leaders, .. }) = self.discovery.read(&self.settings).await?;
         (self.links.lock()).retain(|address, _| leaders.iter().flatten().any(|it| it == address));
         Ok(Metadata {
+            source,
             leaders,
             read: Instant::now(),
             has_failed: AtomicBool::new(false),
         })
-    }
-
-    async fn ask_leaders(&self, address: &Address) -> Result<Vec<Option<Address>>, BrokerError> {
-        let broker = Broker::connect(address, &self.settings).await?;
-        match broker.leaders(&self.settings.topic).await {
-            Err(BrokerError::Topic(_)) => {
-                tokio::time::sleep(NEW_TOPIC_PAUSE).await;
-                broker.leaders(&self.settings.topic).await
-            }
-            leaders => leaders,
-        }
     }
 
     /// Sends the batches to their leaders, with one request for each.
@@ -129,12 +110,15 @@ impl Kafka {
                     Ok(errors) => outcome_of(partition, errors),
                     Err(error) => Err(error.clone()),
                 };
-                let outcomes = batches.keys().map(|it| (*it, outcome(*it)));
-                outcomes.collect::<Outcomes>()
+                let outcomes: Outcomes = batches.keys().map(|it| (*it, outcome(*it))).collect();
+                if has_unavailable(&outcomes) {
+                    self.discovery.suspect([*leader, &metadata.source]);
+                }
+                outcomes
             });
         }
         outcomes.extend(join_all(requests).await.into_iter().flatten());
-        if outcomes.values().any(|it| it.is_err() && !is_refusal(it)) {
+        if has_unavailable(&outcomes) {
             metadata.has_failed.store(true, Ordering::Relaxed);
         }
         outcomes
@@ -258,6 +242,10 @@ fn outcome_of(
             "the broker answered {code} for partition {partition}"
         ))),
     }
+}
+
+fn has_unavailable(outcomes: &Outcomes) -> bool {
+    outcomes.values().any(|it| it.is_err() && !is_refusal(it))
 }
 
 fn is_refusal(outcome: &Result<(), DeliveryError>) -> bool {

@@ -239,8 +239,17 @@ impl Kafka {
 
     /// Brokers without TLS or a login, with Kafka's defaults. Returns the first, which is the controller too, and the others.
     pub(super) fn plain(test: &str, brokers: usize) -> Option<(Self, Vec<Server>)> {
+        Self::configured(test, brokers, |_, _, _| String::new())
+    }
+
+    /// `overrides` gives properties for a broker's id, its address and that of the controller.
+    pub(super) fn configured(
+        test: &str,
+        brokers: usize,
+        mut overrides: impl FnMut(usize, SocketAddr, SocketAddr) -> String,
+    ) -> Option<(Self, Vec<Server>)> {
         let (class_path, controller) = (class_path(test)?, ports::free_address());
-        let start = |id| {
+        let mut start = |id| {
             let (directory, address) = (temp_dir(), ports::free_address());
             let (roles, listener) = match id {
                 1 => ("broker,controller", format!(",CONTROLLER://{controller}")),
@@ -252,6 +261,7 @@ impl Kafka {
                  listeners=PLAINTEXT://{address}{listener}\nlog.cleaner.dedupe.buffer.size=2000000\n",
                 directory.path().display()
             );
+            let properties = properties + &overrides(id, address, controller);
             broker(&class_path, directory, address, &properties, &[])
         };
         let (server, others) = (start(1), (2..=brokers).map(start).collect());

@@ -1,10 +1,12 @@
 //! Kafka as people run it: with its defaults, a quota, a broker that is down, and a new password.
 
 use std::fs;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::brokers::Kafka;
+use super::relay::Relay;
 use super::support::{Site, assert_complete, is_caught_up, subscribe};
 
 fn accounts(prefix: &str, count: usize) -> Vec<String> {
@@ -85,6 +87,39 @@ fn a_partition_that_is_offline_holds_back_only_its_own_accounts() {
     assert!(records.iter().any(|it| it["partition"] == 0));
     let is_where_java_puts_it = |it: &Value| it["partition"] == it["java_partition"];
     assert!(records.iter().all(is_where_java_puts_it));
+}
+
+#[test]
+fn a_cut_off_broker_that_names_itself_leader_is_passed_over() {
+    const TEST: &str = "a_cut_off_broker_that_names_itself_leader_is_passed_over";
+    // Broker 1 answers later than broker 2, which reaches the controller through the last relay.
+    let mut relays = Vec::new();
+    let started = Kafka::configured(TEST, 2, |id, address, controller| {
+        let (property, server, latency_ms) = match id {
+            1 => ("advertised.listeners=PLAINTEXT://", address, 50),
+            _ => ("controller.quorum.voters=1@", controller, 0),
+        };
+        relays.push(Relay::start(server, Duration::from_millis(latency_ms)));
+        format!("{property}{}\n", relays[id - 1].address)
+    });
+    let Some((kafka, others)) = started else {
+        return;
+    };
+    kafka.administer("topic payments 2,1");
+    let [far, near] = [&kafka.server, &others[0]].map(|it| it.address.to_string());
+    let sink = kafka.plain_sink("payments").replace(&far, &near);
+    let mut site = Site::start(|_| sink + "timeout_ms = 4000\n");
+    subscribe(&mut site.http, "s", Some("payments"));
+    site.deposit("a", [1]);
+    site.wait_status(is_caught_up);
+
+    drop(relays.pop());
+    kafka.administer("await payments 1");
+    site.deposit("a", [2, 3]);
+    assert_eq!(site.wait_status(is_caught_up)["parked"], 0);
+    let event = |record: &Value| record["body"].as_str().unwrap().parse().unwrap();
+    let events: Vec<Value> = kafka.records("payments").iter().map(event).collect();
+    assert_complete(&mut site.http, &["a".to_owned()], &events);
 }
 
 #[test]

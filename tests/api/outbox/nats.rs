@@ -1,17 +1,17 @@
 //! Delivery to `nats-server` in the set-ups that people run, and the failures of its connection.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use async_nats::ConnectOptions;
-use harness::{ports, temp_dir, tools};
+use harness::{temp_dir, tools};
 use serde_json::{Value, json};
 
 use super::brokers::Nats;
+use super::relay::Relay;
 use super::support::{Site, amounts, is_caught_up, subscribe, wait_error, wait_status};
 
 fn sink(name: &str, server: SocketAddr, subject: &str) -> String {
@@ -103,65 +103,16 @@ fn two_subjects_of_one_stream_each_get_every_event_once() {
     }
 }
 
-/// Relays connections to a server. Those before the present generation drop all bytes and stay open, as after a
-/// firewall has forgotten them.
-struct Relay {
-    address: SocketAddr,
-    generation: Arc<AtomicUsize>,
-}
-
-impl Relay {
-    const ENDED: usize = usize::MAX;
-
-    fn start(server: SocketAddr) -> Self {
-        let (address, generation) = (ports::free_address(), Arc::new(AtomicUsize::new(0)));
-        let (listener, present) = (TcpListener::bind(address).unwrap(), Arc::clone(&generation));
-        std::thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let own = present.load(Ordering::SeqCst);
-                if own == Self::ENDED {
-                    return;
-                }
-                let server = TcpStream::connect(server).unwrap();
-                let copies = (server.try_clone().unwrap(), client.try_clone().unwrap());
-                for (mut from, mut to) in [(client, server), copies] {
-                    let present = Arc::clone(&present);
-                    std::thread::spawn(move || {
-                        let mut buffer = [0; 4096];
-                        while let Ok(count @ 1..) = from.read(&mut buffer) {
-                            if present.load(Ordering::SeqCst) == own {
-                                drop(to.write_all(&buffer[..count]));
-                            }
-                        }
-                    });
-                }
-            }
-        });
-        Self {
-            address,
-            generation,
-        }
-    }
-}
-
-impl Drop for Relay {
-    fn drop(&mut self) {
-        self.generation.store(Self::ENDED, Ordering::SeqCst);
-        // Wakes the accepting thread.
-        drop(TcpStream::connect(self.address));
-    }
-}
-
 #[test]
 fn a_silent_connection_is_replaced() {
     let Some(nats) = Nats::plain("a_silent_connection_is_replaced") else {
         return;
     };
-    let relay = Relay::start(nats.server.address);
+    let relay = Relay::start(nats.server.address, Duration::ZERO);
     let mut site = subscribed(relay.address, "timeout_ms = 2000\n");
     site.deposit("a", [1]);
     assert_eq!(stored(&mut site, &nats), [1]);
-    relay.generation.fetch_add(1, Ordering::SeqCst);
+    relay.silence_connections();
     site.deposit("a", [2, 3]);
     assert_eq!(stored(&mut site, &nats), [1, 2, 3]);
 }

@@ -3,7 +3,7 @@
 //! They use rskafka's protocol layer, not its client: the client sends a batch again whenever the response
 //! names a throttle time, although the broker has stored it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug, Display};
 use std::io;
 use std::sync::Arc;
@@ -118,6 +118,15 @@ pub(super) struct Produced {
     pub(super) throttle: Duration,
 }
 
+/// What one broker says of a topic.
+#[derive(Debug)]
+pub(super) struct Topic {
+    /// The leader of each partition, if it has one; never an empty list.
+    pub(super) leaders: Vec<Option<Address>>,
+    /// The brokers that hold any partition.
+    pub(super) replicas: BTreeSet<Address>,
+}
+
 /// An authenticated connection.
 #[derive(Debug)]
 pub(super) struct Broker(Messenger<Box<dyn Socket>>);
@@ -145,9 +154,8 @@ impl Broker {
         Ok(Self(messenger))
     }
 
-    /// The leader of each partition, if it has one; never an empty list. Asking creates the topic where the
-    /// broker does that for any producer.
-    pub(super) async fn leaders(&self, topic: &str) -> Result<Vec<Option<Address>>, BrokerError> {
+    /// Asking creates the topic where the broker does that for any producer.
+    pub(super) async fn topic(&self, topic: &str) -> Result<Topic, BrokerError> {
         let name = String_(topic.to_owned());
         let request = MetadataRequest {
             topics: Some(vec![MetadataRequestTopic { name }]),
@@ -168,7 +176,13 @@ impl Broker {
                 port: u16::try_from(broker.port.0).ok()?,
             })
         };
-        Ok(partitions.iter().map(|it| address(it.leader_id)).collect())
+        let replicas = partitions
+            .iter()
+            .flat_map(|it| it.replica_nodes.0.iter().flatten());
+        Ok(Topic {
+            leaders: partitions.iter().map(|it| address(it.leader_id)).collect(),
+            replicas: replicas.copied().filter_map(address).collect(),
+        })
     }
 
     /// Sends each batch once, and waits for all in-sync replicas.

@@ -1,0 +1,83 @@
+//! Chooses the brokers that are asked for a topic's leaders.
+//!
+//! A broker that is cut off from its cluster keeps answering with the leaders that it last knew, and the metadata
+//! that rskafka reads has no leader epochs. So after a failure other brokers are asked, until all have had their turn.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use parking_lot::Mutex;
+use phalanx_base::settings::SinkSettings;
+
+use super::super::{DeliveryError, within};
+use super::broker::{Address, Broker, BrokerError, Topic};
+use super::failed;
+
+/// A topic that our question creates appears a moment later.
+const NEW_TOPIC_PAUSE: Duration = Duration::from_millis(300);
+
+#[derive(Debug, Default)]
+pub(super) struct Discovery {
+    /// Of the last answer.
+    replicas: Mutex<BTreeSet<Address>>,
+    /// Leaders that have failed, and the brokers that named them.
+    suspects: Mutex<BTreeSet<Address>>,
+}
+
+impl Discovery {
+    pub(super) fn suspect(&self, brokers: [&Address; 2]) {
+        self.suspects.lock().extend(brokers.into_iter().cloned());
+    }
+
+    /// The broker that has answered, and its answer. Suspects are asked only if no other broker answers.
+    pub(super) async fn read(
+        &self,
+        settings: &SinkSettings,
+    ) -> Result<(Address, Topic), DeliveryError> {
+        let mut all = self.replicas.lock().clone();
+        all.extend(settings.brokers.iter().filter_map(|it| Address::parse(it)));
+        let others = &all - &*self.suspects.lock();
+        let (source, topic) = if others.len() < all.len()
+            && let Ok(answer) = within(settings.timeout() / 2, ask_any(&others, settings)).await
+        {
+            answer
+        } else {
+            self.suspects.lock().clear();
+            ask_any(&all, settings).await?
+        };
+        self.replicas.lock().clone_from(&topic.replicas);
+        Ok((source, topic))
+    }
+}
+
+/// Asks all at once, so that a silent broker delays nothing.
+async fn ask_any(
+    addresses: &BTreeSet<Address>,
+    settings: &SinkSettings,
+) -> Result<(Address, Topic), DeliveryError> {
+    if addresses.is_empty() {
+        return Err(DeliveryError::unavailable("`brokers` has no address"));
+    }
+    let mut asks = Vec::new();
+    for address in addresses {
+        asks.push(Box::pin(async move {
+            match ask(address, settings).await {
+                Ok(topic) => Ok((address.clone(), topic)),
+                Err(error) => Err(failed(address, &error)),
+            }
+        }));
+    }
+    Ok(select_ok(asks).await?.0)
+}
+
+async fn ask(address: &Address, settings: &SinkSettings) -> Result<Topic, BrokerError> {
+    let broker = Broker::connect(address, settings).await?;
+    match broker.topic(&settings.topic).await {
+        Err(BrokerError::Topic(_)) => {
+            tokio::time::sleep(NEW_TOPIC_PAUSE).await;
+            broker.topic(&settings.topic).await
+        }
+        topic => topic,
+    }
+}
