@@ -34,6 +34,7 @@ impl Publication for Payments {
     const NAME: &'static str = "payments";
     const VERSION: u16 = 1;
     const DESCRIPTION: &'static str = "Every deposit, with the resulting balance.";
+    const PREVIOUS_SEQUENCE: bool = true;
 
     type Event = PaymentEvent;
 

@@ -68,6 +68,8 @@ struct CloudEvent<'a> {
     dataschema: String,
     /// It must sort as text, so it has the 20 digits of the largest number.
     sequence: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    previoussequence: Option<String>,
     position: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     part: Option<String>,
@@ -271,6 +273,7 @@ impl Mapper {
                 self.base_url, event.event_type, self.publication.version
             ),
             sequence: format!("{sequence:020}"),
+            previoussequence: event.previous_sequence.map(|it| format!("{it:020}")),
             position: format!("{}:{position}", self.shard),
             part: (part > 0).then(|| (part + 1).to_string()),
             occurredat: metadata.occurred_at,

@@ -206,6 +206,8 @@ pub struct PublicationManifest {
     pub reader: Reader,
     pub events: Vec<Variant>,
     pub with_state: bool,
+    #[serde(default)]
+    pub previous_sequence: bool,
 }
 
 #[derive(Debug, Deserialize)]

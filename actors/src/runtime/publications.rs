@@ -1,5 +1,7 @@
 //! The registry of publications, and the publisher that runs one of them over a shard's records.
 
+mod previous;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -7,6 +9,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use self::previous::{LastPublic, LookBack};
 use super::types::{TypeRegistry, VariantDescription, variants};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::publication::{AnyState, Mapped, Mapping, Publication, map_tombstone};
@@ -52,6 +55,9 @@ pub struct PublicEvent {
     pub sequence_number: u64,
     /// Above 0 for the later parts of a stored event that an upcaster splits.
     pub part: usize,
+    /// The sequence number of the aggregate's previous public event, or 0 if this is the first. `None` without
+    /// [`Publication::PREVIOUS_SEQUENCE`], for an erasure, and where it was not found.
+    pub previous_sequence: Option<u64>,
     /// Its fields.
     pub data: Box<RawValue>,
 }
@@ -126,6 +132,7 @@ pub(crate) fn to_json(
             event_type,
             sequence_number,
             part,
+            previous_sequence: None,
             data,
         })
     });
@@ -146,6 +153,7 @@ pub struct PublicationDefinition {
     pub description: &'static str,
     /// Its events with their JSON Schemas.
     pub events: Vec<VariantDescription>,
+    pub(crate) has_previous_sequence: bool,
     pub(crate) mappings: BTreeMap<&'static str, Box<dyn JsonMapping>>,
     pub(crate) tombstones: BTreeMap<&'static str, Box<TombstoneMapping>>,
 }
@@ -196,6 +204,7 @@ impl PublicationDefinition {
             version: P::VERSION,
             description: P::DESCRIPTION,
             events,
+            has_previous_sequence: P::PREVIOUS_SEQUENCE,
             mappings,
             tombstones,
         })
@@ -263,14 +272,21 @@ impl PublicationRegistry {
     }
 }
 
+/// What one record of a stream leaves for the next.
+#[derive(Debug, Default)]
+struct Cached {
+    state: Option<AnyState>,
+    last_public: Option<LastPublic>,
+}
+
 /// Maps the records of one shard, and caches the states that mappings ask for.
 #[derive(Debug)]
 pub struct Publisher {
     definition: Arc<PublicationDefinition>,
     shard: ShardId,
     /// When `recent` is full, it replaces `older`.
-    recent: HashMap<StreamName, AnyState>,
-    older: HashMap<StreamName, AnyState>,
+    recent: HashMap<StreamName, Cached>,
+    older: HashMap<StreamName, Cached>,
     max_states: usize,
 }
 
@@ -335,15 +351,26 @@ impl Publisher {
             return Ok(Vec::new());
         };
         let recent = self.recent.remove(stream);
-        let mut state = recent.or_else(|| self.older.remove(stream));
-        let events = mapping
-            .publish(journal, self.shard, record, &mut state)
+        let mut cached = recent
+            .or_else(|| self.older.remove(stream))
+            .unwrap_or_default();
+        let mut events = mapping
+            .publish(journal, self.shard, record, &mut cached.state)
             .await?;
-        if let Some(state) = state {
+        if self.definition.has_previous_sequence {
+            let look_back = LookBack {
+                mapping: &**mapping,
+                journal,
+                shard: self.shard,
+                record,
+            };
+            cached.last_public = look_back.link(&mut events, cached.last_public).await?;
+        }
+        if cached.state.is_some() || cached.last_public.is_some() {
             if self.recent.len() >= self.max_states / 2 {
                 self.older = std::mem::take(&mut self.recent);
             }
-            self.recent.insert(stream.clone(), state);
+            self.recent.insert(stream.clone(), cached);
         }
         Ok(events)
     }

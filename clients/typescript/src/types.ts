@@ -66,6 +66,8 @@ export interface CloudEvent {
   subject?: string;
   time: string;
   sequence: string;
+  /** In a publication that opts in: the `sequence` of the aggregate's previous public event, or zeros. */
+  previoussequence?: string;
   position: string;
   data: Fields;
   [attribute: string]: unknown;

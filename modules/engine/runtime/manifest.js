@@ -26,14 +26,15 @@ export function describe(definition) {
   for (const type of aggregates) {
     type.views = views.filter((it) => it.sources.some((/** @type {any} */ source) => source.name === type.name)).map((it) => it.name);
   }
+  const publications = each(module.publications, "publications", TYPE, publication);
   const readsMeta = aggregates.some((type) => type.events.some((/** @type {any} */ it) => it.readsMeta));
   return {
     // First, because the log tells by this beginning which releases can read the manifest.
-    ...((views.some((it) => it.isScoped) || readsMeta) && { format: 4 }),
+    ...((views.some((it) => it.isScoped) || readsMeta || publications.some((it) => it.previousSequence)) && { format: 4 }),
     description: description(module, "the default export"),
     aggregates,
     views,
-    publications: each(module.publications, "publications", TYPE, publication),
+    publications,
     accepts: each(module.accepts, "accepts", TYPE, (events, path) => ({
       events: each(events, path, VARIANT, (accepted, at) => ({ version: version(accepted, at) })),
     })),
@@ -216,11 +217,12 @@ function column(value, path) {
  * @param {string} path
  */
 function publication(value, path) {
-  const it = fields(value, path, ["description", "version", "events", "withState", "on", "onErased"]);
+  const it = fields(value, path, ["description", "version", "events", "withState", "previousSequence", "on", "onErased"]);
   return {
     ...reader(it, path),
     events: each(it.events, `${path}.events`, PUBLIC_EVENT, bareSchema),
     withState: flag(it.withState, `${path}.withState`),
+    ...(flag(it.previousSequence, `${path}.previousSequence`) && { previousSequence: true }),
   };
 }
 

@@ -185,6 +185,7 @@ defineModule({
   publications: {
     good: {
       withState: true,
+      previousSequence: true,
       events: { named: name },
       on: { cart: { Ordered: (_, _meta, after) => (is<readonly string[]>()(after.items, true), null) } },
     },

@@ -109,6 +109,8 @@ type Mappers<Aggregates, Result, WithState> = {
 export type Publication<Aggregates, Events> = {
   description?: string;
   version?: number;
+  /** Gives messages the attribute `previoussequence`, by which a receiver detects one that it has missed. */
+  previousSequence?: boolean;
   /** The schema of each public event, by its type. */
   events: Events & Record<string, FieldsSchema>;
   onErased?: { [Type in keyof Sources<Aggregates>]?: (meta: Meta) => Published<Events> };

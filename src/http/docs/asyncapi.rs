@@ -64,6 +64,8 @@ pub(super) fn cloud_event(event_type: &Value, data: &Value) -> Value {
             "time": {"type": "string", "format": "date-time"},
             "dataschema": text("The JSON Schema of `data`; it ends with the version."),
             "sequence": text("The sequence number in the aggregate, padded to 20 digits."),
+            "previoussequence": text("The `sequence` of the aggregate's previous public event, or \
+                zeros. Only in publications that opt in, and absent where it is unknown."),
             "position": text("`shard:number`."),
             "causationid": text("What caused the command."),
             "correlationid": text("The trace or process that it belongs to."),

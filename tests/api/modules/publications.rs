@@ -1,8 +1,9 @@
 //! A module's publications, as a pull subscription gets them.
 
-use serde_json::json;
+use harness::erasure::erase_request;
+use serde_json::{Value, json};
 
-use super::{Modules as _, each, fixture, fund, place, serving, subscribe, text};
+use super::{Modules as _, each, fixture, fund, place, post, serving, subscribe, tally, text};
 
 #[test]
 fn a_subscription_gets_mapped_events_with_their_states_and_parks_those_that_fail() {
@@ -76,4 +77,82 @@ fn a_subscription_gets_mapped_events_with_their_states_and_parks_those_that_fail
         each(&site.pull("worker", 1), "data"),
         json!([{"amount": 3}])
     );
+}
+
+/// A tally that stores many amounts at once, and publishes those from `least` on. Its mapping fails at 13.
+fn linked(least: i64, is_linked: bool) -> String {
+    let statements = format!(
+        "t.commands.AddAll = {{schema: object({{all: {{type: 'array'}}}}),
+            decide: (_, body) => body.all.map(amount => ({{type: 'Added', data: {{amount}}}}))}};
+        t.erase = () => [];
+        feed.previousSequence = {is_linked};
+        feed.on.tally.Added = data => data.amount < {least} ? null : {{type: data.amount === 13 ? 'unknown' : 'added', data}};
+        feed.onErased = {{tally: () => ({{type: 'added', data: {{amount: 0}}}})}};
+        delete m.views;"
+    );
+    tally("tally", &statements)
+}
+
+/// `sequence` and `previoussequence` of each event.
+fn links(events: &Value) -> Vec<(u64, Option<u64>)> {
+    let number = |value: &Value| text(value).parse().expect("a number");
+    let link = |it: &Value| {
+        (
+            number(&it["sequence"]),
+            it.get("previoussequence").map(number),
+        )
+    };
+    events
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(link)
+        .collect()
+}
+
+#[test]
+fn previoussequence_follows_the_active_mapping_whatever_is_cached() {
+    let site = serving(&[]);
+    site.deploy("tally", &linked(1, true));
+    let add = |id: &str, all: &[i64]| {
+        site.run(&format!("tally/{id}"), "AddAll", json!({"all": all}))["position"].take()
+    };
+    let seek = |to: &Value| site.ok(&post("/v1/subscriptions/worker/seek", json!({"to": to})));
+    let pull = |count: usize| links(&site.pull("worker", count));
+    site.ok(&subscribe("worker", "tally_feed"));
+    let stages: [(usize, &[i64], &[_]); 4] = [
+        (2, &[1, 0, 1], &[(3, Some(0)), (5, Some(3))]),
+        (999, &[1], &[(1005, Some(5))]),
+        (1000, &[1], &[(2006, None)]),
+        (1, &[2, 1], &[(2008, Some(2006)), (2009, Some(2008))]),
+    ];
+    for (internal, amounts, expected) in stages {
+        let mut before = Value::Null;
+        for zeros in vec![0; internal].chunks(90) {
+            before = add("a", zeros);
+        }
+        add("a", amounts);
+        assert_eq!(pull(expected.len()), expected);
+        // A seek drops the cache.
+        seek(&before);
+        assert_eq!(pull(expected.len()), expected);
+    }
+
+    site.deploy("tally", &linked(2, true));
+    add("a", &[2]);
+    assert_eq!(pull(1), [(2010, Some(2008))]);
+    add("a", &[13]);
+    add("a", &[2]);
+    site.wait_for("/v1/subscriptions/worker", "/parked", json!(1));
+    site.ok(&post(
+        "/v1/subscriptions/worker/dead-letters/skip",
+        json!({}),
+    ));
+    assert_eq!(pull(1), [(2012, Some(2011))]);
+    site.ok(&erase_request("tally/a"));
+    assert_eq!(pull(1), [(2013, None)]);
+
+    site.deploy("tally", &linked(2, false));
+    add("b", &[2]);
+    assert_eq!(pull(1), [(1, None)]);
 }

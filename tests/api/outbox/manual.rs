@@ -7,7 +7,7 @@ use std::process::{Child, Command};
 use harness::backup::Ran;
 use harness::http::Request;
 use harness::node::NodeSetup;
-use harness::{build, ports, skipped, temp_dir, tools, wait};
+use harness::{build, client, ports, skipped, temp_dir, tools, wait};
 use serde_json::{Value, json};
 
 use super::brokers::{Kafka, Nats};
@@ -132,6 +132,48 @@ fn the_webhook_and_the_pull_consumer_get_what_the_page_shows() {
         [json!({"lease_ms": 30_000}), json!({"acknowledged": true})]
     );
     wait_status(http, "worker", is_caught_up);
+
+    // An internal event is no gap, a seek past a payment is one, and a seek back fills it.
+    let act = |action: &str, body: &str| {
+        Request::post(&format!("/v1/subscriptions/billing/{action}"), body)
+    };
+    let withdraw = Request::command("account", "a-1", "Withdraw", r#"{"amount_cents": 1}"#);
+    let deposit = |amount| client::deposit("a-1", amount);
+    let (now, start) = (r#"{"to": "now"}"#, r#"{"to": "start"}"#);
+    let mut lines: Vec<String> = Vec::new();
+    for (requests, count) in [
+        (vec![withdraw.key("w"), deposit(4)], 2),
+        (
+            vec![
+                act("pause", "{}"),
+                deposit(5),
+                act("seek", now),
+                act("resume", "{}"),
+                deposit(6),
+            ],
+            4,
+        ),
+        (vec![act("seek", start)], 5),
+    ] {
+        for request in &requests {
+            client::expect_success(http, request);
+        }
+        wait_status(http, "billing", is_caught_up);
+        wait::until("the receiver prints", SOON, || {
+            lines = fs::read_to_string(&printed)
+                .unwrap()
+                .lines()
+                .map(str::to_owned)
+                .collect();
+            (lines.len() >= count).then_some(())
+        });
+    }
+    assert_eq!(lines.len(), 5, "{lines:?}");
+    assert_eq!(
+        lines[2],
+        "missed /v1/aggregates/account/a-1 00000000000000000005"
+    );
+    assert!(lines[4].contains("'amount_cents': 5,"), "{lines:?}");
 }
 
 /// The one section of an example that has this text.

@@ -173,6 +173,9 @@ pub(super) fn assert_complete(http: &mut Client, accounts: &[String], events: &[
         for event in events.iter().filter(|event| event["subject"] == **account) {
             let sequence: usize = event["sequence"].as_str().unwrap().parse().unwrap();
             assert_eq!(event["data"]["balance_cents"], balances[sequence]);
+            // The first event opens the account, and stays internal.
+            let previous = if sequence == 2 { 0 } else { sequence - 1 };
+            assert_eq!(event["previoussequence"], format!("{previous:020}"));
         }
     }
 }

@@ -81,6 +81,7 @@ impl PublicationCode {
             version: reader.version,
             description: intern(&reader.description),
             events: describe_variants(events),
+            has_previous_sequence: self.manifest().previous_sequence,
             mappings,
             tombstones,
         }
@@ -119,6 +120,7 @@ impl PublicationCode {
             event_type: intern(&name),
             sequence_number: meta.sequence_number,
             part,
+            previous_sequence: None,
             data,
         }))
     }
