@@ -49,6 +49,15 @@ pub enum BackupError {
          backup.url of its own"
     )]
     Foreign { object: String },
+    #[error(
+        "{url} is not one shared place: node {reader} does not see what node {writer} has written there, so each \
+         holds only a part. Mount one file system there on all members, or give them one bucket at one endpoint"
+    )]
+    Unshared {
+        url: String,
+        writer: u64,
+        reader: u64,
+    },
     #[error("failed to ask the leader of shard {shard}: {reason}")]
     Leader { shard: u32, reason: String },
     #[error("there is no backup in {url}")]

@@ -7,6 +7,7 @@ mod gauges;
 mod leaders;
 mod point;
 mod purging;
+mod sharing;
 mod slot;
 mod stop;
 mod used_directory;
@@ -36,6 +37,7 @@ use phalanx_base::settings::Settings;
 use phalanx_base::timeline::Timeline;
 use phalanx_cluster::routing::{LeaderService, Router};
 
+use self::sharing::Probe;
 use self::slot::Slot;
 use self::used_directory::UsedDirectory;
 use self::worker::Worker;
@@ -196,6 +198,19 @@ impl Backup {
         }
     }
 
+    async fn answer_probe(&self, shard: ShardId, request: Bytes) -> Result<Bytes, Failure> {
+        let probe = Probe::decode(&request)?;
+        let Some(worker) = self
+            .worker
+            .as_ref()
+            .filter(|it| it.store.url() == probe.url)
+        else {
+            return probe.reply.with(false);
+        };
+        let lacks = sharing::lacks(&worker.folder(shard), probe.position).await;
+        probe.reply.with(lacks.map_err(internal)?)
+    }
+
     /// The answer to a member whose backup is at `url`.
     async fn report(&self, slot: &Slot, url: &str, question: Question) -> Report {
         let is_elsewhere = self.url() != Some(url);
@@ -257,5 +272,9 @@ async fn shard_status(
 impl LeaderService for Backup {
     fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
         Box::pin(self.answer(leadership.shard(), request))
+    }
+
+    fn call_member(&self, shard: ShardId, request: Bytes) -> Replying<'_> {
+        Box::pin(self.answer_probe(shard, request))
     }
 }

@@ -148,6 +148,16 @@ impl Router {
         self.0.cluster.is_some()
     }
 
+    /// The other nodes that this one can call now.
+    #[doc(hidden)]
+    pub fn reached_peers(&self) -> Vec<NodeId> {
+        let Some(cluster) = &self.0.cluster else {
+            return Vec::new();
+        };
+        let peers = cluster.peers.peers().into_iter();
+        peers.filter(|peer| cluster.reaches(*peer)).collect()
+    }
+
     /// The types that are served. See [`CommandModel::types`].
     #[must_use]
     pub fn types(&self) -> &TypeRegistry {

@@ -1,7 +1,7 @@
 //! Makes a named point.
 //!
 //! Invariant: a point is written only after every shard's leader has shipped its position, and has
-//! found nothing wrong with the backup up to it.
+//! found nothing wrong with the backup up to it. The store that gets the point has those positions.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use phalanx_actors::request::Failure;
 use phalanx_base::util::Backoff;
 use tokio::time::Instant;
 
-use super::leaders::{CONCURRENT_CALLS, Leaders, Question};
+use super::leaders::{CONCURRENT_CALLS, Question};
+use super::sharing;
 use super::worker::Worker;
 use crate::error::BackupError;
 use crate::objects::{self, Point};
@@ -38,14 +39,14 @@ pub(super) async fn make(
     name: &str,
     within: Duration,
 ) -> Result<Point, PointError> {
-    let (leaders, router) = (&worker.leaders, &worker.leaders.router);
+    let router = &worker.leaders.router;
     let (time, deadline) = (Timestamp::now(), Instant::now() + within);
     let heads = stream::iter(0..router.shards());
     let heads = heads.map(|shard| router.head(shard, within));
     let heads = heads.buffered(CONCURRENT_CALLS).try_collect().await;
     let positions: Vec<u64> = heads.map_err(PointError::Leader)?;
     let flushes = stream::iter((0..).zip(positions.clone()));
-    let flushes = flushes.map(|(shard, position)| flush(leaders, shard, position, deadline));
+    let flushes = flushes.map(|(shard, position)| flush(worker, shard, position, deadline));
     flushes
         .buffered(CONCURRENT_CALLS)
         .try_collect::<()>()
@@ -65,7 +66,7 @@ pub(super) async fn make(
 
 /// Waits until the store has a shard's position and all before it.
 async fn flush(
-    leaders: &Leaders,
+    worker: &Worker,
     shard: ShardId,
     needed: u64,
     deadline: Instant,
@@ -79,12 +80,17 @@ async fn flush(
     let mut reported = None;
     loop {
         let within = deadline.saturating_duration_since(Instant::now());
-        let report = leaders.status(shard, question, within).await;
+        let report = worker.leaders.status(shard, question, within).await;
         let reason = match report.map(|report| report.status) {
             Ok(ShardStatus {
                 error: Some(error), ..
             }) => reported.insert(error).clone(),
-            Ok(status) if status.stored >= Some(needed) => return Ok(()),
+            Ok(status) if status.stored >= Some(needed) => {
+                match require_seen(worker, &status, needed).await {
+                    Ok(()) => return Ok(()),
+                    Err(error) => reported.insert(error.to_string()).clone(),
+                }
+            }
             Ok(status) => format!("{} events are still to be copied", status.lag.events),
             // The last question may run out of time, which says less than the answer before it.
             Err(failure) => reported.take().unwrap_or(failure.detail),
@@ -96,4 +102,17 @@ async fn flush(
         }
         tokio::time::sleep(pause).await;
     }
+}
+
+/// The leader's check may have ended without this node's answer.
+async fn require_seen(
+    worker: &Worker,
+    status: &ShardStatus,
+    position: u64,
+) -> Result<(), BackupError> {
+    let (folder, me) = (worker.folder(status.shard), worker.leaders.router.node_id());
+    if status.leader != me && Box::pin(sharing::lacks(&folder, position)).await? {
+        return Err(sharing::unshared(&folder, status.leader, me));
+    }
+    Ok(())
 }

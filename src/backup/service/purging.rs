@@ -103,7 +103,12 @@ pub(super) async fn report(
         slot.purge.notify_one();
     }
     Ok(Purged {
-        through,
+        // A former leader's own copy is out of reach.
+        through: if slot.progress().is_unshared {
+            0
+        } else {
+            through
+        },
         other_timelines: history::other_timelines(&worker.store, folder.timeline).await?,
     })
 }

@@ -31,6 +31,8 @@ pub(super) struct Progress {
     pub(super) error: Option<String>,
     /// Why the last check failed.
     pub(super) finding: Option<String>,
+    /// That finding is a member with another store under the same URL.
+    pub(super) is_unshared: bool,
     /// When the last finished check began.
     pub(super) checked: Option<Instant>,
 }

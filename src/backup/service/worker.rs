@@ -17,9 +17,9 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::leaders::{Leaders, hash};
-use super::purging;
 use super::slot::Slot;
 use super::used_directory::UsedDirectory;
+use super::{purging, sharing};
 use crate::error::BackupError;
 use crate::manifest::Manifest;
 use crate::objects::ShardFolder;
@@ -268,16 +268,19 @@ impl Worker {
         }
     }
 
-    /// Whether a restore would find the shard whole, as far as a listing and the rereading tell.
+    /// Whether a restore on any member would find the shard whole, as far as a listing and the rereading tell.
     async fn check(&self, slot: &Slot, upkeep: &mut Upkeep) -> Result<(), BackupError> {
         let (folder, stored) = (self.folder(slot.shard), slot.progress().stored);
         Manifest::read(&self.store, folder.timeline).await?;
         let noted = folder.required_head().await?.position;
-        upkeep.check(noted.max(stored.unwrap_or(0))).await
+        let end = noted.max(stored.unwrap_or(0));
+        upkeep.check(end).await?;
+        sharing::check(&self.leaders.router, &folder, end).await
     }
 
     fn note(&self, slot: &Slot, checked: Result<(), BackupError>, began: Instant) {
         let shard = slot.shard;
+        let is_unshared = matches!(checked, Err(BackupError::Unshared { .. }));
         let finding = checked.err().map(|error| self.explain(shard, &error));
         match (&finding, slot.progress().finding) {
             (Some(error), None) => {
@@ -291,6 +294,7 @@ impl Worker {
         }
         slot.update(|progress| {
             progress.finding = finding;
+            progress.is_unshared = is_unshared;
             progress.checked = Some(began);
         });
     }

@@ -4,6 +4,7 @@ use harness::backup::{balance, file_url, point, restore, status_when};
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
+use harness::store::TestStore;
 use harness::{client, load, temp_dir, wait};
 
 #[test]
@@ -46,6 +47,46 @@ fn a_leader_without_a_backup_url_counts_as_lag_and_as_failing() {
         let failing = cluster.node(1).metric("phalanx_backup_failing_shards");
         failing.filter(|shards| *shards > 0.0)
     });
+}
+
+#[test]
+fn members_with_one_url_and_a_store_each_fail_until_they_share_one() {
+    let directory = temp_dir();
+    let folders = ["a", "b", "c"].map(|name| directory.path().join(name));
+    let stores = folders.each_ref().map(|folder| TestStore::serve(folder));
+    let mut cluster = Cluster::new(directory.path());
+    for (setup, store) in cluster.setups.iter_mut().zip(&stores) {
+        *setup = store
+            .reached_by(load::patient(setup.clone()))
+            .set("BACKUP__URL", store.url())
+            .set("BACKUP__INTERVAL_S", 1);
+    }
+    cluster.start_ready();
+    let mut http = Client::new(cluster.address(1));
+    client::store(&mut http, &client::open("a-1"));
+    client::store(&mut http, &client::deposit("a-1", 5).key("fund"));
+    for node in 1..=3 {
+        status_when(&mut Client::new(cluster.address(node)), |status| {
+            status["state"] == "failing" && status.to_string().contains("not one shared place")
+        });
+    }
+    let refused = http.send(&Request::post("/v1/backup/points", r#"{"name":"x"}"#));
+    assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
+
+    cluster.set_up(|setup| stores[0].reached_by(setup));
+    for node in [2, 3] {
+        cluster.kill(node);
+        cluster.start(node);
+        cluster.wait_ready(node);
+    }
+    let mut http = Client::new(cluster.address(1));
+    point(&mut http, "shared");
+    status_when(&mut http, |status| status["state"] == "running");
+    let home = temp_dir();
+    let setup = NodeSetup::new(home.path());
+    let arguments = ["--point", "shared", "--shards", "4"];
+    restore(&setup, &file_url(&folders[0]), &arguments).ok();
+    assert_eq!(balance(&mut setup.start().client(), "a-1"), 5);
 }
 
 #[test]
