@@ -160,6 +160,6 @@ pub(super) async fn finish_import(
             directory.push(shard, gap).await?;
         }
     }
-    directory.finish(start).await?;
+    directory.finish(start.into()).await?;
     Ok(start)
 }

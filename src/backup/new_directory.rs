@@ -19,7 +19,7 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Journal as _, JournalError, SystemClock};
 use phalanx_base::settings::Settings;
-use phalanx_base::timeline;
+use phalanx_base::timeline::{self, TimelineName};
 use phalanx_base::util::files::is_ignored_entry;
 use phalanx_base::util::mounts;
 use phalanx_base::util::ownership::Owner;
@@ -183,8 +183,8 @@ impl NewDirectory {
         Ok(())
     }
 
-    /// Makes the directory usable, on the timeline with this start.
-    pub async fn finish(mut self, timeline: u64) -> Result<(), DirectoryError> {
+    /// Makes the directory usable, on this timeline.
+    pub async fn finish(mut self, timeline: TimelineName) -> Result<(), DirectoryError> {
         for shard in (0..).take(self.shards.len()) {
             self.write_entry(shard)?;
             let buffer = self.shards.get(shard as usize);
@@ -210,7 +210,7 @@ impl NewDirectory {
         // The only founder, whichever peers its settings name: those have to join.
         let founders = BTreeMap::from([(node, String::new())]);
         MembershipCache::open(&path, node, founders, true, true).map_err(io_error(&path))?;
-        if timeline > 0 {
+        if timeline.start > 0 {
             timeline::store(&path, timeline).map_err(io_error(&path))?;
         }
         staging.commit().map_err(io_error(&path))

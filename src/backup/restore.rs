@@ -22,7 +22,7 @@ use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Draft, Record};
 use phalanx_actors::names::{InvalidId, ShardId, StreamName};
 use phalanx_base::settings::Settings;
-use phalanx_base::timeline;
+use phalanx_base::timeline::{self, TimelineName};
 use phalanx_cluster::membership::members::Members;
 use phalanx_outbox::restore::{Carryover, CarryoverError, STREAM_TYPE as OUTBOX_TYPE};
 use serde::Serialize;
@@ -47,6 +47,8 @@ pub struct RestoreOptions {
     pub allow_loss: bool,
     /// Whether aggregates that are erased, but not purged, come back.
     pub undo_erasures: bool,
+    /// Whether the new cluster never writes a backup.
+    pub drill: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -73,6 +75,7 @@ pub enum RestoreError {
 pub struct Restored {
     pub from_timeline: u64,
     pub timeline: u64,
+    pub drill: bool,
     pub shards: u32,
     pub events: u64,
     /// The time of the backup's newest event, if that is before the target's time.
@@ -172,10 +175,15 @@ pub async fn restore(
         log.update_effects(shard, now_us, vec![Update::Pause(true)])
             .await?;
     }
-    log.directory.finish(timeline).await?;
+    let name = TimelineName {
+        start: timeline,
+        is_drill: options.drill,
+    };
+    log.directory.finish(name).await?;
     Ok(Restored {
         from_timeline,
         timeline,
+        drill: options.drill,
         shards,
         events,
         ends_at: (cut.events_read().1)

@@ -95,8 +95,11 @@ impl Backup {
         let service: Arc<dyn LeaderService> = this.clone();
         this.router
             .serve_leader_calls(Call::SERVICE, Arc::downgrade(&service));
+        if this.timeline.is_drill() {
+            phalanx_base::warn!("this cluster is a drill, and writes no backup");
+        }
         let mut tasks = Vec::new();
-        if this.worker.is_some() {
+        if this.worker().is_some() {
             tasks.push(Tasks::current().spawn("backup-gauges", Arc::clone(&this).show_gauges()));
             for shard in 0..this.router.shards() {
                 tasks.push(Tasks::current().spawn("backup", Arc::clone(&this).run(shard)));
@@ -109,17 +112,23 @@ impl Backup {
         &self.timeline
     }
 
+    /// `None` while the backup is off. A node learns only when it joins that its cluster is a drill.
+    fn worker(&self) -> Option<&Worker> {
+        self.worker.as_ref().filter(|_| !self.timeline.is_drill())
+    }
+
     /// Asks every shard's leader.
     pub async fn status(&self, within: Duration) -> Result<Status, Failure> {
         let mut status = Status {
             state: State::Off,
             url: self.url().map(str::to_owned),
             timeline: self.timeline.start(),
+            drill: self.timeline.is_drill(),
             interval_s: self.interval.as_secs(),
             lag: None,
             shards: Vec::new(),
         };
-        let Some(worker) = &self.worker else {
+        let Some(worker) = self.worker() else {
             return Ok(status);
         };
         let asked = stream::iter(0..self.router.shards());
@@ -138,14 +147,17 @@ impl Backup {
     /// Names the present state, once everything that was acknowledged before this call is in the store,
     /// and the leaders have checked that it can be restored.
     pub async fn make_point(&self, name: &str, within: Duration) -> Result<Point, PointError> {
-        let worker = self.worker.as_ref().ok_or(PointError::Off)?;
+        if self.timeline.is_drill() {
+            return Err(PointError::Drill);
+        }
+        let worker = self.worker().ok_or(PointError::Off)?;
         point::make(worker, name, within).await
     }
 
     /// How far this node's store is purged of a shard that it leads. `position` is that of the purge record which
     /// the caller waits for.
     pub async fn purged(&self, shard: ShardId, position: u64) -> Result<Purged, BackupError> {
-        match (&self.worker, self.slots.get(shard as usize)) {
+        match (self.worker(), self.slots.get(shard as usize)) {
             (Some(worker), Some(slot)) => purging::report(worker, slot, position).await,
             _ => Ok(Purged {
                 through: u64::MAX,
@@ -156,24 +168,26 @@ impl Backup {
 
     /// Ships what the store still lacks, or logs how much that is. The tasks must have been aborted.
     pub async fn complete(&self, deadline: Instant) {
-        if let Some(worker) = &self.worker {
+        if let Some(worker) = self.worker() {
             stop::complete(worker, &self.slots, deadline).await;
         }
     }
 
     pub fn url(&self) -> Option<&str> {
-        self.worker.as_ref().map(|worker| worker.store.url())
+        self.worker().map(|worker| worker.store.url())
     }
 
     async fn run(self: Arc<Self>, shard: ShardId) {
-        if let (Some(worker), Some(slot)) = (&self.worker, self.slots.get(shard as usize)) {
-            let work = |_| Box::pin(worker.run(slot));
-            self.router.while_leading(shard, work).await;
-        }
+        let work = |_| async {
+            if let (Some(worker), Some(slot)) = (self.worker(), self.slots.get(shard as usize)) {
+                Box::pin(worker.run(slot)).await;
+            }
+        };
+        self.router.while_leading(shard, work).await;
     }
 
     async fn show_gauges(self: Arc<Self>) {
-        if let Some(worker) = &self.worker {
+        if let Some(worker) = self.worker() {
             gauges::show(worker, &self.slots).await;
         }
     }
@@ -200,11 +214,7 @@ impl Backup {
 
     async fn answer_probe(&self, shard: ShardId, request: Bytes) -> Result<Bytes, Failure> {
         let probe = Probe::decode(&request)?;
-        let Some(worker) = self
-            .worker
-            .as_ref()
-            .filter(|it| it.store.url() == probe.url)
-        else {
+        let Some(worker) = self.worker().filter(|it| it.store.url() == probe.url) else {
             return probe.reply.with(false);
         };
         let lacks = sharing::lacks(&worker.folder(shard), probe.position).await;

@@ -11,6 +11,9 @@ pub struct Status {
     pub state: State,
     pub url: Option<String>,
     pub timeline: u64,
+    /// The backup is off because the cluster comes from `restore --drill`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drill: bool,
     pub interval_s: u64,
     /// Unknown while the backup is off.
     pub lag: Option<Lag>,

@@ -7,10 +7,10 @@
 //!
 //! Invariant: everything below a timeline's start was written before its first node ran.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{fmt, io};
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -31,10 +31,45 @@ const FILE: &str = "timeline";
 const IMPORT_PREFIX: &str = "import-";
 /// Begins the ids of the gap records of a timeline in which erasures are undone. A time follows.
 const UNDO_PREFIX: &str = "undo-";
+/// Ends the name of a drill's timeline. Release 0.3.0 cannot parse it, so it neither serves nor joins a drill.
+const DRILL_SUFFIX: &str = "-drill";
 /// Positions per shard that an abandoned timeline may have used beyond its last known one.
 const MIN_GAP: u64 = 1 << 31;
 /// No gap record before a timeline's start is shorter, so each holds a multiple of this.
 const PROBE_STEP: u64 = 1 << 30;
+
+/// A timeline as the data directory and the handshake name it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct TimelineName {
+    pub start: u64,
+    /// Its cluster writes no backup.
+    pub is_drill: bool,
+}
+
+impl TimelineName {
+    fn parse(text: &str) -> Option<Self> {
+        let of_drill = text.strip_suffix(DRILL_SUFFIX);
+        Some(Self {
+            start: of_drill.unwrap_or(text).parse().ok()?,
+            is_drill: of_drill.is_some(),
+        })
+    }
+}
+
+impl From<u64> for TimelineName {
+    fn from(start: u64) -> Self {
+        let is_drill = false;
+        Self { start, is_drill }
+    }
+}
+
+impl fmt::Display for TimelineName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let suffix = if self.is_drill { DRILL_SUFFIX } else { "" };
+        write!(f, "{}{suffix}", self.start)
+    }
+}
 
 /// The timeline that a node is on. Clones share it. The default is timeline 0, for good.
 #[derive(Debug, Clone, Default)]
@@ -43,6 +78,7 @@ pub struct Timeline(Arc<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     start: AtomicU64,
+    is_drill: AtomicBool,
     undecided: Mutex<Option<Undecided>>,
 }
 
@@ -52,8 +88,8 @@ struct Undecided {
     is_blank: Box<dyn Fn() -> bool + Send>,
 }
 
-impl std::fmt::Debug for Undecided {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for Undecided {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.data_dir.fmt(f)
     }
 }
@@ -69,8 +105,10 @@ impl Timeline {
             data_dir: data_dir.to_owned(),
             is_blank: Box::new(is_blank),
         });
+        let name = stored.unwrap_or_default();
         Ok(Self(Arc::new(Inner {
-            start: AtomicU64::new(stored.unwrap_or(0)),
+            start: AtomicU64::new(name.start),
+            is_drill: AtomicBool::new(name.is_drill),
             undecided: Mutex::new(undecided),
         })))
     }
@@ -80,16 +118,27 @@ impl Timeline {
         self.0.start.load(Ordering::Acquire)
     }
 
+    /// Whether it comes from `restore --drill`.
+    pub fn is_drill(&self) -> bool {
+        self.0.is_drill.load(Ordering::Acquire)
+    }
+
     /// Moves a node without a history to the timeline of the cluster that it joins. Returns whether
     /// the node is on that timeline now. `leave` runs before the move.
     ///
     /// # Errors
     /// When `leave` fails, or the file cannot be written.
-    pub fn adopt(&self, start: u64, leave: impl FnOnce() -> io::Result<()>) -> io::Result<bool> {
+    pub fn adopt(
+        &self,
+        name: TimelineName,
+        leave: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<bool> {
+        let TimelineName { start, is_drill } = name;
         let mut undecided = self.0.undecided.lock();
         if let Some(blank) = undecided.as_ref().filter(|u| start > 0 && (u.is_blank)()) {
             leave()?;
-            store(&blank.data_dir, start)?;
+            store(&blank.data_dir, name)?;
+            self.0.is_drill.store(is_drill, Ordering::Release);
             self.0.start.store(start, Ordering::Release);
             *undecided = None;
             crate::info!(timeline = start, "joining a restored cluster");
@@ -99,34 +148,34 @@ impl Timeline {
 
     /// The cluster's name as other nodes and shared databases know it: `name@start` after a restore.
     pub fn qualify(&self, cluster: &str) -> String {
-        match self.start() {
-            0 => cluster.to_owned(),
-            start => format!("{cluster}@{start}"),
+        match (self.start(), self.is_drill()) {
+            (0, _) => cluster.to_owned(),
+            (start, is_drill) => format!("{cluster}@{}", TimelineName { start, is_drill }),
         }
     }
 }
 
 /// The inverse of [`Timeline::qualify`].
-pub fn split_name(qualified: &str) -> (&str, u64) {
+pub fn split_name(qualified: &str) -> (&str, TimelineName) {
     let parts = qualified.rsplit_once('@');
-    let parts = parts.and_then(|(cluster, start)| Some((cluster, start.parse().ok()?)));
-    parts.unwrap_or((qualified, 0))
+    let parts = parts.and_then(|(cluster, name)| Some((cluster, TimelineName::parse(name)?)));
+    parts.unwrap_or((qualified, TimelineName::default()))
 }
 
-/// Puts a data directory that no node is using on the timeline `start`.
-pub fn store(data_dir: &Path, start: u64) -> io::Result<()> {
-    replace_with_backup(&data_dir.join(FILE), encode(start).as_bytes())
+/// Puts a data directory that no node is using on a timeline.
+pub fn store(data_dir: &Path, name: TimelineName) -> io::Result<()> {
+    replace_with_backup(&data_dir.join(FILE), encode(name).as_bytes())
 }
 
-fn encode(start: u64) -> String {
-    format!("{start} {:08x}\n", crc32c::crc32c(&start.to_le_bytes()))
+fn encode(name: TimelineName) -> String {
+    format!("{name} {:08x}\n", crc32c::crc32c(&name.start.to_le_bytes()))
 }
 
-fn decode(bytes: &[u8]) -> Result<u64, &'static str> {
+fn decode(bytes: &[u8]) -> Result<TimelineName, &'static str> {
     let text = String::from_utf8_lossy(bytes);
-    let start = text.split(' ').next().and_then(|start| start.parse().ok());
-    let start = start.filter(|start| encode(*start) == text);
-    start.ok_or("checksum mismatch")
+    let name = text.split(' ').next().and_then(TimelineName::parse);
+    let name = name.filter(|name| encode(*name) == text);
+    name.ok_or("checksum mismatch")
 }
 
 /// The start of a timeline that branches off logs whose highest position is `highest`. It is random,
@@ -299,12 +348,15 @@ mod tests {
     fn only_a_blank_directory_adopts_a_timeline_and_only_once() {
         let directory = tempfile::tempdir().unwrap();
         let open = |is_blank| Timeline::open(directory.path(), move || is_blank).unwrap();
-        assert!(!open(false).adopt(7, || Ok(())).unwrap());
+        assert!(!open(false).adopt(7.into(), || Ok(())).unwrap());
         let joiner = open(true);
-        assert!(joiner.adopt(7, || Ok(())).unwrap());
-        assert!(!joiner.adopt(8, || Ok(())).unwrap() && !joiner.adopt(0, || Ok(())).unwrap());
-        assert!(!open(true).adopt(8, || Ok(())).unwrap());
-        assert_eq!(split_name(&open(false).qualify("bank")), ("bank", 7));
+        assert!(joiner.adopt(7.into(), || Ok(())).unwrap());
+        assert!(
+            !joiner.adopt(8.into(), || Ok(())).unwrap()
+                && !joiner.adopt(0.into(), || Ok(())).unwrap()
+        );
+        assert!(!open(true).adopt(8.into(), || Ok(())).unwrap());
+        assert_eq!(split_name(&open(false).qualify("bank")), ("bank", 7.into()));
         assert_eq!(Timeline::default().qualify("bank"), "bank");
     }
 
@@ -316,13 +368,13 @@ mod tests {
         let is_blank = move || seen.load(Ordering::Relaxed) == 0;
         let founder = Timeline::open(directory.path(), is_blank).unwrap();
         entries.store(1, Ordering::Relaxed);
-        assert!(!founder.adopt(7, || Ok(())).unwrap());
+        assert!(!founder.adopt(7.into(), || Ok(())).unwrap());
         assert_eq!(founder.start(), 0);
     }
 
     #[test]
     fn a_changed_digit_is_damage() {
-        assert_eq!(decode(encode(31).as_bytes()), Ok(31));
-        assert!(decode(encode(31).replacen("31", "33", 1).as_bytes()).is_err());
+        assert_eq!(decode(encode(31.into()).as_bytes()), Ok(31.into()));
+        assert!(decode(encode(31.into()).replacen("31", "33", 1).as_bytes()).is_err());
     }
 }

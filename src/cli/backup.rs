@@ -135,6 +135,9 @@ impl Node {
 }
 
 fn describe(status: &Status) -> String {
+    if status.drill {
+        return "the backup is off: this cluster is a drill\n".to_owned();
+    }
     let (Some(url), Some(lag)) = (&status.url, status.lag) else {
         return "the backup is off: this node has no backup.url\n".to_owned();
     };

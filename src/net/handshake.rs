@@ -518,7 +518,7 @@ impl Identity {
     fn check_timeline(&self, other: &Introduction) -> Result<(), Refusal> {
         let (node, me) = (other.node, self.me.node);
         let (_, theirs) = timeline::split_name(&other.cluster);
-        if theirs == self.timeline.start() {
+        if theirs.start == self.timeline.start() {
             return Ok(());
         }
         if !self.founded.load(Ordering::Acquire) {

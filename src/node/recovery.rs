@@ -18,7 +18,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::SystemClock;
 use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::roles::Role;
-use phalanx_base::timeline::{self, Timeline};
+use phalanx_base::timeline::{self, Timeline, TimelineName};
 use phalanx_cluster::membership::cache::MembershipCache;
 use phalanx_journal::{Journal, JournalOptions, OpenError, Storage};
 use phalanx_net::NodeId;
@@ -196,13 +196,15 @@ impl Recovery {
         all
     }
 
-    /// The timeline that the replicas are of; `None` if an interrupted recovery has left it already.
+    /// The timeline that the replicas are of; `None` if an interrupted recovery has left it already, and for a
+    /// drill, which has no backup to compare them with.
     pub(crate) fn timeline(&self) -> Result<Option<u64>, RecoveryError> {
         if MembershipCache::is_isolated(&self.data_dir) {
             return Ok(None);
         }
         let timeline = Timeline::open(&self.data_dir, || false);
-        Ok(Some(timeline.map_err(io_error(&self.data_dir))?.start()))
+        let timeline = timeline.map_err(io_error(&self.data_dir))?;
+        Ok((!timeline.is_drill()).then(|| timeline.start()))
     }
 
     /// Whether this node is the only voter of every shard already.
@@ -232,11 +234,12 @@ impl Recovery {
     }
 
     fn leave_old_cluster(&self, start: u64) -> io::Result<()> {
+        let is_drill = Timeline::open(&self.data_dir, || false)?.is_drill();
         MembershipCache::isolate(&self.data_dir, self.node, &self.lost)?;
         phalanx_journal::forget_fingerprint(&self.data_dir)?;
         // Read models may hold events that were fetched from a lost member.
         read_side::remove_files(&self.data_dir)?;
-        timeline::store(&self.data_dir, start)
+        timeline::store(&self.data_dir, TimelineName { start, is_drill })
     }
 
     async fn take_over(

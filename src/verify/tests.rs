@@ -35,7 +35,7 @@ async fn a_group_that_lacks_a_member_fails_verification() {
         let record = Record::from_stored(draft.finish(position)).unwrap();
         directory.push(0, record).await.unwrap();
     }
-    Box::pin(directory.finish(0)).await.unwrap();
+    Box::pin(directory.finish(0.into())).await.unwrap();
 
     let (types, progress) = (TypeRegistry::default(), Progress::default());
     let data_dir = &settings.node.data_dir;

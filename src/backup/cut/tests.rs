@@ -206,6 +206,7 @@ async fn no_entry_of_a_restored_log_ends_inside_a_group() {
             shards: Some(shards),
             allow_loss: false,
             undo_erasures: false,
+            drill: false,
         };
         let store = &backup.folder.store;
         let restored = Box::pin(restore(store, &settings, &options, &mut |_| {})).await;

@@ -53,6 +53,9 @@ async fn poll_other_leaders(worker: &Worker, slots: &[Slot], failing: &AtomicUsi
     let mut rounds = AlignedInterval::every(worker.interval.min(MAX_POLL_INTERVAL));
     loop {
         rounds.next().await;
+        if worker.timeline.is_drill() {
+            return failing.store(0, Ordering::Relaxed);
+        }
         let others = slots.iter().filter(|slot| !slot.progress().is_leading);
         let others: Vec<_> = others.map(|slot| slot.shard).collect();
         let fails = |shard| async move {

@@ -24,6 +24,8 @@ use crate::status::ShardStatus;
 pub enum PointError {
     #[error("this node has no backup.url")]
     Off,
+    #[error("this cluster is a drill, and writes no backup")]
+    Drill,
     #[error("there is a point `{0}` already, and points never move")]
     NameTaken(String),
     #[error("shard {shard} is not in the store yet: {reason}")]

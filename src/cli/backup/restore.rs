@@ -38,6 +38,9 @@ pub(crate) struct Arguments {
     /// Bring back all aggregates that are erased but not yet purged
     #[arg(long)]
     undo_erasures: bool,
+    /// Make a cluster for practice or tests: it never writes a backup, whatever its backup.url
+    #[arg(long)]
+    drill: bool,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -57,6 +60,7 @@ impl Arguments {
             shards: self.shards,
             allow_loss: self.allow_loss,
             undo_erasures: self.undo_erasures,
+            drill: self.drill,
         };
         let mut line = offline::progress_line();
         let mut show = |progress| offline::show(&mut line, progress);
@@ -201,9 +205,14 @@ fn describe(restored: &Restored, settings: &Settings) -> String {
     ) {
         text += "- give it a PostgreSQL database without the original's schema `phalanx`\n";
     }
+    if restored.drill {
+        return text
+            + "- start it. It is a drill, so it never writes a backup\n\
+               - effects and subscriptions are paused. Resumed, they reach the providers and sinks that \
+               they are set up with\n";
+    }
     if !settings.backup.url.trim().is_empty() {
-        text += "- for a drill, do not use the original's backup.url: the drill's erasures would apply to every \
-                 restore from there\n";
+        text += "- it will write to its backup.url; for a drill, restore with --drill instead\n";
     }
     text += "- start it, and add empty nodes with `phalanx cluster join`\n\
              - once the original cluster is stopped for good, resume effects (`phalanx effects resume`) \

@@ -240,6 +240,35 @@ fn a_restore_names_what_a_later_erasure_or_a_drill_withholds() {
 }
 
 #[test]
+fn a_drill_leaves_the_backup_alone_across_restarts() {
+    let site = Site::new();
+    let node = small(site.node("a")).start();
+    register(&mut node.client(), "ada", "ada@example.com");
+    point(&mut node.client(), "registered");
+    drop(node);
+
+    let drill = small(site.node("drill"));
+    restore(&drill, &site.url, &["--drill"]).ok();
+    for _ in 0..2 {
+        let mut node = drill.start();
+        let mut http = node.client();
+        resume_effects(&mut http);
+        client::store(&mut http, &Request::new("POST", &format!("{ADA}/erase")));
+        purge(&mut http);
+        wait_for_only(&mut http, &[]);
+        status_when(&mut http, |it| it["state"] == "off" && it["drill"] == true);
+        let point = Request::post("/v1/backup/points", r#"{"name":"x"}"#);
+        assert_eq!(
+            http.send_until_answered(&point).json()["rejection"],
+            "backup-off"
+        );
+        node.stop();
+    }
+    assert_eq!(files(&site.store), [site.store.join("timeline-0")]);
+    assert_eq!(restored(&small(site.plain("b")), &site, &[])["erased"], 0);
+}
+
+#[test]
 fn schedules_do_not_count_as_aggregates_after_a_restore_into_more_shards() {
     let site = Site::new();
     let node = small(site.node("a")).start();

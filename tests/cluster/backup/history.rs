@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use harness::backup::{Ran, balance, file_url, point, restore};
+use harness::backup::{Ran, balance, file_url, point, restore, status_when};
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
@@ -90,6 +90,33 @@ fn a_restored_node_that_starts_after_two_empty_peers_ends_as_the_one_cluster() {
     (2..=3).for_each(|node| assert_refuses(&cluster, node, "has shown a history"));
     cluster.start(1);
     assert_others_join(&cluster);
+}
+
+#[test]
+fn a_drill_writes_no_backup_after_joins_restarts_and_a_recovery() {
+    let directory = temp_dir();
+    let (mut cluster, url) = funded(directory.path());
+    lose_volumes(&mut cluster, &[1, 2, 3]);
+    restore(&cluster.setups[0], &url, &["--drill"]).ok();
+    (1..=3).for_each(|node| cluster.start(node));
+    assert_others_join(&cluster);
+    let assert_drill = |cluster: &Cluster| {
+        let mut http = Client::new(cluster.address(2));
+        client::store(&mut http, &client::deposit("a-1", 1));
+        status_when(&mut http, |it| it["state"] == "off" && it["drill"] == true);
+        Ran::asking(cluster.address(2), &["backup", "point", "x"]).fails(1, "is a drill");
+        let timelines = fs::read_dir(directory.path().join("store")).unwrap();
+        assert_eq!(timelines.count(), 1);
+    };
+    cluster.transfer(0, 2);
+    assert_drill(&cluster);
+
+    (1..=3).for_each(|node| cluster.kill(node));
+    let other = cluster.setups[0].data_dir.to_str().unwrap();
+    Ran::of(cluster.setups[1].subcommand(&["recover", "--from", other, "--yes"])).ok();
+    cluster.start(2);
+    cluster.wait_ready(2);
+    assert_drill(&cluster);
 }
 
 #[test]

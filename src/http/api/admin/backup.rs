@@ -94,7 +94,7 @@ fn refusal(error: PointError) -> Problem {
     let refused =
         |rejection| Problem::new(Code::BackupRefused, detail.clone()).with("rejection", rejection);
     match error {
-        PointError::Off => refused("backup-off"),
+        PointError::Off | PointError::Drill => refused("backup-off"),
         PointError::NameTaken(_) => refused("name-taken"),
         PointError::Leader(failure) => failure.into(),
         PointError::Behind { .. } => Problem::new(Code::NotReady, detail),

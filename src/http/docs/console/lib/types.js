@@ -61,7 +61,7 @@
  * @typedef {{node: number, commands: number, rejections: number, requests: number,
  *   latency: {seconds: number, requests: number}[], view_lag_seconds: number}} NodeActivity
  * @typedef {{nodes: NodeActivity[], missing: number[]}} Activity
- * @typedef {{state: string, url: string | null, interval_s: number, lag: Lag | null,
+ * @typedef {{state: string, url: string | null, drill?: boolean, interval_s: number, lag: Lag | null,
  *   shards: {shard: number, leader: number, committed: number, stored: number | null, lag: Lag, error: string | null}[]}} Backup
  *
  * @typedef {object} Page What a view is opened with.

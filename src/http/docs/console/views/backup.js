@@ -13,6 +13,7 @@ const MAX_ERRORS = 3;
 async function draw() {
   /** @type {Backup} */
   const backup = await call("/v1/backup");
+  if (backup.drill) return card("Store", null, empty("The backup is off", ["This cluster comes from ", h("code", {}, "restore --drill"), "."]));
   if (!backup.lag) return card("Store", null, empty("The backup is off", ["Set ", h("code", {}, "[backup] url"), " on every node to turn it on."]));
   // Shards usually fail for one reason.
   const errors = [...new Set(backup.shards.flatMap((shard) => shard.error ?? []))].slice(0, MAX_ERRORS);
