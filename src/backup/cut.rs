@@ -31,7 +31,7 @@ use phalanx_base::timeline;
 use self::left_out::{Ledger, Root};
 use self::source::Source;
 use super::catalog::{self, Points, Target};
-use super::erasure::Erasures;
+use super::erasure::{Erasures, is_undoable};
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::objects::{Point, ShardFolder};
@@ -383,9 +383,7 @@ impl Cut {
         for record in records {
             causes.extend(effects::dependencies(record)?);
         }
-        let is_undone = |it: &Record| {
-            erasure::is_tombstone(it) && !erasure::is_stub(it) && self.undone.contains(&it.stream)
-        };
+        let is_undone = |it: &Record| is_undoable(it) && self.undone.contains(&it.stream);
         let mut decision = if records.iter().any(|it| source.is_after_target(it)) {
             Decision::AfterTarget
         } else if records.iter().any(is_undone) {

@@ -8,8 +8,10 @@
 //! Invariants: a note is in the store before the segment that holds its record. A replaced object keeps its name,
 //! its positions and its place in the chain of checksums.
 
+mod hooks;
 mod notes;
 mod purge;
+mod report;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -19,5 +21,5 @@ pub(crate) use self::notes::Erasures;
 pub use self::notes::erased_beyond;
 pub(super) use self::notes::{Notes, write_notes};
 pub(super) use self::purge::{Marker, Purger, find_unpurged};
-pub(super) use self::restore::ErasedAggregates;
-pub use self::restore::ErasureReport;
+pub use self::report::ErasureReport;
+pub(super) use self::restore::{ErasedAggregates, is_undoable};

@@ -163,6 +163,7 @@ pub async fn restore(
     if let (Target::Time(time), 0) = (&options.target, cut.events()) {
         return Err(BackupError::TooEarly { time: *time }.into());
     }
+    Box::pin(erased.carry_hooks(store)).await?;
     let (from_timeline, events, highest) = (cut.manifest.timeline, cut.events(), cut.highest());
     // Directly after the cut: any other record there would take a lost position.
     let timeline = log.skip_beyond(highest, erased.undone_until_us()).await?;
@@ -329,7 +330,7 @@ impl NewLog {
             let moved = rewrite::moved(&record, self.directory.last_position(shard) + 1);
             self.directory.push(shard, moved).await?;
         }
-        for update in erased.discarded() {
+        for update in erased.updates() {
             self.split_updates(now_us, vec![update]).await?;
         }
         Ok(())

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_base::timeline;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
@@ -155,10 +155,11 @@ pub(super) fn is_visible(stream: &StreamName) -> bool {
 /// The aggregates that are erased in every state of one timeline: its own, and those of the other timelines.
 #[derive(Debug)]
 pub struct Erasures {
+    pub(super) timeline: u64,
     /// When each was erased.
     pub(super) times_us: BTreeMap<StreamName, i64>,
-    /// For those that this timeline has not erased, a timeline that has.
-    pub(super) other_timelines: HashMap<StreamName, u64>,
+    /// The timeline and position of each one's tombstone.
+    pub(super) places: HashMap<StreamName, (u64, Position)>,
     /// Other timelines' erasures up to this time were undone when this one, or an ancestor, was restored.
     pub(super) undone_until_us: Option<i64>,
     /// The notes that cannot be read.
@@ -170,27 +171,29 @@ impl Erasures {
     pub(crate) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
         let own = Notes::read(store, timeline).await?;
         let mut erasures = Self {
+            timeline,
             times_us: BTreeMap::new(),
-            other_timelines: HashMap::new(),
+            places: HashMap::new(),
             undone_until_us: own.undone_until_us,
             damaged: Vec::new(),
         };
-        erasures.add(own, None);
+        erasures.add(own, timeline);
         for other in Manifest::list(store).await? {
             if other != timeline {
                 let notes = Notes::read(store, other).await?;
-                erasures.add(notes, Some(other));
+                erasures.add(notes, other);
             }
         }
         Ok(erasures)
     }
 
-    fn add(&mut self, notes: Notes, other_timeline: Option<u64>) {
-        let after_us = other_timeline.and(self.undone_until_us);
+    fn add(&mut self, notes: Notes, timeline: u64) {
+        let after_us = self.undone_until_us.filter(|_| timeline != self.timeline);
         for tombstone in notes.tombstones {
             if Some(tombstone.time_us) > after_us && !self.contains(&tombstone.stream) {
-                let other = other_timeline.map(|timeline| (tombstone.stream.clone(), timeline));
-                self.other_timelines.extend(other);
+                let (shard, number) = (tombstone.shard, tombstone.position);
+                let place = (timeline, Position { shard, number });
+                self.places.insert(tombstone.stream.clone(), place);
                 self.times_us.insert(tombstone.stream, tombstone.time_us);
             }
         }

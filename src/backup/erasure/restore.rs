@@ -1,54 +1,38 @@
 //! Keeps aggregates erased in a restored cluster.
 //!
-//! The records of the cut are copied as they are, so pending commands are still delivered. An aggregate whose
-//! tombstone is not among them gets a new one, and the restored cluster hides and purges it like any other. Its
-//! `erase` hook cannot run, so its claims are released here.
+//! The records of the cut are copied as they are. An aggregate whose tombstone is not among them gets a new one,
+//! and the restored cluster hides and purges it like any other. Its `erase` hook cannot run, so its claims are
+//! released here, and the new tombstone has the other effects of the original.
+//!
+//! Invariant: of the effects from or to such an aggregate, only erasures run without an operator. It takes no
+//! command and no reply, so a saga would stop halfway.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::effects::claims::{Claim, ClaimEvent};
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Change, EffectId, Update};
-use phalanx_actors::format::erasure;
+use phalanx_actors::format::effects::{
+    self, Action, BOOKKEEPING_TYPE, Change, Delivery, EffectId, StoredEffect, Update,
+};
+use phalanx_actors::format::erasure::{self, ERASE_COMMAND};
 use phalanx_actors::format::record::{
     Draft, FLAG_GENERATED_KEY, Record, RecordHead, RecordTrailer, RecordView,
 };
-use phalanx_actors::names::StreamName;
+use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::fold;
-use serde::Serialize;
 
+use super::hooks;
 use super::notes::{Erasures, Purges, is_visible};
+use super::report::{ErasureReport, HeldEffect, Withheld};
 use crate::error::BackupError;
 use crate::manifest::Manifest;
 use crate::objects::ShardFolder;
 use crate::store::Store;
 
-/// What a restore did about erased aggregates.
-#[derive(Debug, Default, Serialize)]
-pub struct ErasureReport {
-    /// Aggregates that are erased in the restored cluster.
-    pub erased: u64,
-    /// Those of them that were erased after the cut, or in another timeline.
-    pub erased_later: u64,
-    /// Those of the latter that have events in the cut, so the restored state lacks what they held.
-    pub withheld: Vec<Withheld>,
-    pub undone: u64,
-    pub released_claims: u64,
-    /// Commands and calls that were pending at the cut, and whose bodies are purged.
-    pub lost_effects: u64,
-    /// The notes of tombstones that could not be read.
-    pub damaged_notes: Vec<String>,
-}
-
-/// An aggregate that exists at the cut, and that a later erasure hides.
-#[derive(Debug, Serialize)]
-pub struct Withheld {
-    pub aggregate: String,
-    /// Where it was erased, unless that is the restored timeline.
-    pub other_timeline: Option<u64>,
-}
+const HELD_REASON: &str =
+    "a restore holds it, because its source or target was erased after the restored state";
 
 /// An erased stream, as far as the cut has been read.
 #[derive(Debug)]
@@ -59,6 +43,8 @@ struct Erased {
     has_tombstone: bool,
     /// The effects of its `erase` hook are pending or settled, so its claims are as that hook meant them.
     has_hook_effects: bool,
+    /// What its new tombstone takes over from the original.
+    carried: Vec<StoredEffect>,
 }
 
 impl Erased {
@@ -68,6 +54,7 @@ impl Erased {
             sequence: 0,
             has_tombstone: false,
             has_hook_effects: false,
+            carried: Vec::new(),
         }
     }
 }
@@ -84,13 +71,18 @@ struct Held {
 #[derive(Debug)]
 pub(crate) struct ErasedAggregates {
     streams: BTreeMap<StreamName, Erased>,
-    other_timelines: HashMap<StreamName, u64>,
+    timeline: u64,
+    places: HashMap<StreamName, (u64, Position)>,
     undone: HashSet<StreamName>,
     undone_until_us: Option<i64>,
     claims: BTreeMap<StreamName, Held>,
     /// The claims and releases of erased aggregates that are not settled.
     pending_claims: HashSet<EffectId>,
+    /// The other unsettled commands and calls from or to erased aggregates, except erasures.
+    pending: HashMap<EffectId, Delivery>,
     lost_effects: HashSet<EffectId>,
+    cascades: BTreeSet<StreamName>,
+    unknown_cascades: Vec<String>,
     damaged_notes: Vec<String>,
 }
 
@@ -100,12 +92,16 @@ impl ErasedAggregates {
         let streams = streams.map(|(stream, time_us)| (stream, Erased::at(time_us)));
         Self {
             streams: streams.collect(),
-            other_timelines: erasures.other_timelines,
+            timeline: erasures.timeline,
+            places: erasures.places,
             undone: HashSet::new(),
             undone_until_us: erasures.undone_until_us,
             claims: BTreeMap::new(),
             pending_claims: HashSet::new(),
+            pending: HashMap::new(),
             lost_effects: HashSet::new(),
+            cascades: BTreeSet::new(),
+            unknown_cascades: Vec::new(),
             damaged_notes: erasures.damaged.iter().map(ToString::to_string).collect(),
         }
     }
@@ -163,6 +159,7 @@ impl ErasedAggregates {
     }
 
     fn observe_aggregate(&mut self, record: &Record) -> Result<(), CodecError> {
+        self.observe_effects(record)?;
         let Some(erased) = self.streams.get_mut(&record.stream) else {
             return Ok(());
         };
@@ -176,11 +173,28 @@ impl ErasedAggregates {
         if is_visible(&record.stream) {
             self.lost_effects.extend(erasure::lost_effects(record)?);
         }
+        Ok(())
+    }
+
+    /// Passes over timers and schedules, which end with their aggregate.
+    fn observe_effects(&mut self, record: &Record) -> Result<(), CodecError> {
         for change in effects::changes(record)? {
-            if let Change::Add(effect) = change
-                && effect.delivery.target.aggregate_type() == Claim::TYPE
+            let Change::Add(effect) = change else {
+                continue;
+            };
+            let (id, delivery) = (effect.id, effect.delivery);
+            if !self.streams.contains_key(&id.source)
+                && !self.streams.contains_key(&delivery.target)
             {
-                self.pending_claims.insert(effect.id);
+                continue;
+            }
+            if delivery.target.aggregate_type() == Claim::TYPE {
+                self.pending_claims.insert(id);
+            } else if is_visible(&id.source)
+                && delivery.timer.is_none()
+                && delivery.command.name != ERASE_COMMAND
+            {
+                self.pending.insert(id, delivery);
             }
         }
         Ok(())
@@ -194,10 +208,11 @@ impl ErasedAggregates {
                     erased.has_hook_effects = erased.has_tombstone;
                 }
             }
-        } else if !self.pending_claims.is_empty() || !self.lost_effects.is_empty() {
+        } else if self.pending_claims.len() + self.pending.len() + self.lost_effects.len() > 0 {
             for update in effects::section(record)?.updates {
                 if let Update::Settle(id) = update {
                     self.pending_claims.remove(&id);
+                    self.pending.remove(&id);
                     self.lost_effects.remove(&id);
                 }
             }
@@ -228,6 +243,46 @@ impl ErasedAggregates {
         Ok(())
     }
 
+    /// Fetches the effects of the tombstones that the complete cut lacks.
+    pub(crate) async fn carry_hooks(&mut self, store: &Store) -> Result<(), BackupError> {
+        let later = self.without_tombstone().map(|(stream, _)| stream);
+        let later: Vec<StreamName> = later.filter(|it| is_visible(it)).cloned().collect();
+        let places = later.iter().filter_map(|stream| self.places.get(stream));
+        let mut hooks = hooks::read(store, places.copied().collect()).await?;
+        for stream in later {
+            match hooks.remove(&stream) {
+                Some(effects) => self.carry(&stream, effects)?,
+                None => self.unknown_cascades.push(stream.to_string()),
+            }
+        }
+        Ok(())
+    }
+
+    fn carry(&mut self, stream: &StreamName, effects: Vec<StoredEffect>) -> Result<(), CodecError> {
+        let exists = self.streams.get(stream).is_some_and(|it| it.sequence > 0);
+        let mut carried = Vec::new();
+        for effect in effects {
+            let Action::Deliver(delivery) = &effect.action else {
+                continue;
+            };
+            let target = &delivery.target;
+            let is_wanted = if delivery.command.name == ERASE_COMMAND {
+                !self.streams.contains_key(target)
+                    && !self.undone.contains(target)
+                    && self.cascades.insert(target.clone())
+            } else {
+                exists && target.aggregate_type() != Claim::TYPE
+            };
+            carried.extend(is_wanted.then_some(effect));
+        }
+        let Some(erased) = self.streams.get_mut(stream) else {
+            return Ok(());
+        };
+        erased.carried = carried;
+        let tombstone = tombstone(stream, erased)?;
+        self.observe_effects(&tombstone)
+    }
+
     /// The records to append, each to the shard of its stream. Their positions are yet to be set.
     pub(crate) fn records(&self, now_us: i64) -> impl Iterator<Item = Result<Record, CodecError>> {
         let releases = self.released();
@@ -236,11 +291,18 @@ impl ErasedAggregates {
         releases.chain(tombstones.map(|(stream, erased)| tombstone(stream, erased)))
     }
 
-    /// The updates that discard the pending claims, which nothing would release.
-    pub(crate) fn discarded(&self) -> Vec<Update> {
+    /// The updates that discard the pending claims, which nothing would release, and park the held effects.
+    pub(crate) fn updates(&self) -> Vec<Update> {
         let pending = self.pending_claims.iter();
         let discarded = pending.filter(|id| self.loses_claims(&id.source));
-        discarded.cloned().map(Update::Settle).collect()
+        let parked = self
+            .held()
+            .map(|(id, _)| Update::Park(id.clone(), HELD_REASON.to_owned()));
+        discarded
+            .cloned()
+            .map(Update::Settle)
+            .chain(parked)
+            .collect()
     }
 
     pub(crate) fn report(&self) -> ErasureReport {
@@ -249,8 +311,14 @@ impl ErasedAggregates {
             .filter(|(stream, erased)| erased.sequence > 0 && is_visible(stream))
             .map(|(stream, _)| Withheld {
                 aggregate: stream.to_string(),
-                other_timeline: self.other_timelines.get(stream).copied(),
+                other_timeline: (self.places.get(stream).map(|place| place.0))
+                    .filter(|timeline| *timeline != self.timeline),
             });
+        let held = self.held().map(|(id, delivery)| HeldEffect {
+            id: id.to_string(),
+            command: delivery.command.name.clone(),
+            target: is_visible(&delivery.target).then(|| delivery.target.to_string()),
+        });
         ErasureReport {
             erased: count_visible(self.streams.keys()),
             erased_later: count_visible(later),
@@ -258,8 +326,19 @@ impl ErasedAggregates {
             undone: count_visible(self.undone.iter()),
             released_claims: self.released().count() as u64,
             lost_effects: self.lost_effects.len() as u64,
+            lost_effect_ids: sorted(self.lost_effects.iter().map(ToString::to_string)),
+            held_effects: sorted(held),
+            cascades: self.cascades.iter().map(ToString::to_string).collect(),
+            unknown_cascades: self.unknown_cascades.clone(),
             damaged_notes: self.damaged_notes.clone(),
         }
+    }
+
+    fn held(&self) -> impl Iterator<Item = (&EffectId, &Delivery)> {
+        let is_later =
+            move |stream: &StreamName| self.streams.get(stream).is_some_and(|it| !it.has_tombstone);
+        let pending = self.pending.iter();
+        pending.filter(move |(id, delivery)| is_later(&id.source) || is_later(&delivery.target))
     }
 
     fn loses_claims(&self, owner: &StreamName) -> bool {
@@ -288,11 +367,30 @@ fn count_visible<'a>(streams: impl Iterator<Item = &'a StreamName>) -> u64 {
     streams.filter(|stream| is_visible(stream)).count() as u64
 }
 
-/// It keeps the time of the erasure, so that a restore does not put the purge off. It is a stub, so that no
-/// later restore undoes it and brings the aggregate back without its claims.
+fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut items: Vec<T> = items.collect();
+    items.sort_unstable();
+    items
+}
+
+/// It keeps the time of the erasure, so that a restore does not put the purge off. Without effects it is a stub,
+/// which is final for release 0.3.0 too.
 fn tombstone(stream: &StreamName, erased: &Erased) -> Result<Record, CodecError> {
-    let draft = erasure::tombstone(stream, erased.sequence + 1, erased.time_us, Vec::new())?;
-    erasure::stub(&Record::from_stored(draft.finish(1))?)
+    let effects = erased.carried.clone();
+    let draft = erasure::tombstone(stream, erased.sequence + 1, erased.time_us, effects)?;
+    let record = Record::from_stored(draft.finish(1))?;
+    if erased.carried.is_empty() {
+        return erasure::stub(&record);
+    }
+    Ok(record)
+}
+
+/// Whether a record is a tombstone that is neither purged nor made by a restore. The latter has no key, and
+/// undoing it would bring the aggregate back without its claims.
+pub(crate) fn is_undoable(record: &Record) -> bool {
+    erasure::is_tombstone(record)
+        && !erasure::is_stub(record)
+        && RecordView::open(&record.bytes).is_ok_and(|view| !view.head.key.is_empty())
 }
 
 fn release(claim: &StreamName, held: &Held, now_us: i64) -> Result<Record, CodecError> {

@@ -13,12 +13,12 @@ use phalanx_base::settings::values::store_address::StoreAddress;
 use super::offline::{self, TargetArguments};
 use crate::cli::{self, output, table};
 
-/// How many aggregates a warning names. `--json` has all.
-const NAMED_AGGREGATES: usize = 10;
+/// How many aggregates or effects a warning names. `--json` has all.
+const MAX_NAMES: usize = 10;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 restored, 1 failed and nothing was left behind, 2 wrong arguments or settings, 3 restored, but events within the target were left out."
+    after_help = "Exit codes: 0 restored, 1 failed and nothing was left behind, 2 wrong arguments or settings, 3 restored, but something is left out, withheld or held."
 )]
 pub(crate) struct Arguments {
     /// Backup location: file:///directory or s3://bucket/prefix; defaults to backup.url
@@ -93,7 +93,7 @@ impl Arguments {
         if !restored.left_out.is_empty() {
             return Ok(offline::report_left_out(&restored.left_out));
         }
-        if !restored.erasures.damaged_notes.is_empty() {
+        if !restored.erasures.is_complete() {
             return Ok(ExitCode::from(offline::EXIT_INCOMPLETE));
         }
         Ok(written)
@@ -109,13 +109,7 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
         ));
     }
     warn_of_withheld(report);
-    if report.lost_effects > 0 {
-        cli::settings::warn(&format!(
-            "pending commands and calls of erased aggregates that will not be sent, because their bodies are \
-             purged: {}",
-            report.lost_effects
-        ));
-    }
+    warn_of_effects(report);
     for damage in &report.damaged_notes {
         cli::settings::warn(&format!(
             "{}. The aggregates that it names may be back; erase them again",
@@ -125,16 +119,13 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
 }
 
 fn warn_of_withheld(report: &ErasureReport) {
-    let mut by_timeline: BTreeMap<Option<u64>, Vec<&str>> = BTreeMap::new();
+    let mut by_timeline: BTreeMap<Option<u64>, Vec<String>> = BTreeMap::new();
     for withheld in &report.withheld {
         let names = by_timeline.entry(withheld.other_timeline).or_default();
-        names.push(&withheld.aggregate);
+        names.push(withheld.aggregate.clone());
     }
     for (timeline, names) in by_timeline {
-        let mut list = names[..names.len().min(NAMED_AGGREGATES)].join(", ");
-        if names.len() > NAMED_AGGREGATES {
-            write!(list, " and {} more", names.len() - NAMED_AGGREGATES).ok();
-        }
+        let list = list(&names);
         cli::settings::warn(&match timeline {
             None => format!(
                 "these aggregates exist in the restored state, but were erased later, so what they held then \
@@ -146,6 +137,44 @@ fn warn_of_withheld(report: &ErasureReport) {
             ),
         });
     }
+}
+
+fn warn_of_effects(report: &ErasureReport) {
+    let held = report.held_effects.iter().map(|it| match &it.target {
+        Some(target) => format!("{} ({} to {target})", it.id, it.command),
+        None => format!("{} (call {})", it.id, it.command),
+    });
+    warn_of(
+        "these effects are held, because their source or target was erased later, so their sagas cannot end as \
+         they did. They stay parked until you run `phalanx effects reject`, `retry` or `discard`",
+        &held.collect::<Vec<String>>(),
+    );
+    warn_of(
+        "these pending effects of erased aggregates will not be sent, because their bodies are purged",
+        &report.lost_effect_ids,
+    );
+    warn_of(
+        "once effects are resumed, the cascades of later erasures also erase these aggregates",
+        &report.cascades,
+    );
+    warn_of(
+        "the tombstones of these aggregates cannot be read, so erase what their cascades have left",
+        &report.unknown_cascades,
+    );
+}
+
+fn warn_of(what: &str, names: &[String]) {
+    if !names.is_empty() {
+        cli::settings::warn(&format!("{what}: {}", output::printable(&list(names))));
+    }
+}
+
+fn list(names: &[String]) -> String {
+    let mut list = names[..names.len().min(MAX_NAMES)].join(", ");
+    if names.len() > MAX_NAMES {
+        write!(list, " and {} more", names.len() - MAX_NAMES).ok();
+    }
+    list
 }
 
 fn describe(restored: &Restored, settings: &Settings) -> String {

@@ -83,8 +83,11 @@ fn holds(path: &Path, text: &str) -> bool {
 
 /// Restores, and returns what it reports of erasures.
 fn restored(setup: &NodeSetup, site: &Site, more: &[&str]) -> Value {
-    let said = restore(setup, &site.url, &[more, &["--json"]].concat()).ok();
-    serde_json::from_str::<Value>(&said).unwrap()["erasures"].clone()
+    let ran = restore(setup, &site.url, &[more, &["--json"]].concat());
+    let said: Value = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{ran:?}"));
+    let is_whole = said["erasures"]["withheld"] == json!([]);
+    assert_eq!(ran.code, Some(if is_whole { 0 } else { 3 }), "{ran:?}");
+    said["erasures"].clone()
 }
 
 #[test]
@@ -183,8 +186,7 @@ fn a_purged_backup_goes_on_and_restores_everything_else() {
 
     let setup = small(site.plain("b"));
     let ran = restore(&setup, &site.url, &["--point", "before", "--undo-erasures"]);
-    assert!(ran.err.contains("cannot be brought back"), "{ran:?}");
-    ran.ok();
+    ran.fails(3, "cannot be brought back");
     let node = setup.start();
     let mut http = node.client();
     assert!(is_ada_erased(&mut http));
@@ -223,8 +225,8 @@ fn a_restore_names_what_a_later_erasure_or_a_drill_withholds() {
 
     let drill = small(site.node("drill"));
     let ran = restore(&drill, &site.url, &["--point", "before"]);
-    assert!(ran.err.contains("is missing: customer/ada."), "{ran:?}");
-    assert!(ran.ok().contains("for a drill"));
+    ran.fails(3, "is missing: customer/ada.");
+    ran.fails(3, "restore with --drill");
     let node = drill.start();
     let mut http = node.client();
     client::store(
@@ -235,7 +237,7 @@ fn a_restore_names_what_a_later_erasure_or_a_drill_withholds() {
     drop(node);
 
     let ran = restore(&small(site.plain("b")), &site.url, &["--timeline", "0"]);
-    ran.fails(0, "has erased them: customer/bob. If that was a drill");
+    ran.fails(3, "has erased them: customer/bob. If that was a drill");
     assert!(!ran.err.contains("customer/ada"), "{ran:?}");
 }
 

@@ -25,6 +25,7 @@ mod publications;
 mod reads;
 mod refusals;
 mod replay_limits;
+mod restored_effects;
 mod routes;
 mod scopes;
 mod shared_rows;
