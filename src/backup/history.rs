@@ -94,14 +94,19 @@ fn is_written_unasked(record: &Record) -> bool {
     [Members::TYPE, SHAPES_TYPE].contains(&record.stream.aggregate_type())
 }
 
-/// The timelines besides `own` that have objects.
-pub(super) async fn other_timelines(store: &Store, own: u64) -> Result<Vec<u64>, BackupError> {
+/// The other timelines in a folder's store that have objects, or old versions of any.
+pub(super) async fn other_timelines(folder: &ShardFolder) -> Result<Vec<u64>, BackupError> {
+    let (store, own) = (&folder.store, folder.timeline);
     let mut others = Vec::new();
     for timeline in Manifest::list(store).await? {
         if timeline != own && has_objects(store, timeline).await? {
             others.push(timeline);
         }
     }
+    let unseen =
+        |name: &str| Manifest::number(name).is_some_and(|it| it != own && !others.contains(&it));
+    let deleted = Box::pin(store.folders_with_versions(&folder.head_name(), unseen)).await?;
+    others.extend(deleted.iter().filter_map(|name| Manifest::number(name)));
     Ok(others)
 }
 

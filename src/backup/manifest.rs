@@ -69,9 +69,14 @@ impl Manifest {
         }
     }
 
+    /// The timeline whose folder has this name.
+    pub(super) fn number(folder: &str) -> Option<u64> {
+        folder.strip_prefix(TIMELINE_PREFIX)?.parse().ok()
+    }
+
     /// The timelines that have a folder.
     pub(super) async fn list(store: &Store) -> Result<Vec<u64>, BackupError> {
-        let number = |name: &String| name.strip_prefix(TIMELINE_PREFIX)?.parse::<u64>().ok();
+        let number = |name: &String| Self::number(name);
         let mut timelines: Vec<u64> = store.folders().await?.iter().filter_map(number).collect();
         timelines.sort_unstable();
         Ok(timelines)

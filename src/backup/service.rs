@@ -35,6 +35,7 @@ pub use self::point::PointError;
 pub(crate) use self::purging::Purged;
 use phalanx_base::settings::Settings;
 use phalanx_base::timeline::Timeline;
+use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_cluster::routing::{LeaderService, Router};
 
 use self::sharing::Probe;
@@ -83,6 +84,7 @@ impl Backup {
             data_format,
             purge_bytes_per_second,
             purge_turn: Mutex::new(()),
+            log_throttle: LogThrottle::default(),
         });
         let slot = |shard| Slot::new(shard, router.clone(), Arc::clone(&feed));
         let this = Arc::new(Self {

@@ -6,6 +6,7 @@ mod directory;
 mod outage;
 mod refusal;
 mod s3;
+mod version_list;
 mod web_identity;
 
 use std::fmt::Display;
@@ -31,6 +32,7 @@ use phalanx_base::util::blocking;
 use self::directory::Directory;
 use self::outage::{Outage, RetryPolicy};
 use self::refusal::{Refusal, cause};
+use self::version_list::VersionList;
 use self::web_identity::ExchangeError;
 use super::error::BackupError;
 
@@ -52,6 +54,7 @@ pub struct Store {
     objects: Arc<dyn ObjectStore>,
     url: Arc<str>,
     directory: Option<Arc<Directory>>,
+    versions: Option<Arc<VersionList>>,
     /// Set once the store has passed.
     write_check: Arc<OnceCell<()>>,
     /// `None` in a node, which reports an outage instead of waiting for its end.
@@ -68,6 +71,7 @@ impl Store {
     /// Checks the settings and the files that they name, but does not contact the store.
     pub fn open(settings: &BackupSettings) -> Result<Self, BackupError> {
         let url = BackupUrl::parse(&settings.url)?;
+        let mut versions = None;
         let objects: Arc<dyn ObjectStore> = match &url {
             BackupUrl::Directory(path) => {
                 let prefix = directory_prefix(path).map_err(|source| BackupError::Directory {
@@ -83,7 +87,9 @@ impl Store {
                     object: url.to_string(),
                     source: Box::new(error),
                 })?;
-                Arc::new(PrefixStore::new(s3::open(settings, bucket)?, prefix))
+                let (objects, list) = s3::open(settings, bucket, prefix.as_ref())?;
+                versions = Some(Arc::new(list));
+                Arc::new(PrefixStore::new(objects, prefix))
             }
         };
         let directory = match &url {
@@ -95,6 +101,7 @@ impl Store {
             objects,
             url,
             directory,
+            versions,
             write_check: Arc::default(),
             retries: None,
         })
@@ -304,6 +311,31 @@ impl Store {
         let listed = self.read("", || objects.list_with_delimiter(None)).await?;
         let names = listed.common_prefixes.iter().filter_map(Path::filename);
         Ok(names.map(str::to_owned).collect())
+    }
+
+    /// The wanted folders at the top of which a bucket keeps any version, also if they are deleted. `recent` is an
+    /// object that was written lately. If it has no version id, the bucket keeps no versions, and need not
+    /// allow the listing.
+    pub(super) async fn folders_with_versions(
+        &self,
+        recent: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, BackupError> {
+        let Some(versions) = &self.versions else {
+            return Ok(Vec::new());
+        };
+        let source = match versions.folders(is_wanted).await {
+            Ok(folders) => return Ok(folders),
+            Err(source) => source,
+        };
+        let is_refused = source
+            .downcast_ref::<Refusal>()
+            .is_some_and(|it| !it.is_transient());
+        if is_refused && self.version(recent).await?.is_none() {
+            return Ok(Vec::new());
+        }
+        let object = format!("the versions of {} (s3:ListBucketVersions)", self.url);
+        Err(BackupError::Store { object, source })
     }
 
     async fn put_if_absent(&self, name: &str, bytes: PutPayload) -> Result<bool, BackupError> {

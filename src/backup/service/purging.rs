@@ -25,7 +25,7 @@ pub struct Purged {
     /// This timeline's folder holds nothing that the purge records up to this position list. `u64::MAX`
     /// without a backup.
     pub through: u64,
-    /// The other timelines in the store. No node of this cluster purges them.
+    /// The other timelines in the store, or in its old versions. No node of this cluster purges them.
     pub other_timelines: Vec<u64>,
 }
 
@@ -102,6 +102,12 @@ pub(super) async fn report(
         }
         slot.purge.notify_one();
     }
+    let other_timelines = history::other_timelines(&folder).await;
+    if let Err(error) = &other_timelines
+        && worker.log_throttle.is_news("other timelines")
+    {
+        phalanx_base::warn!(%error, "failed to look for other timelines; the purge waits for that");
+    }
     Ok(Purged {
         // A former leader's own copy is out of reach.
         through: if slot.progress().is_unshared {
@@ -109,6 +115,6 @@ pub(super) async fn report(
         } else {
             through
         },
-        other_timelines: history::other_timelines(&worker.store, folder.timeline).await?,
+        other_timelines: other_timelines?,
     })
 }

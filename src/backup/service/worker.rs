@@ -13,6 +13,7 @@ use phalanx_actors::format::erasure::original_checksum;
 use phalanx_actors::names::ShardId;
 use phalanx_base::timeline::{self, Timeline};
 use phalanx_base::util::Backoff;
+use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -53,6 +54,7 @@ pub(super) struct Worker {
     pub(super) purge_bytes_per_second: u64,
     /// Held by the one shard whose backup is being purged, so that the rate is the node's.
     pub(super) purge_turn: Mutex<()>,
+    pub(super) log_throttle: LogThrottle,
 }
 
 impl Worker {

@@ -9,6 +9,7 @@ use phalanx_base::settings::BackupSettings;
 
 use super::client::Client;
 use super::credentials::CredentialsFile;
+use super::version_list::VersionList;
 use super::web_identity::WebIdentity;
 use crate::error::BackupError;
 
@@ -16,7 +17,11 @@ use crate::error::BackupError;
 const MAX_RETRIES: usize = 4;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) fn open(settings: &BackupSettings, bucket: &str) -> Result<AmazonS3, BackupError> {
+pub(super) fn open(
+    settings: &BackupSettings,
+    bucket: &str,
+    prefix: &str,
+) -> Result<(AmazonS3, VersionList), BackupError> {
     let client = Client::new(settings)?;
     // A builder without credentials would ask the cloud's metadata service for some.
     let credentials: AwsCredentialProvider =
@@ -25,6 +30,8 @@ pub(super) fn open(settings: &BackupSettings, bucket: &str) -> Result<AmazonS3, 
         } else {
             Arc::new(WebIdentity::open(settings, client.clone())?)
         };
+    let keys = Arc::clone(&credentials);
+    let versions = VersionList::new(settings, bucket, prefix, client.clone(), keys);
     let mut builder = AmazonS3Builder::new()
         .with_credentials(credentials)
         .with_http_connector(client)
@@ -43,8 +50,9 @@ pub(super) fn open(settings: &BackupSettings, bucket: &str) -> Result<AmazonS3, 
     if !endpoint.is_empty() {
         builder = builder.with_endpoint(endpoint);
     }
-    builder.build().map_err(|source| BackupError::Store {
+    let objects = builder.build().map_err(|source| BackupError::Store {
         object: format!("s3://{bucket}"),
         source: Box::new(source),
-    })
+    })?;
+    Ok((objects, versions))
 }

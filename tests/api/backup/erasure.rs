@@ -7,7 +7,7 @@ use std::time::Duration;
 use harness::backup::{point, restore, resume_effects, state, status_when};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
-use harness::store::TestStore;
+use harness::store::{Fault, TestStore};
 use harness::{client, wait};
 use serde_json::{Value, json};
 
@@ -308,6 +308,56 @@ fn a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired() {
     assert!(!holds(&site.store, "name of ada"));
     assert_eq!(waiting_for(&mut http), json!(["backup"]));
     store.expire_versions();
+    wait_for_only(&mut http, &[]);
+}
+
+fn refuse_version_lists(store: &TestStore) {
+    store.before_each(|method, _| {
+        (method == "VERSIONS").then_some(Fault::Refuses(403, "AccessDenied"))
+    });
+}
+
+#[test]
+fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired() {
+    let site = Site::new();
+    let store = TestStore::serve(&site.store);
+    store.keep_versions();
+    let url = format!("{}/bank", store.url());
+    let setup = |name| {
+        store
+            .reached_by(small(site.node(name)))
+            .set("BACKUP__URL", &url)
+    };
+    erase_ada(&mut setup("a").start().client());
+
+    // Only the old timeline holds her data.
+    let setup = setup("b");
+    restore(&setup, &url, &["--point", "empty"]).ok();
+    fs::remove_dir_all(site.store.join("bank/timeline-0")).unwrap();
+    let node = setup.start();
+    let mut http = node.client();
+    purge(&mut http);
+    wait_for_only(&mut http, &["timeline-0"]);
+    refuse_version_lists(&store);
+    wait_for_only(&mut http, &["backup"]);
+    wait::until("the log names the permission", SOON, || {
+        node.log().contains("s3:ListBucketVersions").then_some(())
+    });
+    store.before_each(|_, _| None);
+    store.expire_versions();
+    wait_for_only(&mut http, &[]);
+}
+
+#[test]
+fn a_bucket_without_versions_need_not_allow_listing_them() {
+    let site = Site::new();
+    let store = TestStore::serve(&site.store);
+    refuse_version_lists(&store);
+    let setup = store.reached_by(small(site.node("a")));
+    let node = setup.set("BACKUP__URL", store.url()).start();
+    let mut http = node.client();
+    erase_ada(&mut http);
+    purge(&mut http);
     wait_for_only(&mut http, &[]);
 }
 

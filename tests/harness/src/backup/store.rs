@@ -4,7 +4,7 @@
 mod bucket;
 pub mod server;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -48,6 +48,8 @@ struct State {
     most_concurrent: usize,
     /// The version ids that exist, if the bucket keeps versions.
     versions: Option<HashSet<String>>,
+    /// The keys that have had a version, and the id of the last one.
+    versioned_keys: BTreeMap<String, String>,
     version_requests: usize,
 }
 
@@ -116,8 +118,8 @@ impl TestStore {
         lock(&self.state).version_requests
     }
 
-    /// Calls `hook` with the method and the key before each request, or with `LIST` and the prefix. It may block,
-    /// and a fault that it returns applies to that request.
+    /// Calls `hook` with the method and the key before each request, or with `LIST` or `VERSIONS` and the prefix.
+    /// It may block, and a fault that it returns applies to that request.
     pub fn before_each(&self, hook: impl Fn(&str, &str) -> Option<Fault> + Send + Sync + 'static) {
         lock(&self.state).hook = Some(Arc::new(hook));
     }
@@ -149,10 +151,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn with_version(state: &Mutex<State>, bucket: &Bucket, key: &str, reply: Reply) -> Reply {
-    if let Some(versions) = &mut lock(state).versions
+    let mut state = lock(state);
+    if let Some(versions) = &mut state.versions
         && let Some(id) = bucket.version(key)
     {
         versions.insert(id.clone());
+        state.versioned_keys.insert(key.to_owned(), id.clone());
         return reply.with_header("x-amz-version-id", &id);
     }
     reply
@@ -167,11 +171,44 @@ fn get_version(state: &Mutex<State>, id: &str) -> Reply {
     }
 }
 
+/// A deleted object leaves a delete marker, also when its versions have expired.
+fn list_versions(state: &Mutex<State>, bucket: &Bucket, prefix: &str, request: &Received) -> Reply {
+    let (state, mut entries) = (lock(state), Vec::new());
+    for (key, id) in &state.versioned_keys {
+        let Some(rest) = key.strip_prefix(prefix) else {
+            continue;
+        };
+        if let Some((folder, _)) = request.parameter("delimiter").and(rest.split_once('/')) {
+            entries.push(format!(
+                "<CommonPrefixes><Prefix>{prefix}{folder}/</Prefix></CommonPrefixes>"
+            ));
+            continue;
+        }
+        let exists = bucket.version(key).is_some();
+        if !exists {
+            entries.push(format!("<DeleteMarker><Key>{key}</Key></DeleteMarker>"));
+        }
+        if exists || state.versions.as_ref().is_some_and(|it| it.contains(id)) {
+            entries.push(format!(
+                "<Version><Key>{key}</Key><VersionId>{id}</VersionId></Version>"
+            ));
+        }
+    }
+    entries.dedup();
+    let start = "<ListVersionsResult><KeyMarker/><IsTruncated>false</IsTruncated>";
+    Reply::new(
+        200,
+        format!("{start}{}</ListVersionsResult>", entries.concat()),
+    )
+}
+
 fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
     let path = request.path.trim_start_matches('/');
     let (name, key) = path.split_once('/').unwrap_or((path, ""));
+    let prefix = request.parameter("prefix").unwrap_or_default();
     let (method, key) = match request.parameter("list-type") {
-        Some(_) => ("LIST", request.parameter("prefix").unwrap_or_default()),
+        Some(_) => ("LIST", prefix),
+        None if request.parameter("versions").is_some() => ("VERSIONS", prefix),
         None => (request.method.as_str(), key),
     };
     let (latency, hook, generation, standing) = {
@@ -202,6 +239,7 @@ fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
         (Some(Fault::NeedsChecksum), "PUT") if !has_checksum => Reply::error(400, "InvalidRequest"),
         _ if name != BUCKET => Reply::error(404, "NoSuchBucket"),
         (_, "LIST") => bucket.list(key, request),
+        (_, "VERSIONS") => list_versions(state, bucket, key, request),
         (_, "GET" | "HEAD") => match request.parameter("versionId") {
             Some(id) => get_version(state, id),
             None => with_version(state, bucket, key, bucket.get(key)),
