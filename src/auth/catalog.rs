@@ -98,9 +98,13 @@ impl Catalog {
         }
     }
 
-    /// One line for each permission that can match nothing or lacks a condition, and for each dubious token.
-    pub(super) fn warnings(&self, file: &Path, policy: &Policy) -> Vec<String> {
-        let mut warnings = policy.warnings.clone();
+    /// One line for each permission that can match nothing or lacks a condition, in order with the given `warnings`.
+    pub(super) fn warnings(
+        &self,
+        file: &Path,
+        policy: &Policy,
+        mut warnings: Vec<(usize, String)>,
+    ) -> Vec<String> {
         for role in policy.roles.values() {
             for (grant, line) in role.grants.iter().zip(&role.lines) {
                 let unknown = self.unknown(grant).or_else(|| self.unknown_field(grant));

@@ -20,6 +20,7 @@ mod denial;
 mod fields;
 mod issuer;
 mod jwt;
+mod overlap;
 mod pattern;
 mod permission;
 pub mod policy;
@@ -30,6 +31,7 @@ pub mod usage;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -86,10 +88,21 @@ pub struct Authenticator {
     settings: AuthSettings,
     watch: FileWatch,
     current: RwLock<Arc<Snapshot>>,
+    /// Whether the last reload has failed.
+    is_file_refused: AtomicBool,
     issuers: Vec<Issuer>,
     usages: Usages,
     /// Signalled when the policy or an issuer's keys have changed.
     changes: watch::Sender<()>,
+}
+
+/// What an operator may learn of the policy in use.
+#[derive(Debug)]
+pub struct PolicyReview {
+    /// Of the file, to compare members.
+    pub digest: [u8; 32],
+    pub warnings: Vec<String>,
+    pub overlaps: Vec<String>,
 }
 
 /// One version of the policy, with the callers that were derived from it.
@@ -165,6 +178,7 @@ impl Authenticator {
             settings: settings.clone(),
             watch,
             current: RwLock::new(snapshot),
+            is_file_refused: AtomicBool::new(false),
             issuers: issuers.collect::<Result<_, _>>()?,
             usages,
             changes: watch::Sender::new(()),
@@ -254,9 +268,39 @@ impl Authenticator {
     /// the policy may be ahead of an upgrade.
     pub fn warnings(&self, catalog: &Catalog) -> Vec<String> {
         let snapshot = self.snapshot();
-        let mut warnings = catalog.warnings(&self.settings.policy_file, &snapshot.policy);
+        let policy = &snapshot.policy;
+        let mut warnings = self.warnings_with(catalog, policy, policy.warnings.clone());
+        warnings.extend(overlap::find(policy));
+        warnings
+    }
+
+    /// The same for a reader without access to the file. To say whose token is easy to guess would give it away.
+    pub fn review(&self, catalog: &Catalog) -> PolicyReview {
+        let snapshot = self.snapshot();
+        let policy = &snapshot.policy;
+        let mut warnings = self.warnings_with(catalog, policy, Vec::new());
+        if !policy.warnings.is_empty() {
+            warnings.push("there are warnings about API tokens".to_owned());
+        }
+        if self.is_file_refused.load(Ordering::Relaxed) {
+            warnings.push("the policy file was refused, so an earlier one is in use".to_owned());
+        }
+        PolicyReview {
+            digest: policy.digest,
+            warnings,
+            overlaps: overlap::find(policy),
+        }
+    }
+
+    fn warnings_with(
+        &self,
+        catalog: &Catalog,
+        policy: &Policy,
+        of_tokens: Vec<(usize, String)>,
+    ) -> Vec<String> {
+        let mut warnings = catalog.warnings(&self.settings.policy_file, policy, of_tokens);
         for issuer in &self.issuers {
-            warnings.extend(issuer.warnings(&snapshot.policy));
+            warnings.extend(issuer.warnings(policy));
         }
         warnings
     }
@@ -277,7 +321,10 @@ impl Authenticator {
         self.announce(&catalog());
         loop {
             watch.changed().await;
-            match Policy::load(&self.settings.policy_file) {
+            let policy = Policy::load(&self.settings.policy_file);
+            self.is_file_refused
+                .store(policy.is_err(), Ordering::Relaxed);
+            match policy {
                 Ok(policy) => {
                     let snapshot = Snapshot::new(policy, &self.usages);
                     *self.current.write() = snapshot;

@@ -43,6 +43,14 @@ pub(super) struct Pattern {
     is_prefix: bool,
 }
 
+/// The unit in which patterns are compared.
+#[derive(Debug, PartialEq, Eq)]
+enum Symbol<'a> {
+    Character(char),
+    /// With the character that ends its value.
+    Placeholder(&'a Piece, Option<char>),
+}
+
 /// Why a text is no pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PatternError {
@@ -218,6 +226,45 @@ impl Pattern {
         !self.is_prefix && self.claim_names().next().is_none()
     }
 
+    pub(super) fn is_one_claim(&self) -> bool {
+        matches!(self.pieces.as_slice(), [Piece::Claim(_)])
+    }
+
+    /// Whether the two can stand for one text although their placeholders have different values. One that only
+    /// narrows the other, as `{claim:tenant}!{subject}` does `{claim:tenant}!*`, does not count.
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        let (a, b) = (self.symbols(), other.symbols());
+        let common = a.iter().zip(&b).take_while(|(a, b)| a == b).count();
+        let (a, b) = (&a[common..], &b[common..]);
+        let varies = |symbol: &Symbol<'_>| matches!(symbol, Symbol::Placeholder(..));
+        let (end, other_end) = (self.suffix(), other.suffix());
+        a.iter().any(varies)
+            && b.iter().any(varies)
+            && a.first().into_iter().chain(b.first()).any(varies)
+            && (end.ends_with(other_end) || other_end.ends_with(end))
+    }
+
+    fn symbols(&self) -> Vec<Symbol<'_>> {
+        let mut symbols = Vec::new();
+        for (index, piece) in self.pieces.iter().enumerate() {
+            match piece.text() {
+                Some(text) => symbols.extend(text.chars().map(Symbol::Character)),
+                None => symbols.push(Symbol::Placeholder(piece, self.separator_after(index))),
+            }
+        }
+        symbols
+    }
+
+    /// What all of its texts end with.
+    fn suffix(&self) -> &str {
+        let last = self.pieces.last().filter(|_| !self.is_prefix);
+        last.and_then(Piece::text).unwrap_or_default()
+    }
+
+    fn separator_after(&self, index: usize) -> Option<char> {
+        self.pieces.get(index + 1)?.text()?.chars().next()
+    }
+
     pub(super) fn claim_names(&self) -> impl Iterator<Item = &str> {
         self.pieces.iter().filter_map(|piece| match piece {
             Piece::Claim(name) => Some(name.as_str()),
@@ -230,8 +277,7 @@ impl Pattern {
         let mut texts = vec![String::new()];
         for (index, piece) in self.pieces.iter().enumerate() {
             let mut values = piece.values(subject, claims)?;
-            let following = self.pieces.get(index + 1).and_then(Piece::text);
-            if let Some(separator) = following.and_then(|text| text.chars().next()) {
+            if let Some(separator) = self.separator_after(index) {
                 values.retain(|value| !value.contains(separator));
                 if values.is_empty() {
                     return Err(BindError::Separator {

@@ -1,0 +1,116 @@
+//! Finds patterns of a policy by which one caller's name leads to the ids or rows of another.
+
+use std::collections::BTreeMap;
+
+use super::pattern::Pattern;
+use super::permission::Grant;
+use super::policy::Policy;
+
+/// What a pattern selects from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Space<'a> {
+    Ids,
+    Column(&'a str),
+    Subscriptions,
+}
+
+/// A permission's pattern that depends on the caller.
+#[derive(Debug, PartialEq, Eq)]
+struct Selector<'a> {
+    space: Space<'a>,
+    /// The type or the view; `None` for any.
+    name: Option<&'a str>,
+    pattern: &'a Pattern,
+}
+
+impl<'a> Selector<'a> {
+    fn of(grant: &'a Grant) -> Option<Self> {
+        let (space, name, pattern) = match grant {
+            Grant::Command([kind, id, _], _)
+            | Grant::Read([kind, id])
+            | Grant::History([kind, id])
+            | Grant::Events([kind, id])
+            | Grant::Erase([kind, id]) => (Space::Ids, kind.constant(), id),
+            Grant::Rows(view, filter) => {
+                (Space::Column(&filter.name), view.constant(), &filter.value)
+            }
+            Grant::Subscription(name) => (Space::Subscriptions, None, name),
+            _ => return None,
+        };
+        // The issuer of such a claim hands out each id on purpose.
+        let lists_ids = pattern.is_one_claim() && matches!(space, Space::Ids | Space::Column("id"));
+        (pattern.has_placeholder() && !lists_ids).then_some(Self {
+            space,
+            name,
+            pattern,
+        })
+    }
+
+    fn overlaps(&self, other: &Self) -> bool {
+        self.space == other.space
+            && self.name.zip(other.name).is_none_or(|(a, b)| a == b)
+            && self.pattern.overlaps(other.pattern)
+    }
+}
+
+/// One line for each pair of overlapping patterns, with the first permissions that have them.
+pub(super) fn find(policy: &Policy) -> Vec<String> {
+    let mut earlier: Vec<(Selector<'_>, String)> = Vec::new();
+    let mut found: BTreeMap<[String; 2], String> = BTreeMap::new();
+    for role in policy.roles.values() {
+        for grant in &role.grants {
+            let Some(own) = Selector::of(grant) else {
+                continue;
+            };
+            let place = format!("`{grant}` of the role {:?}", role.name);
+            for (other, other_place) in earlier.iter().filter(|(it, _)| it.overlaps(&own)) {
+                let mut pair = [own.pattern, other.pattern].map(Pattern::to_string);
+                pair.sort();
+                found.entry(pair).or_insert_with(|| {
+                    format!("{other_place} and {place} can give different callers the same data")
+                });
+            }
+            if earlier.iter().all(|(it, _)| *it != own) {
+                earlier.push((own, place));
+            }
+        }
+    }
+    found.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_overlap_if_different_callers_can_get_one_id() {
+        for (a, b, overlap) in [
+            ("read:a/{subject}", "read:a/{subject}~*", true),
+            ("read:a/{subject}!*", "erase:*/{claim:t}!*", true),
+            ("read:a/{subject}", "command:a/{claim:t}!*/*", true),
+            ("read:a/{subject}~*", "read:a/{subject}:*", true),
+            ("read:a/{subject}", "read:a/t-{claim:t}", true),
+            (
+                "read:a/{claim:t}!{subject}",
+                "read:a/{claim:t}!{subject}~*",
+                true,
+            ),
+            ("view:v?owner={subject}", "view:v?owner={claim:t}", true),
+            ("subscription:{subject}", "subscription:{claim:t}-*", true),
+            ("read:a/{subject}", "history:a/{subject}", false),
+            ("read:a/{subject}", "read:b/{subject}~*", false),
+            ("read:a/{subject}", "read:a/*", false),
+            ("read:a/{subject}", "read:a/{claim:accounts}", false),
+            ("read:a/u-{subject}", "read:a/t-{claim:t}!*", false),
+            ("read:a/{subject}.user", "read:a/{claim:t}.team", false),
+            ("read:a/{claim:t}!*", "read:a/{claim:t}!{subject}", false),
+            ("view:v?from={subject}", "view:v?to={claim:t}", false),
+        ] {
+            for allow in [[a, b], [b, a]] {
+                let text = format!("[roles.r]\nallow = {allow:?}");
+                let policy = Policy::parse("policy.toml".as_ref(), &text).unwrap();
+                assert_eq!(find(&policy).len(), usize::from(overlap), "{allow:?}");
+            }
+        }
+    }
+}
