@@ -455,6 +455,12 @@ impl ClusterManager {
         self.status.shards().await
     }
 
+    /// One line for each zone that holds a quorum; none while no member sets its zone.
+    #[doc(hidden)]
+    pub async fn zone_advice(&self) -> Vec<String> {
+        self.status.zone_advice().await
+    }
+
     /// Answers a peer.
     ///
     /// # Errors

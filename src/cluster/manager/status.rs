@@ -1,8 +1,9 @@
 //! Builds the status of the members, shards and replicas as this node sees them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use phalanx_base::settings::NodeSettings;
 use phalanx_net::NodeId;
 use phalanx_net::rpc::transport::PeerState;
 use phalanx_net::status::{
@@ -12,6 +13,7 @@ use phalanx_net::status::{
 use super::local_node::LocalNode;
 use super::ping::Pinger;
 use super::rebalancer::Rebalancer;
+use crate::membership::advice::zones_with_quorum;
 use crate::membership::placement::{ReplicaSet, pending};
 use crate::remote::feed::ReplicaState;
 
@@ -133,6 +135,19 @@ impl StatusReporter {
                 .map(member)
                 .collect(),
         }
+    }
+
+    /// See [`super::ClusterManager::zone_advice`].
+    pub(super) async fn zone_advice(&self) -> Vec<String> {
+        let members = self.rebalancer.survey(&[]).members.into_iter();
+        let announced = members.filter(|it| !it.zone.is_empty());
+        let zones: BTreeMap<NodeId, String> = announced.map(|it| (it.id, it.zone)).collect();
+        let unset = NodeSettings::default().zone;
+        if zones.values().all(|zone| *zone == unset) {
+            return Vec::new();
+        }
+        let shards = self.shards().await.into_iter();
+        zones_with_quorum(&zones, &Vec::from_iter(shards.map(|it| it.voters)))
     }
 
     fn state_of(&self, node: NodeId) -> (MemberState, Option<String>) {

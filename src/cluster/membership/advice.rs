@@ -1,6 +1,9 @@
 //! Advice on the shape of a healthy cluster, which `GET /v1/cluster` gives with the members.
 
+use std::collections::BTreeMap;
+
 use phalanx_base::settings::values::roles::Role;
+use phalanx_net::NodeId;
 use phalanx_net::status::{ClusterView, MemberRole, MemberState, MemberView};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,7 +29,7 @@ impl ClusterStatus {
 /// Says so if some members can lead nothing. Up to the replication factor, they are needed all the same.
 ///
 /// A member that is down does not count, because the one that joins may be its replacement.
-fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Option<String> {
+pub fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Option<String> {
     // Until a joining node has announced its roles, it is listed with all of them. A replica proves `command`.
     let is_expected = |m: &MemberView| m.role == MemberRole::Joining && m.leads + m.follows == 0;
     let is_up = |m: &MemberView| matches!(m.state, MemberState::This | MemberState::Connected);
@@ -58,6 +61,30 @@ fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Option<St
          shards\" in docs/backup.md",
         members - shards
     ))
+}
+
+/// Names each zone whose loss takes several voters of a shard, and leaves it no majority. `voters` is by shard.
+pub(crate) fn zones_with_quorum(
+    zones: &BTreeMap<NodeId, String>,
+    voters: &[Vec<NodeId>],
+) -> Vec<String> {
+    let mut stopped: BTreeMap<&str, usize> = BTreeMap::new();
+    for voters in voters {
+        let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
+        for zone in voters.iter().filter_map(|voter| zones.get(voter)) {
+            *votes.entry(zone).or_default() += 1;
+        }
+        for (zone, count) in votes {
+            if count > 1 && 2 * count >= voters.len() {
+                *stopped.entry(zone).or_default() += 1;
+            }
+        }
+    }
+    let all = voters.len();
+    let advice = |(zone, shards): (&str, usize)| {
+        format!("zone `{zone}` holds a quorum: without it, {shards} of {all} shards stop")
+    };
+    stopped.into_iter().map(advice).collect()
 }
 
 #[cfg(test)]
@@ -96,6 +123,17 @@ mod tests {
         let idle = advice(1, 5, 3).unwrap();
         let words = "at least 4 will lead nothing, and 2 will hold no replica";
         assert!(idle.contains(words), "{idle}");
+    }
+
+    #[test]
+    fn a_zone_is_named_if_the_other_voters_are_no_majority() {
+        let named = |zones: &str| {
+            let zones: BTreeMap<NodeId, String> =
+                (1..).zip(zones.chars().map(String::from)).collect();
+            zones_with_quorum(&zones, &[zones.keys().copied().collect()]).len()
+        };
+        assert_eq!(["a", "abc", "aabbc"].map(named), [0; 3]);
+        assert_eq!(["aaa", "aab", "aabc", "aabb"].map(named), [1, 1, 1, 2]);
     }
 
     #[test]

@@ -98,8 +98,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 
 /// Answers with the members.
 async fn members(State(app): AppState, _: NoQuery) -> Answered {
-    let view = app.manager.cluster().await;
-    rendered(&ClusterStatus::new(view, app.manager.replication_factor()))
+    let (view, of_zones) = tokio::join!(app.manager.cluster(), app.manager.zone_advice());
+    let mut status = ClusterStatus::new(view, app.manager.replication_factor());
+    status.advice.extend(of_zones);
+    rendered(&status)
 }
 
 /// Answers with the shards.
