@@ -97,7 +97,7 @@ pub(super) async fn gather<T: DeserializeOwned>(
     answers.into_iter().collect()
 }
 
-fn left(deadline: Instant) -> Duration {
+pub(super) fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 

@@ -20,6 +20,7 @@
 mod awaiting;
 mod client;
 mod completion;
+mod leftovers;
 mod listing;
 mod metrics;
 pub mod protocol;
@@ -33,6 +34,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::client::{progress, purge_now, status};
+pub use self::leftovers::{LeftoverSearch, Leftovers};
 pub use self::metrics::NodeGauges;
 pub use self::request::PurgeRequest;
 pub use self::service::{ErasureDeps, PurgeMemory, UnusedViews, start};

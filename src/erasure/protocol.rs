@@ -8,6 +8,7 @@ use phalanx_cluster::routing::calls::{Bincode, Reply, ServiceCall};
 use serde::{Deserialize, Serialize};
 
 use super::Obstacle;
+use super::leftovers::pages::{ClaimPage, HeldClaim, LogSummary};
 
 /// Shards that are asked at the same time.
 pub(super) const CONCURRENT_SHARDS: usize = 16;
@@ -33,6 +34,11 @@ pub enum Call {
         age: Duration,
         reply: Reply<Option<u64>>,
     },
+    // The search for leftovers. A leader of release 0.3.0 fails to decode these calls.
+    Summarize(LogSummary, Reply<LogSummary>),
+    Claims(Option<StreamName>, Reply<ClaimPage>),
+    OfErased(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
+    StillHeld(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
 }
 
 impl ServiceCall for Call {
@@ -121,6 +127,11 @@ mod tests {
         pinned(&check, b"\x02\x07\x02\x00");
         pinned(&Call::Progress(timeout, Reply::default()), b"\x03\x02\x00");
         pinned(&schedules, b"\x04\x01\x03a\0b\x02\x00");
+        let summarize = Call::Summarize(LogSummary::default(), Reply::default());
+        pinned(&summarize, b"\x05\0\0\0\0\0");
+        pinned(&Call::Claims(None, Reply::default()), b"\x06\0");
+        pinned(&Call::OfErased(Vec::new(), Reply::default()), b"\x07\0");
+        pinned(&Call::StillHeld(Vec::new(), Reply::default()), b"\x08\0");
         let question = Question {
             position: 7,
             backup_url: Some("u".to_owned()),

@@ -28,6 +28,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 
 use super::awaiting::{Awaiting, has_effects};
+use super::leftovers::pages::Pages;
 use super::protocol::{Call, Located, Question, ShardProgress};
 use super::request::{self, RequestCommand};
 use super::schedules::{self, SCAN_LIFETIME, Scan};
@@ -151,6 +152,8 @@ impl Service {
     async fn answer(&self, leadership: &Leadership, call: Call) -> Result<Bytes, Failure> {
         let shard = leadership.shard();
         leadership.barrier().await?;
+        let journal = &self.journal;
+        let pages = Pages { journal, shard };
         match call {
             Call::Request(reply) => reply.with(self.request(shard).await?),
             Call::Locate(stream, reply) => reply.with(self.locate(shard, stream).await?),
@@ -168,6 +171,10 @@ impl Service {
                 let purged = schedules::purge_format_2(self, leadership, &targets, age);
                 reply.with(Box::pin(purged).await?)
             }
+            Call::Summarize(log, reply) => reply.with(pages.summarize(log).await?),
+            Call::Claims(after, reply) => reply.with(pages.claims(after).await?),
+            Call::OfErased(held, reply) => reply.with(pages.of_erased(held).await?),
+            Call::StillHeld(held, reply) => reply.with(pages.still_held(held).await?),
         }
     }
 

@@ -236,6 +236,13 @@ impl TypeRegistry {
         }
     }
 
+    /// Whether the type is a module's, and has an `erase` function.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn declares_erasure(&self, aggregate_type: &str) -> bool {
+        (self.erased(aggregate_type)).is_some_and(|known| known.rules.declares_erasure())
+    }
+
     /// The text of an error of this type's code, as the node's log may have it.
     #[doc(hidden)]
     #[must_use]

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::api::aggregate::{Aggregate, Context};
+use crate::api::names::StreamName;
 
 /// The id of the claim of a value. A hash fits any value into an id, and keeps it out of logs.
 pub(crate) fn id(namespace: &str, value: &str) -> String {
@@ -24,6 +25,16 @@ pub struct Claim;
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ClaimState {
     owner: Option<String>,
+}
+
+impl ClaimState {
+    /// The aggregate that holds the value.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn owner(&self) -> Option<StreamName> {
+        let (aggregate_type, id) = self.owner.as_ref()?.split_once('/')?;
+        StreamName::new(aggregate_type, id).ok()
+    }
 }
 
 /// The commands of a claim.

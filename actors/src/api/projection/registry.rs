@@ -159,6 +159,16 @@ impl ProjectionDefinition {
         }
     }
 
+    /// Whether it has rows of this type that only a purge removes after an erasure.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ignores_erasures_of(&self, aggregate_type: &str) -> bool {
+        let handler = self.handlers.get(aggregate_type);
+        !self.is_scoped()
+            && !self.on_erased.contains_key(aggregate_type)
+            && handler.is_some_and(|it| it.erasure(aggregate_type).is_none())
+    }
+
     /// What deletes an aggregate's rows from a scoped view that has not reached its erasure.
     #[doc(hidden)]
     #[must_use]

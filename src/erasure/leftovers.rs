@@ -1,0 +1,139 @@
+//! Finds what erasures have left undone: aggregates that refused theirs, and claims of erased aggregates.
+//!
+//! No index lists either, so leaders read their logs and claims page by page. The node that asks keeps the progress:
+//! it has each log read once, and a search that outlasts one request goes on with the next.
+
+pub(crate) mod pages;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::request::Failure;
+use phalanx_cluster::routing::Router;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use self::pages::{HeldClaim, LogSummary, MAX_NAMED};
+use super::client::left;
+use super::protocol::Call;
+
+/// A search that was left for longer begins again, because what it has passed may have changed.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+/// The result of a search. A set of aggregates may lack some, but is empty only if there are none.
+#[derive(Debug, Default)]
+pub struct Leftovers {
+    /// Aggregates that refused an erasure by an effect, and still exist.
+    pub refused: BTreeSet<StreamName>,
+    /// Erased aggregates that hold a claim, and have no effect left that could release it.
+    pub claim_holders: BTreeSet<StreamName>,
+    /// The types of which an aggregate has been erased.
+    pub erased_types: BTreeSet<String>,
+}
+
+/// One node's search for [`Leftovers`].
+#[derive(Debug, Default)]
+pub struct LeftoverSearch(Mutex<Progress>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    logs: BTreeMap<ShardId, LogSummary>,
+    paused: Option<(Instant, Pass)>,
+}
+
+/// A walk through all logs, and then all claims.
+#[derive(Debug, Default)]
+struct Pass {
+    log_shard: ShardId,
+    claim_shard: ShardId,
+    after_claim: Option<StreamName>,
+    found: Leftovers,
+}
+
+impl LeftoverSearch {
+    /// Searches for half of `within`, and leaves the rest to its last call. `None` if it has not reached the end.
+    ///
+    /// # Errors
+    /// When a shard has no leader, or one of release 0.3.0 or earlier.
+    pub async fn resume(
+        &self,
+        router: &Router,
+        within: Duration,
+    ) -> Result<Option<Leftovers>, Failure> {
+        let (pause_at, deadline) = (Instant::now() + within / 2, Instant::now() + within);
+        let Ok(mut progress) = timeout_at(pause_at, self.0.lock()).await else {
+            return Ok(None);
+        };
+        let mut pass = match progress.paused.take() {
+            Some((since, pass)) if since.elapsed() < MAX_PAUSE => pass,
+            _ => Pass::default(),
+        };
+        loop {
+            if pass.log_shard < router.shards() {
+                let log = progress.logs.entry(pass.log_shard).or_default();
+                pass.read_log(router, log, deadline).await?;
+            } else if pass.claim_shard < router.shards() && pass.wants_claims() {
+                pass.read_claims(router, deadline).await?;
+            } else {
+                return Ok(Some(pass.found));
+            }
+            if Instant::now() >= pause_at {
+                progress.paused = Some((Instant::now(), pass));
+                return Ok(None);
+            }
+        }
+    }
+}
+
+impl Pass {
+    fn wants_claims(&self) -> bool {
+        !self.found.erased_types.is_empty() && self.found.claim_holders.len() < MAX_NAMED
+    }
+
+    async fn read_log(
+        &mut self,
+        router: &Router,
+        log: &mut LogSummary,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        let call = |reply| Call::Summarize(log.clone(), reply);
+        *log = router.ask(self.log_shard, call, left(deadline)).await?;
+        if log.is_at_end {
+            self.found.refused.extend(log.refused.clone());
+            self.found.erased_types.extend(log.erased_types.clone());
+            self.log_shard += 1;
+        }
+        Ok(())
+    }
+
+    async fn read_claims(&mut self, router: &Router, deadline: Instant) -> Result<(), Failure> {
+        let call = |reply| Call::Claims(self.after_claim.take(), reply);
+        let page = router.ask(self.claim_shard, call, left(deadline)).await?;
+        let mut by_shard: BTreeMap<ShardId, Vec<HeldClaim>> = BTreeMap::new();
+        for held in page.held {
+            if self
+                .found
+                .erased_types
+                .contains(held.owner.aggregate_type())
+            {
+                let shard = held.owner.shard(router.shards());
+                by_shard.entry(shard).or_default().push(held);
+            }
+        }
+        let calls = by_shard.into_iter().map(|(shard, held)| {
+            router.ask(shard, |reply| Call::OfErased(held, reply), left(deadline))
+        });
+        let suspects = try_join_all(calls).await?.concat();
+        // An erasure's release may have arrived since the page was read.
+        let call = |reply| Call::StillHeld(suspects, reply);
+        let held = router.ask(self.claim_shard, call, left(deadline)).await?;
+        self.found
+            .claim_holders
+            .extend(held.into_iter().map(|it| it.owner));
+        self.claim_shard += ShardId::from(page.next.is_none());
+        self.after_claim = page.next;
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! What a shard's leader reads for a search of leftovers. The types travel in bincode: never reorder their fields.
+
+use std::collections::BTreeSet;
+
+use phalanx_actors::Aggregate as _;
+use phalanx_actors::effects::claims::Claim;
+use phalanx_actors::format::effects;
+use phalanx_actors::format::erasure::{self, REFUSED_CODE};
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::fold::{self, Bound};
+use phalanx_actors::replay::ports::{Feed as _, FeedCursor};
+use phalanx_actors::request::Failure;
+use phalanx_cluster::effects::client::unreadable;
+use phalanx_journal::Journal;
+use serde::{Deserialize, Serialize};
+
+use crate::awaiting::has_effects;
+
+/// The most refusals that are remembered of a shard, and the number of claim holders at which a search ends.
+pub(super) const MAX_NAMED: usize = 20;
+const PAGE_BYTES: usize = 4 << 20;
+const PAGE_CLAIMS: usize = 256;
+
+/// What a shard's log says of erasures, up to a position.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogSummary {
+    position: u64,
+    pub(super) is_at_end: bool,
+    pub(super) refused: BTreeSet<StreamName>,
+    /// Whether `refused` had no room for some.
+    has_more: bool,
+    pub(super) erased_types: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldClaim {
+    claim: StreamName,
+    pub(super) owner: StreamName,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimPage {
+    pub(super) held: Vec<HeldClaim>,
+    /// The claim behind which the next page begins.
+    pub(super) next: Option<StreamName>,
+}
+
+/// Reads one shard.
+pub(crate) struct Pages<'a> {
+    pub(crate) journal: &'a Journal,
+    pub(crate) shard: ShardId,
+}
+
+impl Pages<'_> {
+    /// Adds the next page of the log to a summary.
+    pub(crate) async fn summarize(&self, mut log: LogSummary) -> Result<LogSummary, Failure> {
+        let end = self.journal.committed_position(self.shard);
+        let mut cursor = FeedCursor::after(self.shard, log.position);
+        let records = self.journal.fetch_committed(&mut cursor, PAGE_BYTES).await;
+        for record in records.map_err(unreadable)? {
+            if erasure::is_erased(&record) {
+                log.refused.remove(&record.stream);
+                log.erased_types
+                    .insert(record.stream.aggregate_type().to_owned());
+            } else if let Some(receipt) = effects::section(&record).map_err(unreadable)?.receipt
+                && receipt.refusal.is_some_and(|it| it.code() == REFUSED_CODE)
+                && !self.is_erased(&receipt.target).await?
+            {
+                if log.refused.len() < MAX_NAMED {
+                    log.refused.insert(receipt.target);
+                } else {
+                    log.has_more = true;
+                }
+            }
+        }
+        if log.has_more && log.refused.is_empty() {
+            // Only another reading finds those that had no room.
+            return Ok(LogSummary::default());
+        }
+        log.position = cursor.position();
+        log.is_at_end = log.position >= end;
+        Ok(log)
+    }
+
+    pub(crate) async fn claims(&self, after: Option<StreamName>) -> Result<ClaimPage, Failure> {
+        let shard = self.shard;
+        let listed = self.journal.read_blocking(move |journal| {
+            journal.list_streams(shard, Claim::TYPE, "", after.as_ref(), PAGE_CLAIMS)
+        });
+        let listed = listed.await.map_err(unreadable)?;
+        let next = listed.get(PAGE_CLAIMS - 1).map(|(claim, _)| claim.clone());
+        let mut held = Vec::new();
+        for (claim, _) in listed {
+            if let Some(owner) = self.owner(&claim).await? {
+                held.push(HeldClaim { claim, owner });
+            }
+        }
+        Ok(ClaimPage { held, next })
+    }
+
+    /// Those whose owners, which lie in this shard, are erased and have no pending effects.
+    pub(crate) async fn of_erased(&self, all: Vec<HeldClaim>) -> Result<Vec<HeldClaim>, Failure> {
+        let mut kept = Vec::new();
+        for held in all {
+            // By the index, which shows an erasure together with its effects.
+            let (shard, owner) = (self.shard, held.owner.clone());
+            let erasure = self.journal.read(move |it| it.erasure(shard, &owner)).await;
+            if erasure.map_err(unreadable)?.is_some()
+                && !has_effects(self.journal, shard, &held.owner).await?
+            {
+                kept.push(held);
+            }
+        }
+        Ok(kept)
+    }
+
+    pub(crate) async fn still_held(&self, all: Vec<HeldClaim>) -> Result<Vec<HeldClaim>, Failure> {
+        let mut kept = Vec::new();
+        for held in all {
+            if self.owner(&held.claim).await?.as_ref() == Some(&held.owner) {
+                kept.push(held);
+            }
+        }
+        Ok(kept)
+    }
+
+    async fn owner(&self, claim: &StreamName) -> Result<Option<StreamName>, Failure> {
+        let loading = fold::load::<Claim>(self.journal, self.shard, claim, Bound::NEWEST);
+        let (folded, _) = Box::pin(loading).await.map_err(unreadable)?;
+        Ok(folded.state.owner())
+    }
+
+    async fn is_erased(&self, stream: &StreamName) -> Result<bool, Failure> {
+        let (shard, stream) = (self.shard, stream.clone());
+        let is_erased = self.journal.read(move |it| it.is_erased(shard, &stream));
+        is_erased.await.map_err(unreadable)
+    }
+}
