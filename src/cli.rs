@@ -5,8 +5,8 @@
 //! further command is one variant of `Command`, one module and one arm in [`run`].
 //!
 //! Exit codes: 0 done, 1 failed, 2 wrong arguments or settings; `entity` has 3 as well, for what there
-//! is not, and `erase` and `purge` for what is not purged yet. Invariant: results go to standard
-//! output and messages to standard error; a reader that went away is no error.
+//! is not, `erase` and `purge` for what is not purged yet, and `doctor` for findings. Invariant: results go to
+//! standard output and messages to standard error; a reader that went away is no error.
 
 mod backup;
 #[doc(hidden)]
@@ -89,6 +89,8 @@ enum Command {
     Demo(cluster::demo::Arguments),
     /// Validate the settings, and print each key with its value and source
     CheckConfig(check_config::Arguments),
+    /// Ask a running cluster whether it is fit for production
+    Doctor(cluster::doctor::Arguments),
     /// Check that this build replays a data directory's events to the recorded states
     Verify(verify::Arguments),
     /// Make a stopped survivor the only voter, after a permanent loss of quorum
@@ -162,13 +164,16 @@ where
         Command::New(arguments) => arguments.run(),
         Command::Serve(arguments) => arguments.run(|file| {
             let settings = file.loaded.settings.clone();
-            serve(node().settings_file(file), settings)
+            let mut node = node();
+            node.settings_warnings = check_config::warnings(&file.loaded);
+            serve(node.settings_file(file), settings)
         }),
         Command::Dev(arguments) => arguments.run(node()),
         Command::Deploy(arguments) => arguments.run(),
         Command::Modules(arguments) => arguments.run(),
         Command::Demo(arguments) => arguments.run(node()),
         Command::CheckConfig(arguments) => arguments.run(node()),
+        Command::Doctor(arguments) => arguments.run(),
         Command::Verify(arguments) => arguments.run(node()),
         Command::Recover(arguments) => arguments.run(),
         Command::Cluster(arguments) => arguments.run(),

@@ -55,17 +55,21 @@ impl Arguments {
     }
 }
 
+/// What is dubious about valid settings.
+pub(super) fn warnings(loaded: &LoadedSettings) -> Vec<String> {
+    let mut warnings = loaded.warnings().to_vec();
+    for warning in StoreAddress::warnings(&loaded.settings.projections.store.0) {
+        warnings.push(format!("projections.store: {warning}"));
+    }
+    warnings.extend(OtelVariables::read(&loaded.settings.tracing).warnings);
+    warnings
+}
+
 /// What `serve` would take, and besides what the other members would refuse of it.
 fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, SettingsError> {
     let loaded = settings::load(file)?;
     let node = node.extra_settings(loaded.extra.clone()).with_samples();
-    for warning in loaded.warnings() {
-        settings::warn(warning);
-    }
-    for warning in StoreAddress::warnings(&loaded.settings.projections.store.0) {
-        settings::warn(&format!("projections.store: {warning}"));
-    }
-    for warning in OtelVariables::read(&loaded.settings.tracing).warnings {
+    for warning in warnings(&loaded) {
         settings::warn(&warning);
     }
     if let Ok(Some(authenticator)) = Authenticator::load(&loaded.settings.auth) {

@@ -5,6 +5,7 @@
 //! both verbatim.
 
 pub(super) mod demo;
+pub(super) mod doctor;
 mod leaders;
 mod local;
 mod members;

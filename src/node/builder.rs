@@ -59,6 +59,8 @@ pub struct NodeBuilder {
     pub(crate) application: Application,
     pub(crate) extra: ExtraSettings,
     settings_file: Option<Box<SettingsFile>>,
+    /// What `check-config` says of the settings, for the doctor.
+    pub(crate) settings_warnings: Vec<String>,
 }
 
 impl NodeBuilder {

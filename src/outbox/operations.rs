@@ -51,6 +51,19 @@ pub struct Subscription {
     unavailable_shards: Vec<ShardId>,
 }
 
+impl Subscription {
+    pub fn is_paused(&self) -> bool {
+        self.paused_reason.is_some()
+    }
+
+    /// Their number; `None` if a shard did not answer.
+    pub fn dead_letters(&self) -> Option<u64> {
+        self.unavailable_shards
+            .is_empty()
+            .then_some(self.status.parked)
+    }
+}
+
 /// What a pull asks for.
 #[derive(Debug, Clone, Copy)]
 pub struct Pull {

@@ -1,4 +1,4 @@
-// Erases an account on one node, and follows its purge. The argument is the node's URL.
+// Erases an account on one node, follows its purge, and asks the doctor. The argument is the node's URL.
 
 import assert from "node:assert/strict";
 
@@ -40,4 +40,14 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
     await see("aggregate-erased", card("State"));
     assert.equal(await page.getByText("Owner of bob").count(), 0);
   });
+
+  await ask("POST", "/v1/effects/pause");
+  await open("doctor");
+  await see("no-backup", card("Findings"));
+  await see("phalanx effects resume", card("Findings"));
+  await look("doctor");
+  await ask("POST", "/v1/effects/resume");
+  await press("Check again");
+  await page.getByText("effects-paused").waitFor({ state: "detached" });
+  await see("no-backup", card("Findings"));
 });

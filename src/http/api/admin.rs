@@ -3,6 +3,7 @@
 pub(crate) mod activity;
 pub(crate) mod backup;
 pub(crate) mod cluster;
+pub(crate) mod doctor;
 pub(crate) mod health;
 pub(crate) mod module_logs;
 pub(crate) mod modules;

@@ -30,6 +30,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::access::audit::Auditor;
 use super::access::tickets::Tickets;
+use super::admin::doctor::Doctor;
 use super::aggregates::after_write::AfterWrite;
 use super::aggregates::types;
 use super::inbox::Inboxes;
@@ -101,6 +102,8 @@ pub struct App {
     pub(crate) queries: Option<Queries>,
     /// `None` in a server that no node has started.
     pub outbox: Option<Arc<Outbox>>,
+    /// `None` in a server that no node has started.
+    pub doctor: Option<Doctor>,
     pub inboxes: Inboxes,
     pub(crate) max_wait: Duration,
     pub(crate) node_id: u64,
@@ -158,6 +161,7 @@ impl App {
             modules: None,
             queries: app.queries,
             outbox: None,
+            doctor: None,
             inboxes: Inboxes::default(),
             max_wait: app.max_wait,
             prometheus: app.metrics,
@@ -189,7 +193,7 @@ impl App {
     }
 
     /// The number of the current revision of the modules, with all types and views.
-    fn current(&self) -> (u64, Arc<TypeRegistry>, Vec<Arc<ProjectionDefinition>>) {
+    pub(crate) fn current(&self) -> (u64, Arc<TypeRegistry>, Vec<Arc<ProjectionDefinition>>) {
         let Some(revision) = self.router.revisions().current() else {
             return (0, self.router.current_types(), self.definitions.clone());
         };

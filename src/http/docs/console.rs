@@ -62,6 +62,7 @@ const FILES: &[(&str, &str)] = embed![
     "views/backup.js",
     "views/command.js",
     "views/dead-letters.js",
+    "views/doctor.js",
     "views/erasure.js",
     "views/events.js",
     "views/modules.js",

@@ -7,7 +7,7 @@ use phalanx_cluster::protocol::{QueryRequest, QueryResponse};
 use phalanx_cluster::remote::queries::{self, Queries, QueryHandler};
 
 use super::service::Site;
-use crate::api::admin::activity;
+use crate::api::admin::{activity, doctor};
 use crate::api::query_proxy::{
     CLIENT_IS_ANSWERED_WITH, MAX_ANSWER, PLACE_NAME, picked, request_of,
 };
@@ -34,6 +34,9 @@ impl QueryHandler for SiteQueryHandler {
         let site = self.0.clone();
         Box::pin(async move {
             if let Some(answer) = activity::answer_member(&site.app, &question.target) {
+                return Ok(answer);
+            }
+            if let Some(answer) = doctor::answer_member(&site.app, &question.target).await {
                 return Ok(answer);
             }
             if let Some(answer) = site.app.tickets.answer_member(&question.target) {

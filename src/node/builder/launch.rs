@@ -21,7 +21,7 @@ use phalanx_base::settings::{ExtraSettings, Settings};
 use phalanx_base::telemetry::metrics;
 use phalanx_base::timeline::Timeline;
 use phalanx_erasure::ErasureDeps;
-use phalanx_http::{Callers, HttpApp, HttpLimits, Inboxes};
+use phalanx_http::{Callers, Doctor, HttpApp, HttpLimits, Inboxes};
 use phalanx_journal::{Identity, Journal, JournalOptions, OpenError, Storage};
 use phalanx_modules::{EngineOptions, Modules, ModulesDeps, ViewRunner};
 use phalanx_net::handshake::PROTOCOL_MAX;
@@ -67,6 +67,7 @@ impl NodeBuilder {
             application,
             extra,
             engines,
+            settings_warnings,
             ..
         } = self.checked()?;
         extra.validate()?;
@@ -116,6 +117,7 @@ impl NodeBuilder {
             let types = model.current_types();
             Catalog::new(&types, &views, &declared_inboxes, routes.clone())
         };
+        let doctor = Doctor::new(&settings, settings_warnings, catalog.clone());
         launch.keep(access.start(&mut app.callers, catalog));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);
@@ -124,6 +126,7 @@ impl NodeBuilder {
         app.views = read_side.handle().clone();
         app.describes_views = read_side::describes_views(&settings);
         app.modules = Some(modules);
+        app.doctor = Some(doctor);
         app.inboxes = inboxes;
         app.pools = Pools::new(&settings);
         // It registers the counters of fresh reads.

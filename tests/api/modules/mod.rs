@@ -7,6 +7,7 @@ mod backup;
 mod bills;
 mod commands;
 mod deployments;
+mod doctor;
 mod effects;
 mod engines;
 mod erasure;

@@ -24,6 +24,7 @@ pub mod cases;
 pub mod client;
 pub mod cluster;
 pub mod conda;
+pub mod doctor;
 pub mod engines;
 pub mod erasure;
 pub mod fault;

@@ -93,13 +93,14 @@ fn a_misspelt_variable_is_refused_while_its_protection_is_off() {
 
 #[test]
 fn new_projects_and_production_examples_enforce_justified_reads() {
-    let manual = include_str!("../../../docs/security.md");
+    let manual = include_str!("../../../docs/production.md");
     let (_, production) = manual.split_once("```toml\n").unwrap();
     let (production, _) = production.split_once("```").unwrap();
     let template = include_str!("../../../src/cli/new/template/node.toml.in");
     for text in [production, template] {
         let loaded = load(text, &[]).unwrap();
         assert_eq!(loaded.settings.http.after_write_window_s, 60);
+        assert!(!loaded.settings.http.allowed_hosts.is_empty());
     }
     let kubernetes = include_str!("../../../config/kubernetes/phalanx.yaml");
     assert!(kubernetes.contains("\n    after_write_window_s = 60\n"));

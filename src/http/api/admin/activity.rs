@@ -9,6 +9,7 @@ use phalanx_cluster::protocol::QueryResponse;
 use phalanx_cluster::remote::queries::{Query, QueryTarget};
 use phalanx_net::NodeId;
 use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -74,7 +75,7 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
     others.retain(|node| *node != app.node_id);
     let mut asked = Vec::new();
     for node in &others {
-        asked.push(ask(&app, *node));
+        asked.push(ask(&app, *node, MEMBER_PATH, MEMBER_TIMEOUT));
     }
     let answers = join_all(asked).await;
     let mut cluster = ClusterActivity::default();
@@ -89,15 +90,21 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
     rendered(&cluster)
 }
 
-async fn ask(app: &App, node: NodeId) -> Option<NodeActivity> {
+/// What another member says at a path for members; `None` if it is away, or does not know the path.
+pub(super) async fn ask<T: DeserializeOwned>(
+    app: &App,
+    node: NodeId,
+    path: &str,
+    within: Duration,
+) -> Option<T> {
     let since = Instant::now();
     let query = Query {
         posts: false,
-        target: MEMBER_PATH.to_owned(),
+        target: path.to_owned(),
         headers: Vec::new(),
         is_large: false,
         since,
-        deadline: since + MEMBER_TIMEOUT,
+        deadline: since + within,
     };
     let asked = app.queries.as_ref()?.ask(&query, QueryTarget::Only(node));
     let (_, answer) = Box::pin(asked).await.ok()?;

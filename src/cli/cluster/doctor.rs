@@ -1,0 +1,91 @@
+//! `phalanx doctor`: prints the findings of `GET /v1/doctor`.
+
+use std::io::{self, Write as _};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use phalanx_http::{DoctorReport, Finding};
+use serde_json::json;
+
+use crate::cli::client::{self, NodeUrl};
+use crate::cli::{output, refusal};
+
+/// Longer than a node waits for the other members.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const EXIT_FINDINGS: u8 = 3;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 no findings, 1 failed or refused, 2 wrong arguments, 3 findings."
+)]
+pub(crate) struct Arguments {
+    /// Print the findings as JSON
+    #[arg(long)]
+    json: bool,
+    /// Leave out the findings with this code; may be repeated
+    #[arg(long, value_name = "CODE", value_delimiter = ',')]
+    ignore: Vec<String>,
+    #[command(flatten)]
+    node: NodeUrl,
+}
+
+impl Arguments {
+    pub(crate) fn run(self) -> ExitCode {
+        let mut report = loop {
+            match self.ask() {
+                Ok(report) if report.searching => {
+                    writeln!(io::stderr(), "phalanx: still searching the logs and claims").ok();
+                }
+                Ok(report) => break report,
+                Err(code) => return code,
+            }
+        };
+        let all = report.findings.len();
+        report.findings.retain(|it| !self.ignore.contains(&it.code));
+        let text = if self.json {
+            format!("{:#}\n", json!(report))
+        } else {
+            render(&report.findings, all - report.findings.len())
+        };
+        let written = output::result(text.as_bytes());
+        if report.findings.is_empty() {
+            written
+        } else {
+            ExitCode::from(EXIT_FINDINGS)
+        }
+    }
+
+    fn ask(&self) -> Result<DoctorReport, ExitCode> {
+        let url = &self.node.url;
+        let body = client::get(url, "/v1/doctor", REQUEST_TIMEOUT)
+            .map_err(|error| refusal::show(&error, refusal::Asked::Node(url), self.json))?;
+        serde_json::from_slice(&body).map_err(|error| {
+            output::failed(&format_args!("failed to read the answer of {url}: {error}"))
+        })
+    }
+}
+
+fn render(findings: &[Finding], ignored: usize) -> String {
+    let mut text = String::new();
+    for finding in findings {
+        let nodes: Vec<String> = finding.nodes.iter().map(u64::to_string).collect();
+        let place = match nodes.as_slice() {
+            [] => String::new(),
+            [node] => format!(" (node {node})"),
+            nodes => format!(" (nodes {})", nodes.join(", ")),
+        };
+        let [code, detail, remedy] =
+            [&finding.code, &finding.detail, &finding.remedy].map(|it| output::printable(it));
+        text += &format!("{code}{place}: {detail}\n  {remedy}\n\n");
+    }
+    text += &match findings.len() {
+        0 => "no findings".to_owned(),
+        1 => "1 finding".to_owned(),
+        count => format!("{count} findings"),
+    };
+    if ignored > 0 {
+        text += &format!(", {ignored} ignored");
+    }
+    text + "\n"
+}

@@ -1,0 +1,205 @@
+//! `GET /v1/doctor`: whether the cluster is fit for production.
+//!
+//! Each member examines itself, and the leaders answer for the data, so it does not matter which node is asked.
+//! Invariant: a check that cannot run is a finding.
+
+mod finding;
+mod member;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use axum::extract::State;
+use futures_util::future::join_all;
+use phalanx_actors::names::StreamName;
+use phalanx_cluster::effects::client::EffectsClient;
+use phalanx_cluster::membership::advice::too_few_shards;
+use phalanx_erasure::Leftovers;
+use phalanx_net::NodeId;
+use tokio::time::timeout;
+
+use self::finding::unchecked;
+pub use self::finding::{DoctorReport, Finding};
+pub use self::member::Doctor;
+pub(crate) use self::member::answer_member;
+use self::member::{Digest, MemberReport};
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AppState, NoQuery};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::Tag;
+use crate::routes::{NodeRole, Permission};
+
+/// The longest time for a request. The command line and the console wait longer.
+const MAX_DURATION: Duration = Duration::from_secs(10);
+/// The most aggregates that a finding names.
+const MAX_NAMED: usize = 20;
+
+type Members = BTreeMap<NodeId, MemberReport>;
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::get("/v1/doctor", answer)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "readDoctor",
+                Tag::OPERATION,
+                "Check whether the cluster is fit for production",
+            )
+            .reply::<DoctorReport>(200, "The findings, each with its remedy.")
+            .problems(&[400, 404]),
+    ]
+}
+
+async fn answer(State(app): AppState, _: NoQuery) -> Answered {
+    let missing = || Problem::new(Code::NotFound, "this server is not part of a node");
+    let doctor = app.doctor.as_ref().ok_or_else(missing)?;
+    let within = time_limit(&app);
+    let ((members, mut findings), search, effects, subscriptions, shape) = tokio::join!(
+        Box::pin(ask_members(&app)),
+        Box::pin(doctor.leftovers.resume(&app.router, within)),
+        Box::pin(of_effects(&app)),
+        timeout(within, Box::pin(of_subscriptions(&app))),
+        timeout(within, Box::pin(of_shape(&app))),
+    );
+    findings.extend(effects);
+    for (what, found) in [("the subscriptions", subscriptions), ("the zones", shape)] {
+        findings.extend(found.unwrap_or_else(|_| vec![unchecked(what, "the time was up")]));
+    }
+    match &search {
+        Ok(Some(_)) => {}
+        Ok(None) => findings.push(unchecked("the erasures", "the search is not at its end")),
+        Err(failure) => findings.push(unchecked("the erasures", failure)),
+    }
+    let searching = matches!(search, Ok(None));
+    let leftovers = search.ok().flatten().unwrap_or_default();
+    findings.extend(of_erasures(&app, &members, &leftovers));
+    if let Some(groups) = differences(&members, |it| Some(it.auth)) {
+        let detail = format!("`[auth]` differs between the nodes {groups}");
+        findings.push(finding::AUTH_DIFFERS.found(detail));
+    }
+    if let Some(groups) = differences(&members, |it| it.policy) {
+        let detail = format!("the policy differs between the nodes {groups}");
+        findings.push(finding::POLICY_DIFFERS.found(detail));
+    }
+    let findings = Finding::merged(findings);
+    rendered(&DoctorReport {
+        findings,
+        searching,
+    })
+}
+
+fn time_limit(app: &App) -> Duration {
+    app.limits.answer_within().min(MAX_DURATION)
+}
+
+/// The reports of the members that answer, and the findings of all.
+async fn ask_members(app: &App) -> (Members, Vec<Finding>) {
+    let mut nodes = BTreeSet::from_iter(app.manager.member_ids());
+    nodes.insert(app.node_id);
+    let reports = join_all(nodes.iter().map(|node| member::ask(app, *node))).await;
+    let (mut members, mut findings) = (Members::new(), Vec::new());
+    for (node, report) in nodes.into_iter().zip(reports) {
+        if let Some(mut report) = report {
+            findings.extend(report.findings.drain(..).map(|it| it.at(node)));
+            members.insert(node, report);
+        } else {
+            let why = "it does not answer, or runs release 0.3.0 or earlier";
+            findings.push(unchecked("a member", why).at(node));
+        }
+    }
+    (members, findings)
+}
+
+/// The groups of members that agree, as `[1, 2] and [3]`, if there are several.
+fn differences(members: &Members, digest: fn(&MemberReport) -> Option<Digest>) -> Option<String> {
+    let mut groups: BTreeMap<Digest, Vec<NodeId>> = BTreeMap::new();
+    for (node, report) in members {
+        if let Some(digest) = digest(report) {
+            groups.entry(digest).or_default().push(*node);
+        }
+    }
+    let mut groups: Vec<String> = groups.values().map(|it| format!("{it:?}")).collect();
+    groups.sort();
+    (groups.len() > 1).then(|| groups.join(" and "))
+}
+
+fn of_erasures(app: &App, members: &Members, leftovers: &Leftovers) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if let Some(names) = named(&leftovers.refused) {
+        let detail = format!("aggregates have refused their erasure, among them {names}");
+        findings.push(finding::ERASURE_REFUSED.found(detail));
+    }
+    if let Some(names) = named(&leftovers.claim_holders) {
+        let detail = format!("erased aggregates hold unique values, among them {names}");
+        findings.push(finding::CLAIM_OF_ERASED.found(detail));
+    }
+    let types = app.router.current_types();
+    for (view, kind) in members.values().flat_map(|it| &it.ignored_erasures) {
+        if types.declares_erasure(kind) || leftovers.erased_types.contains(kind) {
+            let detail =
+                format!("the view `{view}` keeps the rows of an erased `{kind}` until the purge");
+            findings.push(finding::VIEW_KEEPS_ERASED_ROWS.found(detail));
+        }
+    }
+    findings
+}
+
+fn named(aggregates: &BTreeSet<StreamName>) -> Option<String> {
+    let first = aggregates.iter().take(MAX_NAMED);
+    let names: Vec<String> = first.map(|it| format!("`{it}`")).collect();
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+async fn of_effects(app: &App) -> Vec<Finding> {
+    let (router, within) = (&app.router, time_limit(app));
+    let counts = match (EffectsClient { router, within }).counts().await {
+        Ok(counts) => counts,
+        Err(failure) => return vec![unchecked("the effects", failure)],
+    };
+    let mut findings = Vec::new();
+    if counts.paused {
+        findings.push(finding::EFFECTS_PAUSED.found("no saga, timer or schedule advances"));
+    }
+    if counts.parked > 0 {
+        findings.push(finding::EFFECTS_PARKED.found(format!("parked effects: {}", counts.parked)));
+    }
+    findings
+}
+
+async fn of_subscriptions(app: &App) -> Vec<Finding> {
+    let Some(outbox) = &app.outbox else {
+        return Vec::new();
+    };
+    let subscriptions = match outbox.operations.list(None).await {
+        Ok(subscriptions) => subscriptions,
+        Err(error) => return vec![unchecked("the subscriptions", error)],
+    };
+    let mut findings = Vec::new();
+    for subscription in subscriptions {
+        let what = format!("the subscription `{}`", subscription.name);
+        if subscription.is_paused() {
+            findings.push(finding::SUBSCRIPTION_PAUSED.found(format!("{what} is paused")));
+        }
+        match subscription.dead_letters() {
+            Some(0) => {}
+            Some(count) => {
+                let detail = format!("dead letters of {what}: {count}");
+                findings.push(finding::SUBSCRIPTION_DEAD_LETTERS.found(detail));
+            }
+            None => findings.push(unchecked(what, "a shard did not answer")),
+        }
+    }
+    findings
+}
+
+/// The advice of `GET /v1/cluster`.
+async fn of_shape(app: &App) -> Vec<Finding> {
+    let (cluster, zones) = tokio::join!(app.manager.cluster(), app.manager.zone_advice());
+    let shards = too_few_shards(&cluster, app.manager.replication_factor());
+    let shards = shards.map(|it| finding::TOO_FEW_SHARDS.found(it));
+    let zones = zones.iter().map(|it| finding::ZONE_HOLDS_QUORUM.found(it));
+    zones.chain(shards).collect()
+}

@@ -1,0 +1,152 @@
+//! The findings of the doctor, with their codes and remedies. Scripts match on the codes: never change one.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use phalanx_net::NodeId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// What keeps a cluster from being fit for production.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DoctorReport {
+    /// Sorted by code. Empty only if every check has run, and found nothing.
+    pub findings: Vec<Finding>,
+    /// Whether a search has run out of time. Ask the same node again within a minute, and it goes on.
+    pub searching: bool,
+}
+
+/// One fault, or one check that could not run.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Finding {
+    /// The stable name of its kind, such as `no-backup`.
+    pub code: String,
+    pub detail: String,
+    pub remedy: String,
+    /// The members that it concerns; empty for the cluster as a whole.
+    pub nodes: Vec<NodeId>,
+}
+
+impl Finding {
+    pub(super) fn at(mut self, node: NodeId) -> Self {
+        self.nodes.push(node);
+        self
+    }
+
+    /// Sorts them, and joins what several members have found.
+    pub(super) fn merged(findings: Vec<Self>) -> Vec<Self> {
+        let mut merged: BTreeMap<(String, String), Self> = BTreeMap::new();
+        for mut finding in findings {
+            let nodes = std::mem::take(&mut finding.nodes);
+            let key = (finding.code.clone(), finding.detail.clone());
+            merged.entry(key).or_insert(finding).nodes.extend(nodes);
+        }
+        merged.into_values().collect()
+    }
+}
+
+/// A code with its remedy.
+pub(super) struct Kind(&'static str, &'static str);
+
+impl Kind {
+    pub(super) fn found(&self, detail: impl Display) -> Finding {
+        Finding {
+            code: self.0.to_owned(),
+            detail: detail.to_string(),
+            remedy: self.1.to_owned(),
+            nodes: Vec::new(),
+        }
+    }
+}
+
+pub(super) fn unchecked(what: impl Display, why: impl Display) -> Finding {
+    UNCHECKED.found(format!("could not check {what}: {why}"))
+}
+
+const UNCHECKED: Kind = Kind(
+    "unchecked",
+    "Ask again once every member and store is up and current. `phalanx cluster status` shows members and \
+     leaders.",
+);
+pub(super) const NO_AUTH: Kind = Kind("no-auth", "Set `auth.policy_file` on every member.");
+pub(super) const NO_HTTPS: Kind = Kind(
+    "no-https",
+    "Set `[http.tls]`, or listen on loopback behind a proxy that has TLS.",
+);
+pub(super) const NO_MEMBER_TLS: Kind = Kind(
+    "no-member-tls",
+    "Set `[transport.tls]` on every member, and restart them together.",
+);
+pub(super) const NO_ALLOWED_HOSTS: Kind = Kind(
+    "no-allowed-hosts",
+    "List the names that clients use in `http.allowed_hosts`, or just `localhost` if they use addresses.",
+);
+pub(super) const AUTH_DIFFERS: Kind = Kind(
+    "auth-differs",
+    "Give every member the same `[auth]`, and restart those that change.",
+);
+pub(super) const POLICY_DIFFERS: Kind =
+    Kind("policy-differs", "Copy one policy file to every member.");
+pub(super) const POLICY_WARNING: Kind = Kind(
+    "policy-warning",
+    "Correct the policy. `phalanx check-config` on that member shows the details.",
+);
+pub(super) const PATTERNS_OVERLAP: Kind = Kind(
+    "patterns-overlap",
+    "Use one form in all roles, or begin each form with a text of its own, as in `u-{subject}` and \
+     `t-{claim:tenant}!*`.",
+);
+pub(super) const SETTINGS_WARNING: Kind = Kind(
+    "settings-warning",
+    "Correct the setting, and restart the member.",
+);
+pub(super) const NO_BACKUP: Kind = Kind("no-backup", "Set the same `backup.url` on every member.");
+pub(super) const BACKUP_FAILING: Kind = Kind(
+    "backup-failing",
+    "`phalanx backup status` shows each shard; see \"Backup\" in docs/runbook.md.",
+);
+pub(super) const VIEW_KEEPS_ERASED_ROWS: Kind = Kind(
+    "view-keeps-erased-rows",
+    "Make the view scoped, or give it `on_erased` (in a module, `onErased`) for that type. Then run `phalanx \
+     purge`.",
+);
+pub(super) const ERASURE_REFUSED: Kind = Kind(
+    "erasure-refused",
+    "`phalanx erase TYPE/ID --dry-run` gives the reason. Remove the cause, and erase it.",
+);
+pub(super) const CLAIM_OF_ERASED: Kind = Kind(
+    "claim-of-erased",
+    "Release claims in the type's `erase`, for later erasures. These values stay taken; accept that with \
+     `--ignore claim-of-erased`.",
+);
+pub(super) const VIEW_STOPPED: Kind = Kind(
+    "view-stopped",
+    "Resume it, or remove the failure that `GET /v1/projections` shows.",
+);
+pub(super) const VIEW_DEAD_LETTERS: Kind = Kind(
+    "view-dead-letters",
+    "Correct the handler, then retry or skip them with `phalanx projections`.",
+);
+pub(super) const SUBSCRIPTION_DEAD_LETTERS: Kind = Kind(
+    "subscription-dead-letters",
+    "Correct the receiver or the mapping, then retry or skip them with `phalanx subscriptions`.",
+);
+pub(super) const SUBSCRIPTION_PAUSED: Kind = Kind(
+    "subscription-paused",
+    "Resume or delete it with `phalanx subscriptions`.",
+);
+pub(super) const EFFECTS_PAUSED: Kind = Kind("effects-paused", "Run `phalanx effects resume`.");
+pub(super) const EFFECTS_PARKED: Kind = Kind(
+    "effects-parked",
+    "Remove the cause, then retry, reject or discard them with `phalanx effects`.",
+);
+pub(super) const ZONE_HOLDS_QUORUM: Kind = Kind(
+    "zone-holds-quorum",
+    "Spread the members evenly over at least three values of `node.zone`, and wait until the replicas have \
+     moved.",
+);
+pub(super) const TOO_FEW_SHARDS: Kind = Kind(
+    "too-few-shards",
+    "Restore into more shards, or remove members.",
+);

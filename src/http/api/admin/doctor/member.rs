@@ -1,0 +1,237 @@
+//! What one member finds in its own settings, policy, backup and views.
+
+use std::fmt;
+
+use http::StatusCode;
+use phalanx_auth::{Catalog, policy};
+use phalanx_base::settings::{AuthSettings, IssuerSettings, Settings};
+use phalanx_cluster::protocol::QueryResponse;
+use phalanx_erasure::LeftoverSearch;
+use phalanx_net::NodeId;
+use phalanx_projection::{Activity, StoreRole};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::finding::{self, Finding, unchecked};
+use super::time_limit;
+use crate::api::admin::activity;
+use crate::api::app::App;
+
+/// What a member asks for. No route has this path, so no client can.
+const MEMBER_PATH: &str = "/members/doctor";
+/// Beyond two of its intervals.
+const MAX_BACKUP_LAG_S: f64 = 60.0;
+
+/// Members compare these. No client gets one.
+pub(super) type Digest = [u8; 32];
+
+/// What a node keeps for its examination.
+pub struct Doctor {
+    settings: Box<Settings>,
+    warnings: Vec<String>,
+    catalog: Box<dyn Fn() -> Catalog + Send + Sync>,
+    pub(super) leftovers: LeftoverSearch,
+}
+
+impl Doctor {
+    /// `warnings` are those about the settings, and `catalog` gives the names that a policy can refer to.
+    pub fn new(
+        settings: &Settings,
+        warnings: Vec<String>,
+        catalog: impl Fn() -> Catalog + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            settings: Box::new(settings.clone()),
+            warnings,
+            catalog: Box::new(catalog),
+            leftovers: LeftoverSearch::default(),
+        }
+    }
+}
+
+impl fmt::Debug for Doctor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Doctor")
+    }
+}
+
+/// It travels between nodes in JSON.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct MemberReport {
+    pub(super) findings: Vec<Finding>,
+    pub(super) auth: Digest,
+    pub(super) policy: Option<Digest>,
+    /// Views, each with a type whose erasures it does not handle.
+    pub(super) ignored_erasures: Vec<(String, String)>,
+}
+
+pub(super) async fn ask(app: &App, node: NodeId) -> Option<MemberReport> {
+    if node == app.node_id {
+        return examine(app).await;
+    }
+    activity::ask(app, node, MEMBER_PATH, time_limit(app)).await
+}
+
+/// Answers another member; `None` if `target` is something else.
+pub(crate) async fn answer_member(app: &App, target: &str) -> Option<QueryResponse> {
+    if target != MEMBER_PATH {
+        return None;
+    }
+    let report = Box::pin(examine(app)).await?;
+    Some(QueryResponse {
+        status: StatusCode::OK.as_u16(),
+        headers: Vec::new(),
+        body: serde_json::to_vec(&report).ok()?.into(),
+    })
+}
+
+async fn examine(app: &App) -> Option<MemberReport> {
+    let doctor = app.doctor.as_ref()?;
+    let mut findings = of_settings(&doctor.settings, app.router.has_peers());
+    for warning in &doctor.warnings {
+        findings.push(finding::SETTINGS_WARNING.found(warning));
+    }
+    let authenticator = app.callers.authenticator.as_ref();
+    let review = authenticator.map(|it| it.review(&(doctor.catalog)()));
+    for warning in review.iter().flat_map(|it| &it.warnings) {
+        findings.push(finding::POLICY_WARNING.found(warning));
+    }
+    for overlap in review.iter().flat_map(|it| &it.overlaps) {
+        findings.push(finding::PATTERNS_OVERLAP.found(overlap));
+    }
+    findings.extend(of_backup(app).await);
+    findings.extend(of_views(app));
+    Some(MemberReport {
+        findings,
+        auth: auth_digest(&doctor.settings.auth),
+        policy: review.map(|it| it.digest),
+        ignored_erasures: ignored_erasures(app),
+    })
+}
+
+fn of_settings(settings: &Settings, has_peers: bool) -> Vec<Finding> {
+    let is_exposed = |address: std::net::SocketAddr| !address.ip().to_canonical().is_loopback();
+    let mut findings = Vec::new();
+    if !settings.auth.is_on() {
+        findings.push(finding::NO_AUTH.found("any client may read, write and operate everything"));
+    }
+    if is_exposed(settings.http.listen) && !settings.http.tls.is_on() {
+        findings.push(finding::NO_HTTPS.found("tokens and data cross the network in plain text"));
+    }
+    if has_peers && is_exposed(settings.cluster.listen) && !settings.transport.tls.is_on() {
+        let detail = "any process that reaches `cluster.listen` can act as a member";
+        findings.push(finding::NO_MEMBER_TLS.found(detail));
+    }
+    if settings.http.allowed_hosts.is_empty() {
+        let detail = "every host name is served, so a web page can reach the node by DNS rebinding";
+        findings.push(finding::NO_ALLOWED_HOSTS.found(detail));
+    }
+    findings
+}
+
+/// Of what decides who a token's caller is. Paths and proxies may differ between machines.
+fn auth_digest(auth: &AuthSettings) -> Digest {
+    let meaning = |it: &IssuerSettings| {
+        let tokens = json!([it.name(), it.jwks_url, it.audience, it.audience_claim]);
+        let principal = json!([it.principal_claim, it.principal_prefix]);
+        let roles = json!([
+            it.roles_claim,
+            it.split_roles,
+            it.allowed_roles,
+            it.default_roles
+        ]);
+        json!([tokens, principal, roles])
+    };
+    let issuers = Vec::from_iter(auth.issuers.iter().map(meaning));
+    policy::digest(json!([auth.is_on(), issuers]).to_string().as_bytes())
+}
+
+async fn of_backup(app: &App) -> Option<Finding> {
+    // The member that asks must still get the answer.
+    let status = match app.backup.as_ref()?.status(time_limit(app) / 2).await {
+        Ok(status) => status,
+        Err(failure) => return Some(unchecked("the backup", failure)),
+    };
+    let Some(lag) = status.lag else {
+        return Some(finding::NO_BACKUP.found("the events are only on the members' disks"));
+    };
+    if let Some(error) = status.shards.iter().find_map(|it| it.error.as_ref()) {
+        return Some(finding::BACKUP_FAILING.found(error));
+    }
+    if lag.seconds > MAX_BACKUP_LAG_S + 2.0 * status.interval_s as f64 {
+        return Some(finding::BACKUP_FAILING.found("the backup is more than a minute behind"));
+    }
+    let is_unread = status.shards.iter().any(|it| it.stored.is_none());
+    is_unread.then(|| unchecked("the backup", "a leader has not read the store yet"))
+}
+
+fn of_views(app: &App) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for views in app.views.get().iter() {
+        let store = views.standing();
+        if matches!(store.state, StoreRole::Starting | StoreRole::Away) {
+            let reason = store
+                .reason
+                .as_deref()
+                .unwrap_or("their store has not answered yet");
+            findings.push(unchecked("the views", reason));
+            continue;
+        }
+        views.look();
+        for view in views.statuses() {
+            let what = format!("the view `{}`", view.name);
+            if view.dead_letters > 0 {
+                let detail = format!("dead letters of {what}: {}", view.dead_letters);
+                findings.push(finding::VIEW_DEAD_LETTERS.found(detail));
+            }
+            findings.push(match view.state {
+                Activity::Running => continue,
+                Activity::Paused => finding::VIEW_STOPPED.found(format!("{what} is paused")),
+                Activity::Failing => finding::VIEW_STOPPED.found(format!("{what} is failing")),
+                Activity::Outdated | Activity::Checking | Activity::Repairing => {
+                    unchecked(what, "it is being scrubbed or rebuilt")
+                }
+            });
+        }
+    }
+    findings
+}
+
+fn ignored_erasures(app: &App) -> Vec<(String, String)> {
+    let (_, _, views) = app.current();
+    let mut ignored = Vec::new();
+    for view in &views {
+        let kinds = view
+            .aggregate_types()
+            .filter(|kind| view.ignores_erasures_of(kind));
+        ignored.extend(kinds.map(|kind| (view.name.to_owned(), kind.to_owned())));
+    }
+    ignored
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn open_ports_beyond_loopback_need_tls() {
+        let codes = |settings: &Settings, has_peers| {
+            Vec::from_iter(
+                of_settings(settings, has_peers)
+                    .into_iter()
+                    .map(|it| it.code),
+            )
+        };
+        let mut settings = Settings::default();
+        settings.auth.policy_file = "policy.toml".into();
+        settings.http.allowed_hosts.push("localhost".to_owned());
+        assert_eq!(codes(&settings, true), [""; 0]);
+        settings.http.listen.set_ip([0; 4].into());
+        settings.cluster.listen.set_ip([0; 4].into());
+        assert_eq!(codes(&settings, false), ["no-https"]);
+        assert_eq!(codes(&settings, true), ["no-https", "no-member-tls"]);
+        settings.http.tls.certificate_file = "https.crt".into();
+        settings.transport.tls.certificate_file = "node.crt".into();
+        assert_eq!(codes(&settings, true), [""; 0]);
+    }
+}
