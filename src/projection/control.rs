@@ -1,10 +1,12 @@
 //! Supervision and administration of projections.
 
+mod borrower;
 pub(super) mod bulk_retry;
 mod catch_up;
 pub(super) mod corruption_recovery;
 pub(super) mod gauges;
 mod history_check;
+mod lender;
 pub(super) mod letters;
 pub(super) mod operate;
 mod purge;

@@ -267,7 +267,7 @@ impl Projections {
         );
         let tasks = Tasks::current();
         let writing_task = tasks.spawn("view-writer", writer.run());
-        let room = Arc::new(DiskQuota::new(deps.journal, &options.path));
+        let room = Arc::new(DiskQuota::new(Arc::clone(&deps.journal), &options.path));
         let context = ProjectorContext {
             feed: Arc::clone(&deps.feed),
             streams: Arc::clone(&deps.streams),
@@ -324,7 +324,7 @@ impl Projections {
         if let Some(server) = server {
             caretaker = Some(tasks.spawn(
                 "view-writer-election",
-                writer_election(shared, server, &options, owner).run(),
+                writer_election(shared, server, &options, owner, deps.journal).run(),
             ));
         }
         let gauges = tasks.spawn("view-gauges", gauges(views.clone()));
@@ -490,9 +490,10 @@ fn writer_election(
     server: Connector,
     options: &ProjectionOptions,
     owner: Owner,
+    journal: Arc<dyn Journal>,
 ) -> WriterElection {
     let (interval, node) = (options.follow_interval, options.node.clone());
-    WriterElection::new(Arc::clone(shared), server, interval, node, owner)
+    WriterElection::new(Arc::clone(shared), server, interval, node, owner, journal)
 }
 
 /// Who looks after a file.

@@ -7,6 +7,7 @@ pub(super) mod demand;
 pub(super) mod entry;
 pub(super) mod error;
 pub(super) mod lag;
+pub(super) mod loan;
 pub(super) mod metrics;
 pub(super) mod notes;
 pub(super) mod purges;

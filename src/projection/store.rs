@@ -238,14 +238,13 @@ impl Store {
     ) -> Result<Build, StoreError> {
         let offsets = self.offsets(stored.id).await?;
         self.newest = self.newest.max(stored.id);
-        let attempts = self.note(&attempts_of(stored.id)).await?;
-        let attempts = attempts.and_then(|attempts| attempts.parse().ok());
-        Ok(Build::stored(
-            stored,
-            definition,
-            offsets,
-            attempts.unwrap_or(0),
-        ))
+        let attempts = self.attempts(stored.id).await?;
+        Ok(Build::stored(stored, definition, offsets, attempts))
+    }
+
+    async fn attempts(&mut self, build: BuildId) -> Result<u64, StoreError> {
+        let attempts = self.note(&attempts_of(build)).await?;
+        Ok(attempts.and_then(|it| it.parse().ok()).unwrap_or(0))
     }
 
     /// Notes how many attempts of dead letters have changed the rows of a build.
@@ -466,6 +465,13 @@ impl Store {
 
     /// Moves offsets, each only from where it is expected to be.
     pub(crate) async fn move_offsets(&mut self, moves: &[OffsetMove]) -> Result<(), StoreError> {
+        for moves in moves.chunks(32) {
+            self.move_some_offsets(moves).await?;
+        }
+        Ok(())
+    }
+
+    async fn move_some_offsets(&mut self, moves: &[OffsetMove]) -> Result<(), StoreError> {
         let row = format!("({})", placeholders(4));
         let rows = vec![&*row; moves.len()].join(", ");
         let text = format!(

@@ -438,6 +438,12 @@ pub trait Feed: Debug + Send + Sync + 'static {
         self.look_around()
     }
 
+    /// Whether it reads a shard from this node's own disk.
+    #[doc(hidden)]
+    fn has_replica(&self, _shard: ShardId) -> bool {
+        true
+    }
+
     /// For how long events may have been committed of which this node cannot hear; zero while it would.
     fn isolated_for(&self) -> Duration {
         Duration::ZERO

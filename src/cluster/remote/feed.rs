@@ -411,6 +411,10 @@ impl Feed for ClusterFeed {
         Box::pin(self.0.look_around(shards))
     }
 
+    fn has_replica(&self, shard: ShardId) -> bool {
+        self.0.copies.copy(shard).is_readable()
+    }
+
     fn isolated_for(&self) -> Duration {
         let uninformed = self.0.informed.lock().map(|at| at.elapsed());
         // It is looked at in rounds, and following others takes a moment.

@@ -144,6 +144,10 @@ impl Feed for Held<dyn Feed> {
         self.source.look_around_at(shards)
     }
 
+    fn has_replica(&self, shard: ShardId) -> bool {
+        self.source.has_replica(shard)
+    }
+
     fn isolated_for(&self) -> Duration {
         self.source.isolated_for()
     }

@@ -10,7 +10,7 @@ use crate::pipeline::projector::{ProjectorError, ProjectorMessage, Reply};
 use crate::pipeline::retry::Retried;
 use crate::pipeline::supervisor::SupervisorMessage;
 use crate::query::views::{Shared, Views};
-use crate::state::build::Build;
+use crate::state::build::{Build, Waiting};
 use crate::state::error::{OperationError, StoreError};
 use crate::store::dead_letters::{self, StoredDeadLetter};
 
@@ -175,6 +175,7 @@ impl Shared {
         shard: ShardId,
         message: impl FnOnce(Reply<T>) -> ProjectorMessage,
     ) -> Result<T, ProjectorError> {
+        let _call = Waiting::new(&build.sharing.calls);
         let (reply, answer) = tokio::sync::oneshot::channel();
         let (build, message) = (build.id, message(reply));
         // A supervisor that is gone drops the reply.

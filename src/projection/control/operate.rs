@@ -62,6 +62,11 @@ impl Views {
         let stored = stored.await.unwrap_or(Err(StoreError::Stopping));
         stored.map_err(|error| self.operation_error(error))?;
         entry.paused.send_replace(paused);
+        if paused && entry.live().sharing.loan().is_some() {
+            // Holders would notice only at their next look.
+            let _alone = self.0.planning.lock().await;
+            self.0.lend(entry.live().id, None).await;
+        }
         Ok(())
     }
 
@@ -87,6 +92,10 @@ impl Views {
         let definition = entry.definition();
         let original = Some(entry.live())
             .filter(|live| is_copy && !live.is_outdated() && live.tables == definition.tables);
+        if let Some(original) = &original {
+            // Its rows must stand still while they are copied.
+            self.0.lend(original.id, None).await;
+        }
         let made = self.0.writer.ask(|reply| Control::Create {
             definition,
             original,

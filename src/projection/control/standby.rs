@@ -19,10 +19,12 @@ use crate::state::build::{Build, BuildId};
 use crate::state::entry::Entry;
 use crate::state::error::StoreError;
 use crate::state::lag::Reached;
+use crate::state::loan::Loan;
 use crate::state::stored::{BuildState, StoredBuild};
 use crate::store::database::Connection;
 use crate::store::fields::Fields;
 use crate::store::postgres::history::{self, Sources};
+use crate::store::postgres::loans::loan_of;
 use crate::store::postgres::server::{ShardEnd, another_history, first_of, foreign};
 use crate::store::{list, notes_of};
 
@@ -123,6 +125,10 @@ impl Seen {
         Reached::at(self.offsets_of(build))
     }
 
+    pub(super) fn loan(&self, build: BuildId) -> Option<Loan> {
+        serde_json::from_str(self.notes.get(&loan_of(build))?).ok()
+    }
+
     fn find(
         &self,
         definition: &Arc<ProjectionDefinition>,
@@ -147,7 +153,7 @@ impl Seen {
             state: stored.state,
             tables: stored.tables.clone(),
         };
-        // Changes are told by the node that fills it, and not by this one.
+        // Changes are told by the writer, and not by this one.
         Build::stored(copy, definition, self.offsets_of(stored.id), 0)
     }
 
@@ -213,6 +219,7 @@ impl Seen {
         } else {
             live.letters.store(letters, Ordering::Relaxed);
         }
+        live.sharing.set_loan(self.loan(stored.id));
         let notes = self.notes.get(&notes_of(stored.id));
         *live.notes.lock() = notes.and_then(|text| serde_json::from_str(text).ok());
         let shards: Vec<_> = live.by_shard().zip(&offsets).collect();

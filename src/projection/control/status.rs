@@ -122,6 +122,15 @@ impl Views {
         })
     }
 
+    /// In a shared database, the node that fills a shard of a view, or did last.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holder(&self, name: &str, shard: ShardId) -> Option<String> {
+        let loan = self.0.entries.get(name)?.live().sharing.loan();
+        let holder = loan.and_then(|loan| Some(loan.holder(shard)?.node.clone()));
+        holder.or_else(|| self.standing().writer)
+    }
+
     fn status_of(&self, entry: &Entry) -> ProjectionStatus {
         // First: a build that takes over is seen as one that runs or as the one that answers.
         let rebuild = entry.rebuild.lock().clone();

@@ -13,19 +13,21 @@
 //! PostgreSQL serializes all commits that notify, and a lost notification would still need a poll.
 //!
 //! The same failure is logged at most once a minute. Invariant: projectors run only while the
-//! writer lock is held.
+//! writer lock is held, or for the shards that the writer has [lent](super::lender) to this node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
-use phalanx_actors::replay::ports::{Feed, FeedCursor};
+use phalanx_actors::replay::ports::{Feed, FeedCursor, Journal};
 use phalanx_base::util::Backoff;
 use sqlx::postgres::PgConnection;
 use tokio::time::Instant;
 
+use super::borrower::Borrower;
 use super::history_check::HistoryCheck;
+use super::lender::Lender;
 use super::purge::Purger;
 use super::standby::{Seen, look};
 use crate::pipeline::plan::Planned;
@@ -77,6 +79,7 @@ pub(crate) struct WriterElection {
     firsts: Vec<Option<String>>,
     history: HistoryCheck,
     purger: Purger,
+    borrower: Borrower,
     connection: Option<PgConnection>,
     /// The database's encoding, if it cannot store every text.
     narrow_encoding: Option<String>,
@@ -143,6 +146,7 @@ impl WriterElection {
         interval: Duration,
         node: String,
         owner: Owner,
+        journal: Arc<dyn Journal>,
     ) -> Self {
         let now = Instant::now();
         let shards = shared.shards;
@@ -155,6 +159,7 @@ impl WriterElection {
             node,
             history: HistoryCheck::default(),
             purger: Purger::new(),
+            borrower: Borrower::new(journal),
             connection: None,
             narrow_encoding: None,
             trouble: Trouble::default(),
@@ -166,7 +171,12 @@ impl WriterElection {
     }
 
     /// Works until it is aborted.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(self) {
+        let lender = Lender::run(Arc::clone(&self.shared), self.node.clone(), self.interval);
+        tokio::join!(Box::pin(lender), Box::pin(self.compete()));
+    }
+
+    async fn compete(mut self) {
         loop {
             let writes = self.shared.standing.is(StoreRole::Writing);
             if self.fills && !writes {
@@ -327,6 +337,8 @@ impl WriterElection {
                 if !self.shared.standing.is(StoreRole::Following) {
                     self.shared.standing.set(StoreRole::Following);
                 }
+                self.borrower.offer(&self.shared, &self.node).await;
+                self.borrower.follow(&self.shared, &seen).await;
             }
             Err(error) if is_unmade(&error) => {}
             Err(error) => {
@@ -396,6 +408,7 @@ impl WriterElection {
         match taken.await.unwrap_or(Err(StoreError::Stopping))? {
             (WriterLock::Held, planned) => {
                 self.free_since = None;
+                self.borrower.stop(&shared).await;
                 let current = shared.planning.lock().await;
                 if *current == generation {
                     self.write(planned);
@@ -454,6 +467,7 @@ impl WriterElection {
     async fn step_down(&mut self) {
         self.fills = false;
         let _alone = self.shared.planning.lock().await;
+        self.borrower.stop(&self.shared).await;
         self.shared.leave_all().await;
         if self.shared.standing.is(StoreRole::Writing) {
             let laid = self

@@ -24,7 +24,7 @@ use super::projector::ProjectorContext;
 use crate::state::build::Build;
 use crate::state::error::StoreError;
 use crate::state::notes::Note;
-use crate::state::purges::Positions;
+use crate::state::purges::{Positions, Purges};
 use crate::state::stored::OffsetMove;
 
 /// A turn with an event of this age is catching up, and this node's replicas may be behind too.
@@ -53,6 +53,8 @@ pub(super) struct Inputs {
     passed_us: Option<i64>,
     /// What is to be stored with the next offsets.
     notes: Vec<Note>,
+    /// The same for the purge records that a borrowed build has read.
+    pub(super) purges: Purges,
 }
 
 /// How well the ends of the shards are known.
@@ -114,6 +116,7 @@ impl Inputs {
             awaits_replicas: definition.awaits_replicas(),
             passed_us,
             notes: Vec::new(),
+            purges: Purges::default(),
         }
     }
 
@@ -274,7 +277,11 @@ impl Inputs {
                     outage.retry_at = None;
                 }
                 Ok(records) => {
-                    context.writer.note_purges(shard, &records).await?;
+                    if build.sharing.borrowed.is_some() {
+                        self.purges.merge(&Purges::among(shard, &records));
+                    } else {
+                        context.writer.note_purges(shard, &records).await?;
+                    }
                     *outage = Outage::default();
                     bytes += records
                         .iter()

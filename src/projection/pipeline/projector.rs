@@ -320,6 +320,10 @@ impl ProjectorState {
             let update = &mut self.set.update;
             (update.moves, update.is_urgent) = (moves, is_urgent);
             update.notes.extend(self.inputs.storing());
+            if self.set.build.sharing.borrowed.is_some() {
+                update.picks = std::mem::take(&mut self.picks);
+                update.purges = std::mem::take(&mut self.inputs.purges);
+            }
             self.set.commit().await?;
         }
         self.inputs.publish();

@@ -2,7 +2,9 @@
 //!
 //! A failed projector is restarted from the stored offset with exponential backoff. The supervisor
 //! never gives up, since the cause (a full disk, a corrupt shard) may be fixed while the node runs.
-//! Invariant: no build has two projectors for one shard.
+//!
+//! Invariant: no build has two projectors for one shard, nor one for a shard that another node holds. A loan is
+//! recalled before its build is left, and before a message goes to one of its shards.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -16,16 +18,20 @@ use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_base::util::Backoff;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::time::Instant;
 
 use super::projector::{Projector, ProjectorContext, ProjectorMessage};
-use super::work::Control;
+use super::work::{Control, LoanWork};
 use crate::state::build::{Build, BuildId, Progress};
+use crate::state::loan::Loan;
 use crate::state::store_status::StoreRole;
 
 const TASK: &str = "projector-supervisor";
 /// The longest pause before a restart; also the pause while the store cannot be read.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
+/// How long a build is not lent after it was recalled for a message: more are likely to follow.
+const LEND_DELAY: Duration = Duration::from_secs(3);
 
 /// What the supervisor hears.
 #[derive(Debug)]
@@ -40,6 +46,12 @@ pub(crate) enum SupervisorMessage {
         build: BuildId,
         shard: ShardId,
         message: ProjectorMessage,
+    },
+    /// Recall a build's loan, and make this one unless the build is needed here.
+    Lend {
+        build: BuildId,
+        loan: Option<Loan>,
+        reply: oneshot::Sender<()>,
     },
     /// Start the projector of a shard again.
     Again { job: Job, failures: u32 },
@@ -100,7 +112,14 @@ pub(crate) struct SupervisorState {
     context: ProjectorContext,
     running: HashMap<ActorId, Running>,
     /// Builds that are filled. One that was left and loaded again is another one.
-    filled: Vec<Arc<Build>>,
+    filled: Vec<Filled>,
+}
+
+#[derive(Debug)]
+struct Filled {
+    /// For all shards.
+    job: Job,
+    lend_after: Instant,
 }
 
 impl Actor for Supervisor {
@@ -154,11 +173,6 @@ impl SupervisorState {
                 let Some(definition) = build.definition.clone() else {
                     return Ok(());
                 };
-                self.filled.push(Arc::clone(&build));
-                let shards = match definition.is_scoped() {
-                    true => build.by_shard().map(|(shard, _)| Some(shard)).collect(),
-                    false => vec![None],
-                };
                 let job = Job {
                     build,
                     definition,
@@ -166,12 +180,15 @@ impl SupervisorState {
                     paused,
                     share: self.context.workers.share(),
                 };
-                let offsets = self.offsets(&job.build).await;
-                for shard in shards {
-                    let mut job = job.clone();
-                    job.shard = shard;
-                    self.start(&myself, job, &offsets, 0).await?;
-                }
+                self.filled.push(Filled {
+                    job: job.clone(),
+                    lend_after: Instant::now(),
+                });
+                self.start_all(&myself, &job).await?;
+            }
+            SupervisorMessage::Lend { build, loan, reply } => {
+                self.lend(&myself, build, loan).await?;
+                let _gone = reply.send(());
             }
             SupervisorMessage::Again { job, failures } => {
                 if self.fills(&job.build) {
@@ -184,6 +201,17 @@ impl SupervisorState {
                 shard,
                 message,
             } => {
+                if let Some(filled) = self.filled.iter_mut().find(|it| it.job.build.id == build) {
+                    let sharing = &filled.job.build.sharing;
+                    if sharing.borrowed.is_some() {
+                        // The sender has lost the writer lock meanwhile.
+                        return Ok(());
+                    }
+                    if !sharing.holds(shard) {
+                        filled.lend_after = Instant::now() + LEND_DELAY;
+                        self.lend(&myself, build, None).await?;
+                    }
+                }
                 let mut running = self.running.values();
                 if let Some(running) =
                     running.find(|it| it.job.build.id == build && it.job.shards().contains(&shard))
@@ -193,12 +221,21 @@ impl SupervisorState {
                 }
             }
             SupervisorMessage::Leave { build, reply } => {
-                self.leave(|it| it == build).await;
+                let left = self
+                    .filled
+                    .extract_if(.., |it| it.job.build.id == build)
+                    .last();
+                self.stop(|it| it == build).await;
+                if let Some(left) = left {
+                    self.recall(&left.job.build).await;
+                }
                 // Whoever asked may be gone.
                 let _gone = reply.send(());
             }
             SupervisorMessage::LeaveAll { reply } => {
-                self.leave(|_| true).await;
+                // Holders go on until the next writer recalls their loans.
+                self.filled.clear();
+                self.stop(|_| true).await;
                 let _gone = reply.send(());
             }
         }
@@ -210,7 +247,11 @@ impl SupervisorState {
             && let Some(ended) = self.running.remove(&cell.get_id())
         {
             let job = ended.job;
-            if !self.context.standing.is(StoreRole::Writing) {
+            let may_fill = match job.build.sharing.borrowed {
+                Some(_) => !job.build.sharing.is_recalled.load(Ordering::Relaxed),
+                None => self.context.standing.is(StoreRole::Writing),
+            };
+            if !may_fill {
                 // Another one writes, or nobody can. Whoever begins to write fills everything anew.
                 phalanx_base::debug!(projection = job.build.name, shard = job.shard, %error, "ended");
                 return;
@@ -231,7 +272,9 @@ impl SupervisorState {
     }
 
     fn fills(&self, build: &Arc<Build>) -> bool {
-        self.filled.iter().any(|filled| Arc::ptr_eq(filled, build))
+        self.filled
+            .iter()
+            .any(|filled| Arc::ptr_eq(&filled.job.build, build))
     }
 
     /// Whether there is a projector for a job. While one waited to be started again, its build may have been
@@ -261,6 +304,73 @@ impl SupervisorState {
         }
     }
 
+    /// See [`SupervisorMessage::Lend`].
+    async fn lend(
+        &mut self,
+        myself: &ActorRef<SupervisorMessage>,
+        build: BuildId,
+        loan: Option<Loan>,
+    ) -> Result<(), ActorProcessingErr> {
+        let is_own =
+            |it: &&Filled| it.job.build.id == build && it.job.build.sharing.borrowed.is_none();
+        let Some(Filled { job, lend_after }) = self.filled.iter().find(is_own) else {
+            return Ok(());
+        };
+        let is_free = *lend_after <= Instant::now() && *job.build.sharing.calls.borrow() == 0;
+        let job = job.clone();
+        let was_lent = self.recall(&job.build).await;
+        if let Some(loan) = loan.filter(|_| is_free) {
+            self.stop(|it| it == build).await;
+            let build = Arc::clone(&job.build);
+            self.context
+                .writer
+                .loans(|reply| LoanWork::Lend { build, loan, reply })
+                .await;
+        } else if !was_lent {
+            return Ok(());
+        }
+        self.start_all(myself, &job).await
+    }
+
+    /// Returns whether this node had lent the build. A recall that fails costs it the writer lock.
+    async fn recall(&self, build: &Arc<Build>) -> bool {
+        let is_lent = build.sharing.borrowed.is_none() && build.sharing.loan().is_some();
+        if is_lent {
+            let build = Arc::clone(build);
+            self.context
+                .writer
+                .loans(|reply| LoanWork::Recall { build, reply })
+                .await;
+        }
+        is_lent
+    }
+
+    /// Starts the projectors that a build lacks on this node.
+    async fn start_all(
+        &mut self,
+        myself: &ActorRef<SupervisorMessage>,
+        job: &Job,
+    ) -> Result<(), ActorProcessingErr> {
+        let shards = match job.definition.is_scoped() {
+            true => job.shards().map(Some).collect(),
+            false => vec![None],
+        };
+        let offsets = self.offsets(&job.build).await;
+        for shard in shards {
+            self.start(
+                myself,
+                Job {
+                    shard,
+                    ..job.clone()
+                },
+                &offsets,
+                0,
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
     async fn start(
         &mut self,
         myself: &ActorRef<SupervisorMessage>,
@@ -268,7 +378,11 @@ impl SupervisorState {
         offsets: &[u64],
         failures: u32,
     ) -> Result<(), ActorProcessingErr> {
-        if self.runs(&job) {
+        if self.runs(&job)
+            || job
+                .shard
+                .is_some_and(|shard| !job.build.sharing.holds(shard))
+        {
             return Ok(());
         }
         if offsets.len() < job.build.shards.len() {
@@ -294,8 +408,7 @@ impl SupervisorState {
     }
 
     /// Stops the projectors of some builds and waits until they have.
-    async fn leave(&mut self, is_left: impl Fn(BuildId) -> bool) {
-        self.filled.retain(|filled| !is_left(filled.id));
+    async fn stop(&mut self, is_left: impl Fn(BuildId) -> bool) {
         let left: Vec<_> = self
             .running
             .extract_if(|_, it| is_left(it.job.build.id))

@@ -1,6 +1,6 @@
 //! The requests that the writer accepts, and the channel that carries them.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -12,11 +12,13 @@ use phalanx_base::util::failpoints::crash_point;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::plan::Planned;
-use crate::state::build::{Build, Waiting};
+use crate::state::build::{Build, BuildId, Waiting};
 use crate::state::error::StoreError;
+use crate::state::loan::{Loan, Offer, SessionId};
 use crate::state::notes::Note;
 use crate::state::purges::Purges;
 use crate::state::reader_activity::ReaderActivity;
+use crate::state::sample::Picks;
 use crate::state::stored::{OffsetMove, StoredBuild};
 use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::server::{ShardEnd, WriterLock};
@@ -42,6 +44,9 @@ pub(crate) struct Update {
     /// The dead letters of these aggregates are stored or deleted, in this order.
     pub(crate) letters: Vec<(StreamName, Option<StoredDeadLetter>)>,
     pub(crate) notes: Vec<Note>,
+    /// Of a borrowed build, for its report.
+    pub(crate) picks: Picks,
+    pub(crate) purges: Purges,
     /// The events that were handled.
     pub(crate) events: u64,
     /// Rows change without an offset, as in the retry of a dead letter.
@@ -154,6 +159,7 @@ pub(crate) enum Control {
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
     Purge(PurgeWork),
+    Loans(LoanWork),
     /// The last of all: `builds` will not be filled any further.
     Close {
         builds: Vec<Arc<Build>>,
@@ -184,6 +190,32 @@ pub(crate) enum PurgeWork {
     },
 }
 
+/// What the writer does for loans. After a failure it drops the reply.
+pub(crate) enum LoanWork {
+    /// Renews a standby's offer, and forgets the builds that are not `filled`.
+    Offer {
+        offer: Offer,
+        filled: Vec<BuildId>,
+        reply: oneshot::Sender<Option<SessionId>>,
+    },
+    Offers {
+        reply: oneshot::Sender<BTreeMap<SessionId, Offer>>,
+    },
+    /// The build must have no loan, and no projector in the lent shards.
+    Lend {
+        build: Arc<Build>,
+        loan: Loan,
+        reply: oneshot::Sender<()>,
+    },
+    /// Afterwards the build shows all that its holders have committed.
+    Recall {
+        build: Arc<Build>,
+        reply: oneshot::Sender<()>,
+    },
+    /// Takes reports, and says whether there may be more.
+    Collect { reply: oneshot::Sender<bool> },
+}
+
 /// A piece of work.
 pub(crate) enum Work {
     Batch(Batch),
@@ -198,7 +230,7 @@ pub(crate) struct WriterHandle {
     /// How many queries wait for a view.
     waiting: watch::Sender<usize>,
     /// See [`WriterHandle::take_purge_notice`].
-    purge_notice: Arc<AtomicBool>,
+    pub(super) purge_notice: Arc<AtomicBool>,
 }
 
 impl WriterHandle {
@@ -271,6 +303,14 @@ impl WriterHandle {
     ) -> Result<T, StoreError> {
         let done = self.ask(|reply| Control::Purge(work(reply))).await;
         done.unwrap_or(Err(StoreError::Stopping))
+    }
+
+    /// Hands over work on loans and waits for its result; `None` if it failed.
+    pub(crate) async fn loans<T>(
+        &self,
+        work: impl FnOnce(oneshot::Sender<T>) -> LoanWork,
+    ) -> Option<T> {
+        self.ask(|reply| Control::Loans(work(reply))).await
     }
 
     /// Stores the purge records among those of a shard. A reader calls it before its offset passes them.

@@ -9,13 +9,14 @@
 
 mod control;
 mod ledger;
+mod loans;
 pub(super) mod parked;
 mod purge;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use phalanx_base::util::failpoints::crash_point;
@@ -62,6 +63,10 @@ struct Commit {
 pub(crate) struct Writer {
     store: Store,
     ledgers: HashMap<BuildId, Ledger>,
+    /// The builds whose reports this node takes.
+    lent: HashMap<BuildId, Arc<Build>>,
+    /// See [`WriterHandle::take_purge_notice`].
+    purge_notice: Arc<AtomicBool>,
     receiver: mpsc::Receiver<Work>,
     /// The oldest first.
     pending: Vec<Batch>,
@@ -81,6 +86,8 @@ impl Writer {
         let writer = Self {
             store,
             ledgers: HashMap::new(),
+            lent: HashMap::new(),
+            purge_notice: Arc::clone(&handle.purge_notice),
             receiver,
             pending: Vec::new(),
             due: None,
@@ -279,7 +286,13 @@ impl Writer {
         let mut builds: Vec<BuildId> = batches.iter().map(|batch| batch.build.id).collect();
         builds.sort_unstable();
         builds.dedup();
-        if let Err(error) = Box::pin(self.try_commit(&mut batches, &builds)).await {
+        // A node stops the projectors of one kind before it starts those of the other.
+        let committed = if batches.iter().any(|it| it.build.sharing.borrowed.is_some()) {
+            Box::pin(self.try_commit_borrowed(&mut batches)).await
+        } else {
+            Box::pin(self.try_commit(&mut batches, &builds)).await
+        };
+        if let Err(error) = committed {
             self.give_up(&builds, &error).await;
             let errors = std::iter::repeat_n(Arc::new(error), batches.len());
             for (batch, error) in batches.into_iter().zip(errors) {
@@ -313,12 +326,44 @@ impl Writer {
 
     /// What is known of a build, read from the store if it is not in memory.
     async fn ledger(&mut self, build: &Build) -> Result<(&mut Ledger, &mut Store), StoreError> {
-        self.store.may_write()?;
+        let borrowed = build.sharing.borrowed;
+        if borrowed.is_none() {
+            self.store.may_write()?;
+        }
+        if self
+            .ledgers
+            .get(&build.id)
+            .is_some_and(|it| it.borrowed != borrowed)
+        {
+            self.ledgers.remove(&build.id);
+        }
         let ledger = match self.ledgers.entry(build.id) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Box::pin(Ledger::load(&mut self.store, build)).await?),
         };
         Ok((ledger, &mut self.store))
+    }
+
+    /// Writes all of a build's batches but their offsets.
+    async fn write(&mut self, build: &Build, batches: &mut [Batch]) -> Result<(), StoreError> {
+        let (ledger, store) = self.ledger(build).await?;
+        let before = ledger.parked.digest.rows;
+        ledger.write(store, build, batches).await?;
+        let letters = ledger.parked.digest.rows;
+        let mut new = batches
+            .iter()
+            .flat_map(|batch| &batch.update.letters)
+            .filter(|_| letters > before);
+        // Without the reason: it may quote the event, and no purge reaches a log.
+        if let Some((stream, Some(letter))) = new.find(|(_, letter)| letter.is_some())
+            && self.letter_log.is_news(&build.name)
+        {
+            phalanx_base::error!(
+                projection = build.name, %stream, event = letter.sequence_number, dead_letters = letters,
+                "set aside as a dead letter, which says why; this is logged at most once a minute"
+            );
+        }
+        Ok(())
     }
 
     async fn try_commit(
@@ -331,28 +376,10 @@ impl Writer {
         let mut moves: Vec<OffsetMove> = Vec::new();
         for of_build in by_build(batches) {
             let build = Arc::clone(&of_build[0].build);
-            let (ledger, store) = self.ledger(&build).await?;
-            let before = ledger.parked.digest.rows;
-            ledger.write(store, &build, of_build).await?;
-            let letters = ledger.parked.digest.rows;
-            let updates = of_build.iter().map(|batch| &batch.update);
-            moves.extend(updates.clone().flat_map(|update| &update.moves));
-            let mut new = updates
-                .flat_map(|update| &update.letters)
-                .filter(|_| letters > before);
-            // Without the reason: it may quote the event, and no purge reaches a log.
-            if let Some((stream, Some(letter))) = new.find(|(_, letter)| letter.is_some())
-                && self.letter_log.is_news(&build.name)
-            {
-                phalanx_base::error!(
-                    projection = build.name, %stream, event = letter.sequence_number, dead_letters = letters,
-                    "set aside as a dead letter, which says why; this is logged at most once a minute"
-                );
-            }
+            self.write(&build, of_build).await?;
+            moves.extend(of_build.iter().flat_map(|batch| &batch.update.moves));
         }
-        for moves in moves.chunks(32) {
-            self.store.move_offsets(moves).await?;
-        }
+        self.store.move_offsets(&moves).await?;
         if !moves.is_empty() {
             self.store.note_marks(&moves).await?;
         }

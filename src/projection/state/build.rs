@@ -16,6 +16,7 @@ use phalanx_actors::replay::ports::Feed;
 use tokio::sync::watch;
 
 use super::changes::Changes;
+use super::loan::Sharing;
 use super::notes::BuildNotes;
 use super::purges::Positions;
 use super::sample::Candidates;
@@ -50,6 +51,7 @@ pub(crate) struct Build {
     pub(crate) letters: AtomicU64,
     pub(crate) too_new: TooNew,
     pub(crate) bounds: ReadBounds,
+    pub(crate) sharing: Sharing,
     /// As committed. They are loaded with the offsets, before a projector starts.
     pub(crate) notes: Mutex<Option<BuildNotes>>,
     pub(crate) candidates: Mutex<Candidates>,
@@ -115,6 +117,7 @@ impl Build {
             letters: AtomicU64::new(0),
             too_new: TooNew::default(),
             bounds: ReadBounds::default(),
+            sharing: Sharing::default(),
             notes: Mutex::default(),
             candidates: Mutex::default(),
             beside: AtomicBool::new(false),
@@ -135,7 +138,7 @@ impl Build {
         Self::stored(stored, definition, vec![0; shards as usize], 0)
     }
 
-    /// The same rows under another definition of their view, on a node that does not fill them.
+    /// The same rows under another definition of their view, on a node that is not the writer.
     pub(crate) fn redefined(&self, definition: &Arc<ProjectionDefinition>) -> Self {
         let stored = StoredBuild {
             id: self.id,

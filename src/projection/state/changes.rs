@@ -15,10 +15,12 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::projection::{Change, Key, Stored, Value};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::build::BuildId;
@@ -34,9 +36,10 @@ const MAX_KEY_BYTES: usize = 1 << 20;
 const ERAS: u64 = 1 << 20;
 
 /// The last change of a row in a transaction.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Noted {
     position: Position,
+    #[serde(with = "StoredValue")]
     pub(crate) key: Key,
     pub(crate) removed: bool,
     /// Of the columns that were tracked then. Empty if the stored row was not read.
@@ -44,11 +47,24 @@ pub(crate) struct Noted {
 }
 
 /// A column's value before and after a transaction; `Null` without a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Transition {
     column: usize,
+    #[serde(with = "StoredValue")]
     pub(crate) before: Value,
+    #[serde(with = "StoredValue")]
     pub(crate) after: Value,
+}
+
+/// A value in a holder's report.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Value")]
+enum StoredValue {
+    Null,
+    Text(Arc<str>),
+    Integer(i64),
+    Boolean(bool),
+    Time(jiff::Timestamp),
 }
 
 /// What the change of a row is to one subscriber.
@@ -166,6 +182,10 @@ impl Changes {
         }
     }
 
+    pub(crate) fn tracked(&self) -> Vec<usize> {
+        self.tracked.lock().clone()
+    }
+
     /// Whether the changes that it is given should include the stored rows.
     pub(crate) fn is_tracking(&self) -> bool {
         !self.tracked.lock().is_empty()
@@ -179,9 +199,19 @@ impl Changes {
         changes: impl Iterator<Item = Change<'a>>,
         moves: &[OffsetMove],
     ) {
-        let tracked = self.tracked.lock().clone();
-        let noted = changes.map(|change| Noted::new(&change, &tracked));
-        let mut noted: Vec<Noted> = noted.collect();
+        self.append(build, self.describe(changes), moves);
+    }
+
+    /// What the window keeps of these changes.
+    pub(crate) fn describe<'a>(&self, changes: impl Iterator<Item = Change<'a>>) -> Vec<Noted> {
+        let tracked = self.tracked();
+        changes
+            .map(|change| Noted::new(&change, &tracked))
+            .collect()
+    }
+
+    /// [`Self::note`] for changes that any node has described.
+    pub(crate) fn append(&self, build: BuildId, mut noted: Vec<Noted>, moves: &[OffsetMove]) {
         noted.sort_by_key(|noted| (noted.position.shard, noted.position.number));
         let mut window = self.window.lock();
         for moved in moves.iter().filter(|moved| moved.build == build) {

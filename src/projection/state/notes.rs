@@ -31,8 +31,8 @@ pub(crate) struct BuildNotes {
     pub(crate) sample: Option<Arc<Sample>>,
 }
 
-/// A change to them.
-#[derive(Debug, Clone)]
+/// A change to them. Reports store it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Note {
     Code(u64),
     HasRetries,

@@ -5,6 +5,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{
     ProjectionDefinition, Table, same_but_for_indexes, same_for_handlers,
 };
+use serde::{Deserialize, Serialize};
 
 use super::build::BuildId;
 
@@ -64,7 +65,7 @@ impl StoredBuild {
 }
 
 /// An offset on its way.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct OffsetMove {
     pub(crate) build: BuildId,
     pub(crate) shard: ShardId,
@@ -75,7 +76,7 @@ pub(crate) struct OffsetMove {
 }
 
 /// Tells a record from the one that another history has in its place.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct RecordMark {
     /// The position of its first event.
     pub(crate) position: u64,

@@ -6,9 +6,10 @@
 //! transaction on every retry.
 
 mod copy;
-mod deferred_ddl;
+pub(super) mod deferred_ddl;
 pub(crate) mod history;
 pub(crate) mod indexes;
+pub(crate) mod loans;
 pub(crate) mod readers;
 pub(crate) mod server;
 pub(crate) mod session;

@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 
 use super::database::Connection;
 use super::fields::Fields;
+use super::postgres::deferred_ddl::without_waiting;
+use super::postgres::loans::exclude_holders;
 use super::{Store, note};
 use crate::state::build::BuildId;
 use crate::state::error::StoreError;
@@ -142,11 +144,14 @@ impl Store {
             return self.vacuum(wanted).await;
         }
         // A dropped table takes its files with it, but all builds share these. A reason may quote an event, and a
-        // sample names aggregates. Unlike `VACUUM FULL`, this rewrite can run in a transaction.
-        self.at_once(
+        // sample or a report names aggregates. Unlike `VACUUM FULL`, this rewrite can run in a transaction.
+        let rewrite = without_waiting(
             "CLUSTER phalanx_dead_letters USING phalanx_dead_letters_pkey; \
+             CLUSTER phalanx_reports USING phalanx_reports_pkey; \
              CLUSTER phalanx_store USING phalanx_store_pkey",
-        )
-        .await
+        );
+        self.run(&format!("{}; {rewrite}", exclude_holders()), &[])
+            .await?;
+        Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! Building a read model again while it answers.
 
+mod loans;
 mod programs;
 mod purges;
 mod rare_types;

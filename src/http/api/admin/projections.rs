@@ -291,7 +291,7 @@ fn show(app: &App, views: &Views, name: &str) -> Answered {
 #[derive(Serialize)]
 struct Status {
     #[serde(flatten)]
-    status: ProjectionStatus,
+    status: Value,
     whole: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     kept_rows: bool,
@@ -301,6 +301,16 @@ impl Status {
     fn new(views: &Views, status: ProjectionStatus) -> Self {
         let whole = views.coverage(status.name) == Some(Coverage::Whole);
         let kept_rows = views.has_kept_rows(status.name);
+        let (name, mut status) = (status.name, json!(status));
+        // `ShardStatus` can get no further field.
+        for (shard, fields) in (0..).zip(status["shards"].as_array_mut().into_iter().flatten()) {
+            if let Some(node) = views
+                .holder(name, shard)
+                .and_then(|it| it.parse::<u64>().ok())
+            {
+                fields["node"] = node.into();
+            }
+        }
         Self {
             status,
             whole,

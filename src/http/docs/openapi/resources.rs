@@ -75,7 +75,7 @@ fn add_projections(components: &mut Components) {
         },
         "shards": array(json!({
             "type": "object",
-            "properties": {"shard": count, "reached": count, "committed": count, "failure": string()},
+            "properties": {"shard": count, "reached": count, "committed": count, "failure": string(), "node": count},
         })),
     });
     let required = [

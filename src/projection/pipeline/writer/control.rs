@@ -11,7 +11,6 @@ use crate::pipeline::work::Control;
 use crate::state::build::{Build, Progress};
 use crate::state::error::StoreError;
 use crate::state::stored::BuildState;
-use crate::store::Store;
 use crate::store::postgres::server::{ShardEnd, WriterLock};
 
 impl Writer {
@@ -97,6 +96,7 @@ impl Writer {
             | Control::RequestLock { .. }
             | Control::Ping { .. }) => Box::pin(self.handle_lock(lock)).await,
             Control::Purge(work) => Box::pin(self.handle_purge(work)).await,
+            Control::Loans(work) => Box::pin(self.handle_loans(work)).await,
             // The loop sees to it.
             Control::Close { .. } => {}
         }
@@ -130,9 +130,9 @@ impl Writer {
                 patient,
                 reply,
             } => {
-                self.ledgers.clear();
-                let store = &mut self.store;
-                let taken = acquire_writer_lock(store, &*feed, &ends, &definitions, patient);
+                self.ledgers.retain(|_, it| it.borrowed.is_some());
+                self.lent.clear();
+                let taken = self.acquire_lock(&*feed, &ends, &definitions, patient);
                 let taken = Box::pin(taken).await;
                 if taken.is_err() {
                     self.store.let_go();
@@ -162,6 +162,28 @@ impl Writer {
         }
     }
 
+    async fn acquire_lock(
+        &mut self,
+        feed: &dyn Feed,
+        ends: &[ShardEnd],
+        definitions: &[Arc<ProjectionDefinition>],
+        patient: bool,
+    ) -> Result<(WriterLock, Vec<Planned>), StoreError> {
+        let wanted = definitions.iter().map(|definition| &**definition);
+        let lock = self
+            .store
+            .try_acquire_writer_lock(feed, ends, wanted, patient);
+        let lock = lock.await?;
+        let planned = match lock {
+            WriterLock::Held => {
+                self.recall_all().await?;
+                Box::pin(plan(&mut self.store, definitions)).await?
+            }
+            WriterLock::Elsewhere | WriterLock::NotYet(_) => Vec::new(),
+        };
+        Ok((lock, planned))
+    }
+
     async fn drop_build(&mut self, build: &Build) -> Result<(), StoreError> {
         self.store.begin().await?;
         self.store.drop_build(build.id, &build.tables).await?;
@@ -188,21 +210,4 @@ impl Writer {
             }
         }
     }
-}
-
-async fn acquire_writer_lock(
-    store: &mut Store,
-    feed: &dyn Feed,
-    ends: &[ShardEnd],
-    definitions: &[Arc<ProjectionDefinition>],
-    patient: bool,
-) -> Result<(WriterLock, Vec<Planned>), StoreError> {
-    let wanted = definitions.iter().map(|definition| &**definition);
-    let lock = store.try_acquire_writer_lock(feed, ends, wanted, patient);
-    let lock = lock.await?;
-    let planned = match lock {
-        WriterLock::Held => Box::pin(plan(store, definitions)).await?,
-        WriterLock::Elsewhere | WriterLock::NotYet(_) => Vec::new(),
-    };
-    Ok((lock, planned))
 }

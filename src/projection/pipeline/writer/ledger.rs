@@ -1,7 +1,7 @@
 //! The writer's in-memory state of a build: its statements, offsets, notes and digests.
 //!
 //! Invariant: it equals the stored state plus the changes of the open transaction, and is discarded if that
-//! transaction fails.
+//! transaction fails. Under a loan that holds for the shards that this node fills.
 
 use phalanx_actors::projection::{Change, Key, Loaded, Scan};
 use tokio::time::Instant;
@@ -10,8 +10,10 @@ use super::parked::Parked;
 use crate::pipeline::work::{Batch, Update};
 use crate::state::build::Build;
 use crate::state::error::StoreError;
+use crate::state::loan::{Borrowed, Report};
 use crate::state::notes::BuildNotes;
 use crate::state::purges::Positions;
+use crate::state::sample::Picks;
 use crate::store::Store;
 use crate::store::sql::TableSql;
 use crate::store::sqlite::checksums::TableDigest;
@@ -29,6 +31,8 @@ pub(super) struct Ledger {
     pub(super) offsets: Vec<u64>,
     pub(super) horizon: Positions,
     pub(super) notes: BuildNotes,
+    /// Under which it was loaded.
+    pub(super) borrowed: Option<Borrowed>,
     /// When its last batch was stored.
     pub(super) committed: Option<Instant>,
     /// In a file, the rows that are stored.
@@ -56,6 +60,7 @@ impl Ledger {
             offsets: sealed.offsets,
             horizon: store.horizon(build.id).await?,
             notes: store.build_notes(build.id).await?,
+            borrowed: build.sharing.borrowed,
             committed: None,
             tally: sealed.rows,
             what: sealed.what,
@@ -148,11 +153,12 @@ impl Ledger {
                 .for_each(|note| notes.apply(note.clone()));
             out_of_turn += u64::from(update.is_out_of_turn);
         }
-        if notes != self.notes {
+        // A holder reports these instead.
+        if notes != self.notes && self.borrowed.is_none() {
             store.set_build_notes(build.id, &notes).await?;
             self.notes = notes;
         }
-        if out_of_turn > 0 {
+        if out_of_turn > 0 && self.borrowed.is_none() {
             store
                 .note_attempts(build.id, build.changes.attempts() + out_of_turn)
                 .await?;
@@ -179,6 +185,29 @@ impl Ledger {
         Ok(())
     }
 
+    /// Tells the build's readers of what a holder has committed.
+    pub(super) fn publish_report(&mut self, build: &Build, report: Report) {
+        self.parked.count(report.letters);
+        self.parked.publish(build);
+        for note in report.notes {
+            self.notes.apply(note);
+            *build.notes.lock() = Some(self.notes.clone());
+        }
+        build.changes.append(build.id, report.rows, &report.moves);
+        for _ in 0..report.out_of_turn {
+            build.changes.attempted();
+        }
+        for moved in &report.moves {
+            if let Some(progress) = build.progress(moved.shard) {
+                progress.advance(moved.to);
+            }
+        }
+        build
+            .candidates
+            .lock()
+            .add(Picks(report.picks.into_iter().collect()));
+    }
+
     /// Tells the build's readers of an update that is committed.
     pub(super) fn publish(&mut self, build: &Build, update: &mut Update) {
         self.committed = Some(Instant::now());
@@ -188,7 +217,7 @@ impl Ledger {
         }
         if update.is_out_of_turn {
             build.changes.attempted();
-        } else if !update.moves.is_empty() {
+        } else if !update.moves.is_empty() && self.borrowed.is_none() {
             let changes = update.workspace.iter().flat_map(|it| it.changes_by_shard());
             (build.changes).note(
                 build.id,

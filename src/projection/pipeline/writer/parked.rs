@@ -1,7 +1,7 @@
 //! Tells which aggregates of a build have a dead letter, in constant memory.
 //!
 //! The letters stay in the store. A bitmap of hashed stream names rules out most aggregates, and the store
-//! is asked about the rest. Invariant: the bit of every aggregate with a letter is set.
+//! is asked about the rest. Invariant: the bit of every aggregate with a letter is set, in the shards that this node fills.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -74,6 +74,17 @@ impl Parked {
             (None, Some(old)) => store.delete_letter(old.id).await,
             (None, None) => Ok(()),
         }
+    }
+
+    /// The number of all letters, and of those whose events were too new.
+    pub(super) fn counts(&self) -> [i64; 2] {
+        [self.digest.rows, self.too_new].map(u64::cast_signed)
+    }
+
+    /// Adds a holder's changes to [`Self::counts`].
+    pub(super) fn count(&mut self, [all, too_new]: [i64; 2]) {
+        self.digest.rows = self.digest.rows.saturating_add_signed(all);
+        self.too_new = self.too_new.saturating_add_signed(too_new);
     }
 
     /// Tells the build's readers how many letters are committed.

@@ -124,6 +124,11 @@ fn remedy(code: Option<&str>) -> &'static str {
     }
 }
 
+/// These statements with the short lock timeout.
+pub(crate) fn without_waiting(statements: &str) -> String {
+    format!("SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; {statements}")
+}
+
 impl Store {
     /// Has the view for SQL tools show the rows of a build. Nothing for a file.
     pub(crate) fn show_later(&mut self, build: &Build) {
@@ -225,8 +230,7 @@ impl Store {
     /// Runs all of these statements or none, with next to no patience. What is sent together is one
     /// transaction, which an error ends.
     pub(crate) async fn at_once(&mut self, statements: &str) -> Result<(), StoreError> {
-        let text = format!("SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; {statements}");
-        self.run(&text, &[]).await?;
+        self.run(&without_waiting(statements), &[]).await?;
         Ok(())
     }
 }

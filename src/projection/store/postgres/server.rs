@@ -2,9 +2,9 @@
 //! lock.
 //!
 //! One node at a time holds the writer lock, an advisory lock on the same session that it writes
-//! through, so a node that loses the session can neither commit nor keep the lock. There is one
-//! lock for all shards, because a projection's rows come from all of them and are cached in the
-//! writer's memory. Offsets also move by compare-and-set in the same transaction, so even two nodes
+//! through, so a node that loses the session can neither commit nor keep the lock. It may lend the
+//! shards of scoped builds to other nodes (`loans.rs`).
+//! Offsets also move by compare-and-set in the same transaction, so even two nodes
 //! that both believe they hold the lock cannot apply an event twice.
 //!
 //! A database whose read models belong to another cluster or history is rejected and never emptied,
@@ -23,6 +23,7 @@ use super::history::unconfirmed;
 use super::session::Connector;
 use crate::state::build::stored_as;
 use crate::state::error::StoreError;
+use crate::state::loan::SessionId;
 use crate::state::store_status::StoreStatusCell;
 use crate::state::stored::{BuildState, StoredBuild};
 use crate::store::database::Database;
@@ -45,6 +46,8 @@ pub(crate) struct Server {
     node: String,
     pub(crate) standing: StoreStatusCell,
     holds_lock: bool,
+    /// Of the current connection.
+    pub(super) session: SessionId,
     /// What is left to do beside the transactions of whoever holds the writer lock.
     pub(crate) deferred: Vec<DeferredDdl>,
 }
@@ -90,6 +93,7 @@ impl Server {
             node,
             standing,
             holds_lock: false,
+            session: 0,
             deferred: Vec::new(),
         }
     }
@@ -173,7 +177,8 @@ impl Store {
 
     /// Connects, if it is a server and there is no connection.
     pub(crate) async fn ensure(&mut self) -> Result<(), StoreError> {
-        if let (None, Place::Server(server)) = (&self.database, &self.place) {
+        if let (None, Place::Server(server)) = (&self.database, &mut self.place) {
+            server.session = rand::random();
             let connection = Box::pin(server.connector.connect()).await?;
             self.database = Some(Database::Postgres(connection));
         }
@@ -243,7 +248,9 @@ impl Store {
             self.set_note("writer", &node).await?;
             self.clear_note("wish").await?;
         }
-        // Ends the session of a process that stands still. Servers before 14 do not know it.
+        // These end the session of a process that stands still. Servers before 14 do not know the second.
+        self.run("SET idle_in_transaction_session_timeout = 15000", &[])
+            .await?;
         let _unknown = self.run("SET idle_session_timeout = 15000", &[]).await;
         Ok(WriterLock::Held)
     }
@@ -285,6 +292,7 @@ impl Store {
         if let Some(reason) = self.compare(feed, ends).await? {
             return Ok(Some(reason));
         }
+        self.run(super::loans::TABLES, &[]).await?;
         let stored = self.builds().await?;
         for definition in definitions {
             let newer = stored.iter().find(|build| {

@@ -1,0 +1,138 @@
+//! Offers a standby to the [writer](super::lender), and fills the shards that it lends.
+//!
+//! Nothing here needs to be timely: each commit checks its loan.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use phalanx_actors::replay::ports::Journal;
+use tokio::time::Instant;
+
+use super::standby::Seen;
+use crate::pipeline::work::LoanWork;
+use crate::query::views::Shared;
+use crate::state::build::Build;
+use crate::state::entry::Entry;
+use crate::state::loan::{Borrowed, Loan, SessionId, ViewCode};
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Borrower {
+    journal: Arc<dyn Journal>,
+    /// The one that made the last offer.
+    session: Option<SessionId>,
+    next_offer: Instant,
+    filled: Vec<Filled>,
+}
+
+struct Filled {
+    /// The build that queries use. A deployment that stops the projectors replaces it.
+    shown: Weak<Build>,
+    /// The one that projectors use.
+    copy: Arc<Build>,
+}
+
+impl Borrower {
+    pub(super) fn new(journal: Arc<dyn Journal>) -> Self {
+        Self {
+            journal,
+            session: None,
+            next_offer: Instant::now(),
+            filled: Vec::new(),
+        }
+    }
+
+    /// Renews the offer if that is due, and this node hears of all events.
+    pub(super) async fn offer(&mut self, shared: &Shared, node: &str) {
+        let is_informed =
+            shared.missing.load(Ordering::Relaxed) == 0 && shared.feed.isolated_for().is_zero();
+        // A writer of release 0.3.0 would neither recall loans nor take reports.
+        if Instant::now() < self.next_offer || !is_informed || !self.journal.accepts_format_4() {
+            return;
+        }
+        self.next_offer = Instant::now() + HEARTBEAT_INTERVAL;
+        let offer = shared.offer(node);
+        if !offer.views.is_empty() {
+            let filled = self.filled.iter().map(|it| it.copy.id).collect();
+            self.session = shared
+                .writer
+                .loans(|reply| LoanWork::Offer {
+                    offer,
+                    filled,
+                    reply,
+                })
+                .await
+                .flatten();
+        }
+    }
+
+    /// Starts and stops projectors as the loans say.
+    pub(super) async fn follow(&mut self, shared: &Shared, seen: &Seen) {
+        // Queries wait for the next look, so that does not wait for a deployment.
+        let Ok(_alone) = shared.planning.try_lock() else {
+            return;
+        };
+        let mut lent = self.lent(shared, seen);
+        for filled in std::mem::take(&mut self.filled) {
+            if let Some(shown) = filled.shown.upgrade() {
+                shown.handled.fetch_add(
+                    filled.copy.handled.swap(0, Ordering::Relaxed),
+                    Ordering::Relaxed,
+                );
+            }
+            let same = lent.iter().position(|(_, shown, _, borrowed)| {
+                Arc::as_ptr(shown) == filled.shown.as_ptr()
+                    && filled.copy.sharing.borrowed == Some(*borrowed)
+            });
+            if let Some(at) = same {
+                lent.swap_remove(at);
+                self.filled.push(filled);
+            } else {
+                shared.leave(filled.copy.id).await;
+            }
+        }
+        for (entry, shown, loan, borrowed) in lent {
+            let mut copy = shown.redefined(&entry.definition());
+            copy.rebuild
+                .store(shown.id != entry.live().id, Ordering::Relaxed);
+            copy.changes.track(&loan.tracked);
+            copy.sharing.borrowed = Some(borrowed);
+            copy.sharing.set_loan(Some(loan));
+            let (shown, copy) = (Arc::downgrade(&shown), Arc::new(copy));
+            shared.fill(&entry, &copy);
+            self.filled.push(Filled { shown, copy });
+        }
+    }
+
+    /// The builds of which this session holds shards, under the code that this node has.
+    fn lent(&self, shared: &Shared, seen: &Seen) -> Vec<(Arc<Entry>, Arc<Build>, Loan, Borrowed)> {
+        let mut lent = Vec::new();
+        for entry in shared.entries.all() {
+            let mut builds = entry.builds();
+            // A rebuild that has just taken over may be noted as both.
+            builds.dedup_by_key(|build| build.id);
+            for build in builds {
+                if let Some((session, loan)) = self.session.zip(seen.loan(build.id))
+                    && loan.holders.iter().any(|it| it.session == session)
+                    && loan.code == ViewCode::of(&entry.definition(), shared.program)
+                    && !entry.is_withdrawn.load(Ordering::Relaxed)
+                {
+                    let borrowed = Borrowed {
+                        loan: loan.id,
+                        session,
+                    };
+                    lent.push((Arc::clone(&entry), build, loan, borrowed));
+                }
+            }
+        }
+        lent
+    }
+
+    /// Stops all of its projectors.
+    pub(super) async fn stop(&mut self, shared: &Shared) {
+        for filled in std::mem::take(&mut self.filled) {
+            shared.leave(filled.copy.id).await;
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Spreads the shards of scoped builds over the nodes of a shared database, while this node is its writer.
+//!
+//! ```text
+//! standby --offer--> writer --loan--> standby, now a holder --rows, offsets and a report--> database --report--> writer
+//! ```
+//!
+//! Holders only take in events. Before anything else happens to a build, the supervisor recalls its loan, so swaps,
+//! purges, retries and deployments work as they do with one node. This module then lends it again.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use phalanx_actors::names::ShardId;
+use tokio::time::Instant;
+
+use crate::pipeline::supervisor::SupervisorMessage;
+use crate::pipeline::work::LoanWork;
+use crate::query::views::Shared;
+use crate::state::build::{Build, BuildId};
+use crate::state::entry::Entry;
+use crate::state::loan::{Holder, Loan, Offer, SessionId, ViewCode};
+use crate::state::store_status::StoreRole;
+
+/// The time between two rounds, which compare the loans with the offers.
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// How often reports are taken while a lent shard is behind and no query waits.
+const COLLECT_INTERVAL: Duration = Duration::from_millis(25);
+
+/// A holder that leaves a shard behind and unmoved for so many rounds gets none of that view for a while. A failure
+/// that all nodes have thus ends up at the writer, whose status shows it.
+const STALL_ROUNDS: u32 = 20;
+const EXCLUSION_TIME: Duration = Duration::from_secs(300);
+
+pub(super) struct Lender {
+    shared: Arc<Shared>,
+    node: String,
+    stalls: Stalls,
+    /// By view and node, until when.
+    excluded: HashMap<(&'static str, String), Instant>,
+}
+
+/// For the offset of each lent shard that is behind, the rounds that it has stood there under each holder.
+type Stalls = HashMap<(BuildId, ShardId, u64), HashMap<String, u32>>;
+
+impl Lender {
+    /// Works until it is dropped. `interval` is the time between two collections while a query waits.
+    pub(super) async fn run(shared: Arc<Shared>, node: String, interval: Duration) {
+        let mut lender = Self {
+            shared: Arc::clone(&shared),
+            node,
+            stalls: Stalls::new(),
+            excluded: HashMap::new(),
+        };
+        let rounds = async {
+            loop {
+                tokio::time::sleep(ROUND_INTERVAL).await;
+                lender.round().await;
+            }
+        };
+        tokio::join!(rounds, collect(&shared, interval));
+    }
+
+    async fn round(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        let stalls = std::mem::take(&mut self.stalls);
+        if !shared.standing.is(StoreRole::Writing) || shared.offer(&self.node).views.is_empty() {
+            return;
+        }
+        // The rest of a retry moves no offset, so `collect` does not expect its report.
+        shared
+            .writer
+            .loans(|reply| LoanWork::Collect { reply })
+            .await;
+        let Some(mut offers) = shared
+            .writer
+            .loans(|reply| LoanWork::Offers { reply })
+            .await
+        else {
+            return;
+        };
+        // A name that comes twice may be of a copy of this cluster, whose events must stay out of the rows.
+        let mut names = BTreeSet::from([&self.node]);
+        if !offers.values().all(|offer| names.insert(&offer.node)) {
+            offers.clear();
+        }
+        self.excluded.retain(|_, until| *until > Instant::now());
+        let _alone = shared.planning.lock().await;
+        let own = shared.offer(&self.node);
+        for entry in shared.entries.all() {
+            for build in entry.builds() {
+                self.exclude_stalled(&entry, &build, &stalls);
+                let wanted = self.wanted(&entry, &build, &own, &offers);
+                let terms = |it: &Loan| Loan {
+                    id: 0,
+                    ..it.clone()
+                };
+                if wanted.as_ref().map(terms) != build.sharing.loan().as_deref().map(terms) {
+                    shared.lend(build.id, wanted).await;
+                }
+            }
+        }
+    }
+
+    fn exclude_stalled(&mut self, entry: &Entry, build: &Build, before: &Stalls) {
+        let Some(loan) = build.sharing.loan() else {
+            return;
+        };
+        for (shard, progress) in build.by_shard() {
+            let is_behind = progress.reached() < self.shared.feed.committed_position(shard);
+            let Some(holder) = loan.holder(shard).filter(|_| is_behind) else {
+                continue;
+            };
+            let stall = (build.id, shard, progress.reached());
+            let by_holder = self
+                .stalls
+                .entry(stall)
+                .or_insert_with(|| before.get(&stall).cloned().unwrap_or_default());
+            let rounds = by_holder.entry(holder.node.clone()).or_default();
+            *rounds += 1;
+            if rounds.is_multiple_of(STALL_ROUNDS) {
+                phalanx_base::warn!(
+                    projection = entry.name,
+                    shard,
+                    holder = holder.node,
+                    "a node does not advance its shard of a view; moving its shards to other nodes"
+                );
+                self.excluded.insert(
+                    (entry.name, holder.node.clone()),
+                    Instant::now() + EXCLUSION_TIME,
+                );
+            }
+        }
+    }
+
+    /// The loan that a build should have.
+    fn wanted(
+        &self,
+        entry: &Entry,
+        build: &Build,
+        own: &Offer,
+        offers: &BTreeMap<SessionId, Offer>,
+    ) -> Option<Loan> {
+        let code = *own.views.get(entry.name)?;
+        if entry.is_paused() || !build.definition.as_ref()?.is_scoped() {
+            return None;
+        }
+        let can_fill = |offer: &Offer| {
+            offer.views.get(entry.name) == Some(&code)
+                && !self
+                    .excluded
+                    .contains_key(&(entry.name, offer.node.clone()))
+        };
+        let mut standbys: Vec<(&SessionId, &Offer)> =
+            offers.iter().filter(|(_, it)| can_fill(it)).collect();
+        standbys.sort_by_key(|(_, it)| &it.node);
+        let mut replicas = vec![&own.replicas];
+        replicas.extend(standbys.iter().map(|(_, it)| &it.replicas));
+        let shares = assign(self.shared.shards, &replicas).into_iter().skip(1);
+        let holders: Vec<Holder> = (standbys.into_iter().zip(shares))
+            .filter(|(_, shards)| !shards.is_empty())
+            .map(|((session, offer), shards)| Holder {
+                node: offer.node.clone(),
+                session: *session,
+                shards,
+            })
+            .collect();
+        (!holders.is_empty()).then(|| Loan {
+            id: rand::random(),
+            code,
+            tracked: build.changes.tracked(),
+            holders,
+        })
+    }
+}
+
+/// Divides the shards evenly among nodes with these replicas. They choose in turn, each a shard of its own if one is
+/// left, and of those one that few others have. The first node is the writer: it gets shard 0, whose projector stores
+/// the build's notes.
+fn assign(shards: u32, replicas: &[&BTreeSet<ShardId>]) -> Vec<BTreeSet<ShardId>> {
+    let mut shares = vec![BTreeSet::new(); replicas.len()];
+    shares[0].insert(0);
+    let mut free: Vec<ShardId> = (1..shards).collect();
+    free.sort_by_cached_key(|shard| replicas.iter().filter(|it| it.contains(shard)).count());
+    for node in (0..replicas.len()).cycle().skip(1).take(free.len()) {
+        let local = free.iter().position(|shard| replicas[node].contains(shard));
+        shares[node].insert(free.remove(local.unwrap_or(0)));
+    }
+    shares
+}
+
+/// Has the writer take reports whenever some are to be expected.
+async fn collect(shared: &Shared, interval: Duration) {
+    let lent = || {
+        let builds = shared
+            .entries
+            .all()
+            .into_iter()
+            .flat_map(|entry| entry.builds());
+        builds.filter(|it| it.sharing.loan().is_some() && shared.standing.is(StoreRole::Writing))
+    };
+    let is_behind = |build: Arc<Build>| {
+        let mut shards = build.by_shard();
+        shards.any(|(shard, it)| {
+            it.reached() < shared.feed.committed_position(shard) && !build.sharing.holds(shard)
+        })
+    };
+    loop {
+        let pause = if lent().next().is_some() {
+            COLLECT_INTERVAL
+        } else {
+            ROUND_INTERVAL
+        };
+        let hurried = async {
+            shared.writer.hurried().await;
+            tokio::time::sleep(interval).await;
+        };
+        let is_awaited = tokio::time::timeout(pause, hurried).await.is_ok();
+        if lent().any(|build| is_awaited || is_behind(build)) {
+            while shared
+                .writer
+                .loans(|reply| LoanWork::Collect { reply })
+                .await
+                == Some(true)
+            {}
+        }
+    }
+}
+
+impl Shared {
+    /// What this node can fill.
+    pub(super) fn offer(&self, node: &str) -> Offer {
+        let entries = self.entries.all().into_iter();
+        let definitions = entries
+            .filter(|it| !it.is_withdrawn.load(Ordering::Relaxed))
+            .map(|it| it.definition());
+        Offer {
+            node: node.to_owned(),
+            replicas: (0..self.shards)
+                .filter(|shard| self.feed.has_replica(*shard))
+                .collect(),
+            views: (definitions.filter(|it| it.is_scoped()))
+                .map(|it| (it.name.to_owned(), ViewCode::of(&it, self.program)))
+                .collect(),
+        }
+    }
+
+    /// Recalls a build's loan, and makes this one unless the build is needed here. The caller holds `planning`.
+    pub(super) async fn lend(&self, build: BuildId, loan: Option<Loan>) {
+        let (reply, done) = tokio::sync::oneshot::channel();
+        // A supervisor that is gone drops the reply.
+        let _gone = self
+            .supervisor
+            .send_message(SupervisorMessage::Lend { build, loan, reply });
+        let _stopping = done.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_are_even_and_follow_the_replicas() {
+        let replicas = [[0, 5], [3, 4], [1, 2]].map(BTreeSet::from);
+        assert_eq!(assign(6, &replicas.each_ref()), replicas);
+        let (all, none): (BTreeSet<ShardId>, _) = ((0..8).collect(), BTreeSet::new());
+        let shares = assign(8, &[&none, &all, &none]);
+        assert_eq!(Vec::from_iter(shares.iter().map(BTreeSet::len)), [3, 3, 2]);
+        assert_eq!(BTreeSet::from_iter(shares.into_iter().flatten()), all);
+        assert_eq!(assign(1, &[&none, &all]), [BTreeSet::from([0]), none]);
+    }
+}

@@ -1,0 +1,155 @@
+//! What the nodes of a shared database tell each other to fill a scoped build together: offers, loans and reports.
+//!
+//! All three are stored as JSON: never rename a field. See `control::lender` for how they are used.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use parking_lot::Mutex;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::projection::ProjectionDefinition;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::build::BuildId;
+use super::changes::Noted;
+use super::notes::Note;
+use super::purges::Purges;
+use super::sample::{Pick, Slot};
+use super::stored::OffsetMove;
+
+/// A random name of a node's write session. A loan ends with that session, whose last commit may be in doubt.
+pub(crate) type SessionId = i64;
+
+/// Nodes with the same one give a view the same rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ViewCode {
+    program: u64,
+    version: u32,
+    code: Option<u64>,
+}
+
+impl ViewCode {
+    pub(crate) fn of(definition: &ProjectionDefinition, program: u64) -> Self {
+        Self {
+            program,
+            version: definition.version,
+            code: definition.code(),
+        }
+    }
+}
+
+/// What a node can fill. A standby repeats it as its heartbeat.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) node: String,
+    /// The shards that it reads from its own disk.
+    pub(crate) replicas: BTreeSet<ShardId>,
+    /// Its scoped views.
+    pub(crate) views: BTreeMap<String, ViewCode>,
+}
+
+/// The shards of one build that standbys fill. The writer fills the others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Loan {
+    /// The fencing token, which is random.
+    pub(crate) id: u64,
+    pub(crate) code: ViewCode,
+    /// The columns by which change streams filter.
+    pub(crate) tracked: Vec<usize>,
+    pub(crate) holders: Vec<Holder>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    pub(crate) node: String,
+    pub(crate) session: SessionId,
+    pub(crate) shards: BTreeSet<ShardId>,
+}
+
+impl Loan {
+    pub(crate) fn holder(&self, shard: ShardId) -> Option<&Holder> {
+        self.holders.iter().find(|it| it.shards.contains(&shard))
+    }
+}
+
+/// A standby's right to commit to a build.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Borrowed {
+    pub(crate) loan: u64,
+    pub(crate) session: SessionId,
+}
+
+/// How a build is shared, as this node knows it.
+#[derive(Debug, Default)]
+pub(crate) struct Sharing {
+    loan: Mutex<Option<Arc<Loan>>>,
+    /// Set in the copy of a build that a standby fills. Queries never use that copy.
+    pub(crate) borrowed: Option<Borrowed>,
+    /// A commit has found that the loan is over.
+    pub(crate) is_recalled: AtomicBool,
+    /// The calls to its projectors that are under way, which lending would interrupt.
+    pub(crate) calls: watch::Sender<usize>,
+}
+
+impl Sharing {
+    pub(crate) fn loan(&self) -> Option<Arc<Loan>> {
+        self.loan.lock().clone()
+    }
+
+    pub(crate) fn set_loan(&self, loan: Option<Loan>) {
+        *self.loan.lock() = loan.map(Arc::new);
+    }
+
+    /// On a node that fills the build, whether it does so in this shard.
+    pub(crate) fn holds(&self, shard: ShardId) -> bool {
+        let holder = self
+            .loan()
+            .and_then(|loan| Some(loan.holder(shard)?.session));
+        holder == self.borrowed.map(|it| it.session)
+    }
+}
+
+/// What a holder's transaction has done to a build. It is stored in that transaction, for the writer.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) build: BuildId,
+    pub(crate) moves: Vec<OffsetMove>,
+    pub(crate) rows: Vec<Noted>,
+    /// How often rows have changed without an offset.
+    pub(crate) out_of_turn: u64,
+    /// By how much the number of dead letters has changed, and that of those whose events were too new.
+    pub(crate) letters: [i64; 2],
+    pub(crate) notes: Vec<Note>,
+    pub(crate) picks: Vec<(Slot, Pick)>,
+    pub(crate) purges: Purges,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+
+    fn assert_round_trip<T: Serialize + DeserializeOwned>(stored: &str) {
+        let read: T = serde_json::from_str(stored).expect("it is readable");
+        assert_eq!(serde_json::to_string(&read).expect("it is JSON"), stored);
+    }
+
+    #[test]
+    fn the_stored_forms_stay_readable() {
+        assert_round_trip::<Offer>(
+            r#"{"node":"2","replicas":[1],"views":{"v":{"program":1,"version":2,"code":3}}}"#,
+        );
+        assert_round_trip::<Loan>(
+            r#"{"id":9,"code":{"program":1,"version":2,"code":3},"tracked":[1],"holders":[{"node":"2","session":-4,"shards":[1]}]}"#,
+        );
+        assert_round_trip::<Report>(concat!(
+            r#"{"build":1,"moves":[{"build":1,"shard":2,"from":3,"to":4,"last":{"position":4,"time_us":5}}],"#,
+            r#""rows":[{"position":{"shard":2,"number":4},"key":{"Text":"a"},"removed":false,"#,
+            r#""transitions":[{"column":1,"before":"Null","after":{"Integer":7}}]}],"out_of_turn":0,"letters":[-1,0],"#,
+            r#""notes":["HasRetries",{"Forget":"t\u0000a"}],"picks":[],"purges":{"noted":{},"by_type":{},"done":{}}}"#
+        ));
+    }
+}

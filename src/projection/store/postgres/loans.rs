@@ -1,0 +1,183 @@
+//! Stores offers, loans and reports, and fences the holders of a loan that is recalled.
+//!
+//! A holder's transaction takes an advisory lock in shared mode, and then reads its loan. A recall deletes the loan,
+//! and then takes that lock alone for a moment. Invariant: after a recall, no transaction under that loan commits.
+
+use std::collections::BTreeMap;
+
+use phalanx_actors::projection::{ColumnType, Value};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::state::build::BuildId;
+use crate::state::error::StoreError;
+use crate::state::loan::{Borrowed, Loan, Offer, Report, SessionId};
+use crate::state::purges::Purges;
+use crate::state::stored::OffsetMove;
+use crate::store::fields::Fields;
+use crate::store::purges::read_json;
+use crate::store::{Place, Store};
+
+const COMMIT_LOCK_KEY: i64 = 0x7068_616c_616e_7802;
+
+/// After this silence a node's offer is void, and the server ends its open transaction.
+const HOLDER_TIMEOUT_MS: u32 = 5000;
+/// Outlasts the transaction of a frozen holder.
+const LOCK_TIMEOUT_MS: u32 = 3 * HOLDER_TIMEOUT_MS;
+
+/// Reports that one transaction takes.
+pub(crate) const PAGE_REPORTS: usize = 128;
+
+pub(super) const TABLES: &str = "CREATE TABLE IF NOT EXISTS phalanx_offers (
+        session BIGINT PRIMARY KEY, pid INTEGER NOT NULL, made TIMESTAMPTZ NOT NULL, offer TEXT NOT NULL);
+    CREATE TABLE IF NOT EXISTS phalanx_reports (
+        id BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, report TEXT NOT NULL)";
+
+/// The key of the note with a build's loan.
+pub(crate) fn loan_of(build: BuildId) -> String {
+    format!("loan {build}")
+}
+
+/// Statements that wait for the holders' transactions, and hold back further ones until their own has ended.
+pub(crate) fn exclude_holders() -> String {
+    format!(
+        "SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; SELECT pg_advisory_xact_lock({COMMIT_LOCK_KEY})"
+    )
+}
+
+fn encode(value: &impl Serialize) -> Result<Value, sqlx::Error> {
+    serde_json::to_string(value)
+        .map(Value::from)
+        .map_err(|error| sqlx::Error::Encode(error.into()))
+}
+
+impl Store {
+    fn session(&self) -> Option<SessionId> {
+        match &self.place {
+            Place::Server(server) => Some(server.session),
+            Place::File(_) => None,
+        }
+    }
+
+    /// The rows of a statement that gives a number and JSON.
+    async fn decoded<T: DeserializeOwned>(
+        &mut self,
+        text: &str,
+    ) -> Result<BTreeMap<i64, T>, StoreError> {
+        let mut found = BTreeMap::new();
+        for row in self
+            .rows(text, &[], &[ColumnType::Integer, ColumnType::Text])
+            .await?
+        {
+            let mut fields = Fields::of(row);
+            let (number, value) = (fields.integer()?, serde_json::from_str(&fields.text()?));
+            found.insert(
+                number,
+                value.map_err(|error| sqlx::Error::Decode(error.into()))?,
+            );
+        }
+        Ok(found)
+    }
+
+    /// Makes or renews this session's offer.
+    pub(crate) async fn offer(&mut self, offer: &Offer) -> Result<Option<SessionId>, StoreError> {
+        let text = "INSERT INTO phalanx_offers VALUES (?, pg_backend_pid(), now(), ?) \
+                    ON CONFLICT (session) DO UPDATE SET made = excluded.made, offer = excluded.offer";
+        let values = [self.session().into(), encode(offer)?];
+        self.run(text, &values).await?;
+        Ok(self.session())
+    }
+
+    /// The offers of the other live sessions.
+    pub(crate) async fn offers(&mut self) -> Result<BTreeMap<SessionId, Offer>, StoreError> {
+        let text = format!(
+            "WITH void AS (DELETE FROM phalanx_offers WHERE session IN (SELECT session FROM phalanx_offers \
+             WHERE made < now() - interval '1 minute' FOR UPDATE SKIP LOCKED)) \
+             SELECT session, offer FROM phalanx_offers WHERE made > now() - interval '{HOLDER_TIMEOUT_MS} ms' \
+             AND pid <> pg_backend_pid() AND pid IN (SELECT pid FROM pg_stat_activity)"
+        );
+        self.decoded(&text).await
+    }
+
+    pub(crate) async fn lend(&mut self, build: BuildId, loan: &Loan) -> Result<(), StoreError> {
+        self.set_json(&loan_of(build), loan).await
+    }
+
+    /// Ends the loan of a build, or all loans. Their last reports are still to be taken.
+    pub(crate) async fn recall(&mut self, build: Option<BuildId>) -> Result<(), StoreError> {
+        self.may_write()?;
+        let keys = build.map_or_else(|| "loan %".to_owned(), loan_of);
+        self.run("DELETE FROM phalanx_store WHERE key LIKE ?", &[keys.into()])
+            .await?;
+        self.run(&exclude_holders(), &[]).await?;
+        Ok(())
+    }
+
+    /// Begins a holder's transaction.
+    pub(crate) async fn begin_borrowed(&mut self) -> Result<(), StoreError> {
+        self.ensure().await?;
+        let text = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; \
+             SET LOCAL idle_in_transaction_session_timeout = {HOLDER_TIMEOUT_MS}; \
+             SELECT pg_advisory_xact_lock_shared({COMMIT_LOCK_KEY})"
+        );
+        self.run(&text, &[]).await?;
+        Ok(())
+    }
+
+    /// Whether that transaction may change a build.
+    pub(crate) async fn is_lent(
+        &mut self,
+        build: BuildId,
+        to: Borrowed,
+    ) -> Result<bool, StoreError> {
+        let loan: Option<Loan> = read_json(self.connection()?, &loan_of(build)).await?;
+        Ok(self.session() == Some(to.session) && loan.is_some_and(|it| it.id == to.loan))
+    }
+
+    pub(crate) async fn put_report(&mut self, report: &Report) -> Result<(), StoreError> {
+        let values = [encode(report)?];
+        self.run("INSERT INTO phalanx_reports (report) VALUES (?)", &values)
+            .await?;
+        Ok(())
+    }
+
+    /// Deletes the oldest reports, and stores their notes in the same transaction. Holders lock no row that
+    /// another node writes, so a frozen one holds up only its own shards.
+    pub(crate) async fn take_reports(&mut self) -> Result<Vec<Report>, StoreError> {
+        self.may_write()?;
+        // After a crash they are taken again. The table is mostly dead rows, which only the index skips.
+        self.run(
+            "BEGIN; SET LOCAL synchronous_commit = off; SET LOCAL enable_seqscan = off",
+            &[],
+        )
+        .await?;
+        let text = format!(
+            "DELETE FROM phalanx_reports WHERE id = ANY(ARRAY(SELECT id FROM phalanx_reports ORDER BY id \
+             LIMIT {PAGE_REPORTS})) RETURNING id, report"
+        );
+        let reports: Vec<Report> = self.decoded(&text).await?.into_values().collect();
+        for report in &reports {
+            if !report.notes.is_empty() {
+                let mut notes = self.build_notes(report.build).await?;
+                for note in &report.notes {
+                    notes.apply(note.clone());
+                }
+                self.set_build_notes(report.build, &notes).await?;
+            }
+            if report.out_of_turn > 0 {
+                let attempts = self.attempts(report.build).await? + report.out_of_turn;
+                self.note_attempts(report.build, attempts).await?;
+            }
+            if report.purges != Purges::default() {
+                self.note_purges(&report.purges).await?;
+            }
+        }
+        let moves: Vec<OffsetMove> = reports.iter().flat_map(|it| &it.moves).copied().collect();
+        if !moves.is_empty() {
+            self.note_marks(&moves).await?;
+        }
+        self.commit().await?;
+        Ok(reports)
+    }
+}
