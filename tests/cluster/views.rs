@@ -16,6 +16,7 @@ mod order;
 mod postgres;
 mod retries;
 mod roles;
+mod sharing;
 mod start_check;
 mod tokens;
 mod transactions;

@@ -1,5 +1,6 @@
 //! A cluster that serves the bills of `tests/api/modules/js`, whose handlers fail at [`UNLUCKY`].
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -76,6 +77,28 @@ pub(super) fn rows_after(
         cluster.logs()
     );
     views::rows(&mut Client::new(cluster.address(node)), view, positions)
+}
+
+/// Waits until each of these nodes says that they, and no others, fill a view. Gives each shard's node.
+pub(super) fn wait_for_holders(cluster: &Cluster, view: &str, nodes: &[u64]) -> Vec<u64> {
+    let (status, mut holders) = (Request::get(&format!("/v1/projections/{view}")), Vec::new());
+    for node in nodes {
+        let is_spread = wait::poll(SOON, || {
+            let shards = cluster.ask(*node, &status).json()["shards"].take();
+            holders = shards
+                .as_array()?
+                .iter()
+                .filter_map(|it| it["node"].as_u64())
+                .collect();
+            (BTreeSet::from_iter(&holders) == BTreeSet::from_iter(nodes)).then_some(())
+        });
+        assert!(
+            is_spread.is_some(),
+            "{}\nnode {node} names {holders:?}, not {nodes:?}",
+            cluster.logs()
+        );
+    }
+    holders
 }
 
 /// Starts one more node, with the settings that `change` makes, and waits until it is a member.

@@ -2,7 +2,8 @@
 //! events under the active rules, less the skips.
 //!
 //! `PHALANX_ORACLE_SEEDS` (default 6) says how many seeds run, and `PHALANX_FIRST_SEED` (default 1) where they begin.
-//! Even seeds use PostgreSQL. A seed repeats the choices, but not the timing.
+//! The views are in two stores. Even seeds have `reports` in PostgreSQL, and every other one of them the default
+//! store too. A seed repeats the choices, but not the timing.
 
 mod fold;
 mod operations;
@@ -10,26 +11,29 @@ mod rules;
 
 use harness::cluster::SOON;
 use harness::http::Request;
+use harness::postgres::Postgres;
 use harness::{number_from_env, report, temp_dir, views, wait};
 use rand::seq::SliceRandom as _;
 use serde_json::Value;
 
 use self::fold::{Expected, VIEWS};
-use self::operations::{OPERATIONS, Run};
+use self::operations::{OPERATIONS, POSTGRES_OPERATIONS, Run};
 use self::rules::MODULES;
-use super::bills::{postgres, rows_after};
+use super::bills::rows_after;
 
 #[test]
 fn views_in_sqlite_equal_a_fold_of_the_export() {
-    seeds(1).for_each(|seed| run(seed, "sqlite".to_owned()));
+    seeds(1).for_each(|seed| run(seed, None));
 }
 
 #[test]
 fn views_in_postgres_equal_a_fold_of_the_export() {
-    for (seed, store) in
-        seeds(0).map_while(|seed| Some((seed, postgres("the oracle with PostgreSQL")?)))
-    {
-        run(seed, store);
+    for seed in seeds(0) {
+        // A server of its own, which is restarted.
+        match Postgres::start() {
+            Ok(server) => run(seed, Some(server)),
+            Err(why) => return harness::skipped("the oracle with PostgreSQL", &why),
+        }
     }
 }
 
@@ -39,13 +43,14 @@ fn seeds(remainder: u64) -> impl Iterator<Item = u64> {
     all.filter(move |seed| seed % 2 == remainder)
 }
 
-fn run(seed: u64, store: String) {
+fn run(seed: u64, server: Option<Postgres>) {
     report(&format!(
         "SEED: the oracle: PHALANX_FIRST_SEED={seed} PHALANX_ORACLE_SEEDS=1"
     ));
     let directory = temp_dir();
-    let mut run = Run::start(seed, directory.path(), store);
-    let mut operations = OPERATIONS;
+    let mut operations = OPERATIONS.to_vec();
+    operations.extend(server.iter().flat_map(|_| POSTGRES_OPERATIONS));
+    let mut run = Run::start(seed, directory.path(), server);
     operations.shuffle(&mut run.random);
     for (name, operation) in operations {
         run.done.push(name.to_owned());

@@ -9,6 +9,7 @@ use harness::cluster::{Cluster, SOON};
 use harness::erasure::{erase_and_start_purge, erase_request, wait_for_only};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
+use harness::postgres::Postgres;
 use harness::{engines, load, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 use super::fold::{Skips, VIEWS};
 use super::rules::{MODULES, Rules};
 use crate::views::bills::{
-    UNLUCKY, admit, charge, deploy, join, new_key, postgres, put_source, rows,
+    UNLUCKY, admit, charge, deploy, join, new_key, put_source, rows, wait_for_holders,
 };
 
 type Operation = (&'static str, fn(&mut Run));
@@ -67,6 +68,23 @@ pub(super) const OPERATIONS: [Operation; 15] = [
     ("import", Run::import),
 ];
 
+/// And these, where it has a server.
+pub(super) const POSTGRES_OPERATIONS: [Operation; 2] = [
+    ("kill a holder", |run| {
+        let holder = run.any_holder();
+        run.write();
+        run.kill_node(holder);
+    }),
+    ("rebuild and restart PostgreSQL", |run| {
+        run.any_holder();
+        run.rebuild();
+        run.write();
+        run.server.iter().for_each(Postgres::down);
+        run.write();
+        run.server.iter().for_each(Postgres::up);
+    }),
+];
+
 const PARTITIONS: usize = 8;
 const BILLS: usize = 24;
 const WRITES: usize = 20;
@@ -89,13 +107,15 @@ pub(super) struct Run {
     activations: Vec<(&'static str, Value, Rules)>,
     verify_sample: u64,
     directory: PathBuf,
-    store: String,
+    server: Option<Postgres>,
+    /// Of the default store and of `reports`; `None` for SQLite.
+    databases: [Option<String>; 2],
     /// Bill `n` is in the partition `n % PARTITIONS`. An erased one is replaced.
     bills: Vec<String>,
 }
 
 impl Run {
-    pub(super) fn start(seed: u64, directory: &Path, store: String) -> Self {
+    pub(super) fn start(seed: u64, directory: &Path, server: Option<Postgres>) -> Self {
         let mut run = Self {
             random: StdRng::seed_from_u64(seed),
             cluster: Cluster::new(directory),
@@ -107,7 +127,9 @@ impl Run {
             activations: Vec::new(),
             verify_sample: if seed.is_multiple_of(3) { 1000 } else { 0 },
             directory: directory.to_owned(),
-            store,
+            databases: [server.as_ref().filter(|_| seed % 4 == 2), server.as_ref()]
+                .map(|it| it.map(Postgres::database)),
+            server,
             bills: (0..BILLS)
                 .map(|n| format!("p{}!b{n}", n % PARTITIONS))
                 .collect(),
@@ -139,13 +161,20 @@ impl Run {
     }
 
     fn settings(&self) -> impl Fn(NodeSetup) -> NodeSetup + use<> {
-        let (store, backup) = (self.store.clone(), self.backup());
+        let [store, reports] = self.databases.each_ref().map(|database| {
+            match self.server.as_ref().zip(database.as_ref()) {
+                Some((server, database)) => server.url(database),
+                None => "sqlite".to_owned(),
+            }
+        });
+        let backup = self.backup();
         let verify_sample = self.verify_sample;
         move |setup| {
             load::patient(setup)
                 .set("MODULES__VERIFY_SAMPLE", verify_sample)
                 .set("ACTORS__SNAPSHOT_EVERY_EVENTS", 16)
                 .set("PROJECTIONS__STORE", &store)
+                .with_config(&format!("[stores.reports]\nurl = \"{reports}\"\n"))
                 .set("BACKUP__URL", &backup)
                 .set("BACKUP__INTERVAL_S", 1)
                 // A purge waits for those.
@@ -347,6 +376,16 @@ impl Run {
 
     fn kill(&mut self) {
         let node = self.any_node();
+        self.kill_node(node);
+    }
+
+    /// Waits until all nodes fill a view of `reports`.
+    fn any_holder(&mut self) -> u64 {
+        let holders = wait_for_holders(&self.cluster, "bill_lines", &self.nodes());
+        *holders.choose(&mut self.random).expect("a shard")
+    }
+
+    fn kill_node(&mut self, node: u64) {
         self.cluster.kill(node);
         self.write();
         self.cluster.start(node);
@@ -411,9 +450,10 @@ impl Run {
         self.cluster.setups.truncate(3);
         self.cluster.nodes.truncate(3);
         // A database belongs to one timeline.
-        if self.store != "sqlite" {
-            self.store = postgres("the oracle with PostgreSQL").expect("it runs");
-            self.cluster.set_up(self.settings());
+        if let Some(server) = &self.server {
+            for database in self.databases.iter().flatten() {
+                server.sql(database, "DROP SCHEMA phalanx CASCADE");
+            }
         }
         fill(&self.cluster.setups[0]).ok();
         self.cluster.start(1);

@@ -84,6 +84,7 @@ impl Rules {
                 Object.assign(events.Charged, {{version: 2, upcast: {{1: it => ({{...it, amount: it.amount * {upcaster}}})}}}});
                 commands.Pad = {{decide: () => Array(64).fill({{type: 'Padded'}})}};
                 events.Padded = {{evolve: it => it}};
+                m.views.person_totals.store = 'reports';
                 export default m;",
                 source
                     .replace("+ amount", "+ weigh(amount)")
@@ -92,6 +93,7 @@ impl Rules {
             _ => format!(
                 "{}
                 const scale = it => it * {lines_helper}, due = it => it * {row_helper};
+                m.views.bill_lines.store = m.views.open_bills.store = 'reports';
                 export default m;",
                 source
                     .replace("+ amount", &format!("+ scale(amount) * {lines_handler}"))
