@@ -54,8 +54,9 @@ pub use self::pipeline::retry::{Retried, RetryRecorder};
 pub use self::query::handle::ViewsHandle;
 pub use self::query::links::LinkGrants;
 pub use self::query::page::{Access, MAX_TOTAL};
+pub use self::query::report::{MAX_DEPTH, ReportKind, group_choices, listed};
 pub use self::query::row_filter::{ColumnFilter, RowFilter};
-pub use self::query::selection::{MAX_IN_VALUES, MAX_OFFSET};
+pub use self::query::selection::{MAX_IN_VALUES, MAX_LIMIT, MAX_OFFSET};
 pub use self::query::sql::{SqlQuery, SqlRows, SqlValue};
 pub use self::query::subscription::{ChangeId, ChangeNotification, ChangeSubscription, Reset};
 pub use self::query::views::REPLICA_MOVE_TIMEOUT;
@@ -152,6 +153,8 @@ pub struct NodeOptions {
     pub password_file: Option<PasswordFile>,
     /// Projectors whose handlers run at once; 0 for one per core.
     pub workers: usize,
+    /// Rows that one grouping may cover.
+    pub max_group_rows: u64,
     /// The engines that run modules.
     pub engines: usize,
     /// Without one, a retry or a skip holds only for one build.
@@ -165,6 +168,7 @@ impl Default for NodeOptions {
             check_wait: Duration::MAX,
             password_file: None,
             workers: 0,
+            max_group_rows: 1_000_000,
             engines: usize::MAX,
             recorder: None,
         }
@@ -295,6 +299,7 @@ impl Projections {
             streams: deps.streams,
             planning: tokio::sync::Mutex::default(),
             tracks_coverage: AtomicBool::new(false),
+            max_group_rows: node.max_group_rows,
             program,
             feed: deps.feed,
             clock: deps.clock,

@@ -7,6 +7,7 @@ pub(super) mod links;
 pub(super) mod lookup_batcher;
 pub(super) mod on_demand;
 pub(super) mod page;
+pub(super) mod report;
 pub(super) mod row_filter;
 pub(super) mod selection;
 mod set_aside;

@@ -124,6 +124,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("projections.unread_interval_ms", 0, 60_000),
     ("projections.cache_rows", 1, 100_000_000),
     ("projections.workers", 0, 1024),
+    ("projections.max_group_rows", 1, 1_000_000_000),
     ("projections.read_connections", 1, 1024),
     ("projections.follow_interval_ms", 1, 10_000),
     ("projections.check_wait_ms", 0, 86_400_000),

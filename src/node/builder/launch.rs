@@ -271,6 +271,7 @@ impl<'a> Launch<'a> {
                 check_wait: Duration::from_millis(self.settings.projections.check_wait_ms),
                 password_file: StoreAddress::password_file(&self.settings.projections.store.0),
                 workers: self.extra.projections.workers,
+                max_group_rows: self.extra.projections.max_group_rows,
                 engines: self.extra.modules.engine_count(),
                 recorder: Some(Arc::new(read_side::recorder::Recorder(
                     self.core.router.clone(),

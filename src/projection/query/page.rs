@@ -21,7 +21,7 @@ use crate::store::sql::read_types;
 use crate::store::sqlite::checksums::RowChecksums;
 
 /// Bytes of rows from which on a page ends before its limit.
-const MAX_PAGE_BYTES: usize = 4 << 20;
+pub(super) const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// Rows that a total counts, at most.
 pub const MAX_TOTAL: u32 = 100_000;
@@ -92,9 +92,13 @@ impl Views {
 
         // A session of PostgreSQL is in a transaction already.
         let wants_total = selection.options.wants_total();
-        let needs_transaction = !self.is_shared() && (wants_total || !links.is_empty());
+        let needs_transaction =
+            !self.is_shared() && (wants_total || !links.is_empty() || selection.needs_spellings());
         if needs_transaction {
             Box::pin(self.run(reader.connection(), "BEGIN")).await?;
+        }
+        if selection.needs_spellings() {
+            Box::pin(self.find_spellings(reader.connection(), build, &mut selection)).await?;
         }
         let mut counted = None;
         if wants_total {
@@ -179,7 +183,7 @@ impl Views {
     }
 
     /// Hands on the rows of the page and one more, until `take` has enough.
-    async fn select(
+    pub(super) async fn select(
         &self,
         mut connection: Connection<'_>,
         build: &Build,
@@ -257,12 +261,22 @@ impl Views {
     }
 }
 
-/// Reads a query for the build that answers, which may still lack a search or a link that the code declares.
 fn parse(entry: &Entry, build: &Build, pairs: &Pairs<'_>) -> Result<Selection, ViewError> {
-    Selection::parse(view_table(build)?, build.version, pairs).map_err(|error| {
+    parse_with(entry, build, |table, version| {
+        Selection::parse(table, version, pairs)
+    })
+}
+
+/// Reads a query for the build that answers, which may still lack a search, a link or an index that the code declares.
+pub(super) fn parse_with<T>(
+    entry: &Entry,
+    build: &Build,
+    parse: impl Fn(&Table, u32) -> Result<T, ViewError>,
+) -> Result<T, ViewError> {
+    parse(view_table(build)?, build.version).map_err(|error| {
         let definition = entry.definition();
         let declared = (definition.tables.first()).filter(|_| definition.version == build.version);
-        if declared.is_some_and(|table| Selection::parse(table, build.version, pairs).is_ok()) {
+        if declared.is_some_and(|table| parse(table, build.version).is_ok()) {
             let view = &build.name;
             let reason = format!("the view `{view}` is being rebuilt for this query: {error}");
             return ViewError::Away { reason };

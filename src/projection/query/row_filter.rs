@@ -132,7 +132,7 @@ impl Predicate {
 }
 
 /// Joins terms with `OR` as a balanced tree, because SQLite limits the depth of an expression.
-fn any_of(terms: &[String]) -> String {
+pub(super) fn any_of(terms: &[String]) -> String {
     match terms {
         [] => "FALSE".to_owned(),
         [term] => term.clone(),

@@ -9,6 +9,7 @@ mod options;
 mod order;
 mod terms;
 mod values;
+mod words;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,21 +20,22 @@ use phalanx_actors::projection::{Column, ColumnType, Table, Value, moment, quote
 pub use self::options::MAX_OFFSET;
 use self::options::PageOptions;
 use self::terms::Terms;
-use self::values::comparable;
-pub(super) use self::values::{is_text, parse_key, parse_value};
+pub(super) use self::values::{comparable, is_text, parse_key, parse_value};
 use super::row_filter::{Predicate, upper_bound};
 use crate::state::build::{BuildId, stored_as};
 use crate::state::error::ViewError;
 use crate::store::sql::placeholders;
 
 /// Rows of a page when the query does not say.
-const DEFAULT_LIMIT: u32 = 50;
+pub(super) const DEFAULT_LIMIT: u32 = 50;
 /// Rows of a page, at most.
-pub(crate) const MAX_LIMIT: u32 = 1000;
+pub const MAX_LIMIT: u32 = 1000;
 /// Bytes of a cursor, at most: it has to fit into the first line of a request, with the rest of the query.
 const MAX_CURSOR_BYTES: usize = 4096;
-/// Values of one `[in]` filter, at most.
+/// Values of one `[in]` or `[any]` filter, at most.
 pub const MAX_IN_VALUES: usize = 100;
+/// Filters with a prefix such as `and1.`, at most.
+const MAX_PREFIXED: usize = 32;
 
 /// How a column is compared with one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +93,7 @@ type Sort = (usize, bool);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Selection {
     filters: Vec<Filter>,
-    /// The values of the `[in]` filters, by column.
+    /// The values that all `[in]` and `[any]` filters of a column allow.
     one_of: BTreeMap<usize, BTreeSet<Value>>,
     terms: Terms,
     /// Cursors do not depend on them.
@@ -107,7 +109,7 @@ pub(crate) struct Selection {
     fingerprint: u32,
 }
 
-fn refused(parameter: &str, reason: impl Into<String>) -> ViewError {
+pub(super) fn refused(parameter: &str, reason: impl Into<String>) -> ViewError {
     ViewError::Query {
         parameter: parameter.to_owned(),
         reason: reason.into(),
@@ -134,33 +136,43 @@ impl Selection {
         };
         let mut cursor = None;
         let mut seen: Vec<&str> = Vec::new();
-        for (name, value) in pairs {
+        let mut lists: BTreeMap<(&str, usize), BTreeSet<Value>> = BTreeMap::new();
+        let mut prefixed: BTreeSet<&str> = BTreeSet::new();
+        for (parameter, value) in pairs {
+            let name = without_prefix(parameter);
+            if name != parameter && prefixed.insert(parameter) && prefixed.len() > MAX_PREFIXED {
+                let reason = format!("a query takes at most {MAX_PREFIXED} filters with a prefix");
+                return Err(refused(parameter, reason));
+            }
             // Some generated clients send an array by repeating its parameter.
-            if let Some(column) = name.strip_suffix("[in]") {
+            if let Some(column) = listed_column(name) {
                 let column = filtered_column(table, name, column)?;
-                let values = selection.one_of.entry(column).or_default();
+                let values = lists.entry((parameter, column)).or_default();
                 add_values(table, column, name, value, values)?;
                 continue;
             }
             if selection.terms.add(table, name, value)?
-                || selection.options.add(table, name, value)?
+                || selection.options.add(table, parameter, value)?
             {
                 continue;
             }
-            if seen.contains(&&**name) {
-                let reason = format!("query parameter `{name}` appears twice");
-                return Err(refused(name, reason));
+            if seen.contains(&&**parameter) {
+                let reason = format!("query parameter `{parameter}` appears twice");
+                return Err(refused(parameter, reason));
             }
-            seen.push(name);
-            match &**name {
+            seen.push(parameter);
+            match &**parameter {
                 "sort" => selection.sort = parse_sort(table, value)?,
                 "limit" => selection.limit = parse_limit(value)?,
                 "cursor" => cursor = Some(value),
-                name if name.ends_with("[prefix]") => {
+                _ if name.ends_with("[prefix]") => {
                     selection.filters.extend(parse_prefix(table, name, value)?);
                 }
                 _ => selection.filters.push(parse_filter(table, name, value)?),
             }
+        }
+        for ((_, column), values) in lists {
+            selection.narrow(column, values);
         }
         let key = table.key_at();
         if !selection.sort.iter().any(|(column, _)| *column == key) {
@@ -178,6 +190,14 @@ impl Selection {
             selection.behind = Some(behind);
         }
         Ok(selection)
+    }
+
+    /// Keeps only the rows that have one of these values.
+    pub(super) fn narrow(&mut self, column: usize, mut values: BTreeSet<Value>) {
+        if let Some(allowed) = self.one_of.get(&column) {
+            values.retain(|value| allowed.contains(value));
+        }
+        self.one_of.insert(column, values);
     }
 
     /// What a cursor must have in common with the query that it continues.
@@ -263,7 +283,7 @@ impl Selection {
     }
 
     /// `FROM` and `WHERE` for the rows of all pages, and the values that it binds.
-    fn matching(&self, table: &Table, build: BuildId) -> (String, Vec<&Value>) {
+    pub(super) fn matching(&self, table: &Table, build: BuildId) -> (String, Vec<&Value>) {
         let (mut conditions, mut bound) = (Vec::new(), Vec::new());
         for filter in &self.filters {
             let (column, operator) = (column_name(table, filter.column), filter.operator.sql());
@@ -274,7 +294,10 @@ impl Selection {
         }
         for (column, values) in &self.one_of {
             let (column, places) = (column_name(table, *column), placeholders(values.len()));
-            conditions.push(format!("{column} IN ({places})"));
+            conditions.push(match values.len() {
+                0 => "FALSE".to_owned(),
+                _ => format!("{column} IN ({places})"),
+            });
             bound.extend(values);
         }
         conditions.extend(self.terms.sql(table, build, &mut bound));
@@ -297,6 +320,20 @@ impl Selection {
         let text = format!("SELECT count(*) FROM (SELECT 1 {matching} LIMIT ?) AS counted");
         (text, bound)
     }
+}
+
+/// A filter's name without a prefix such as `and1.`, which lets a query have it more than once.
+fn without_prefix(parameter: &str) -> &str {
+    let split = parameter
+        .strip_prefix("and")
+        .and_then(|rest| rest.split_once('.'));
+    let split = split.filter(|(number, _)| number.parse::<u32>().is_ok());
+    split.map_or(parameter, |(_, name)| name)
+}
+
+/// The column of an `[in]` or `[any]` filter.
+fn listed_column(name: &str) -> Option<&str> {
+    name.strip_suffix("[in]").or(name.strip_suffix("[any]"))
 }
 
 fn column_name(table: &Table, column: usize) -> String {
@@ -339,7 +376,7 @@ fn parse_sort(table: &Table, value: &str) -> Result<Vec<Sort>, ViewError> {
     Ok(sort)
 }
 
-fn parse_limit(value: &str) -> Result<u32, ViewError> {
+pub(super) fn parse_limit(value: &str) -> Result<u32, ViewError> {
     let digits = !value.is_empty() && value.bytes().all(|b| b.is_ascii_digit());
     let parsed = value.parse().ok();
     parsed
@@ -362,7 +399,9 @@ fn parse_filter(table: &Table, name: &str, value: &str) -> Result<Filter, ViewEr
             let operator = Operator::parse(word).ok_or_else(|| {
                 let known = match column {
                     "page" if column_at(table, column).is_none() => "offset, count, fields, with",
-                    _ => "gte, gt, lte, lt, ne, is, in, prefix, has, search",
+                    "group" if column_at(table, column).is_none() => "by, select, zone",
+                    "walk" if column_at(table, column).is_none() => "edge, from, depth",
+                    _ => "gte, gt, lte, lt, ne, is, in, prefix, has, search, any, lacks, match",
                 };
                 let reason = format!("`{word}` is not one of {known}");
                 refused(name, reason)
@@ -382,12 +421,16 @@ fn parse_filter(table: &Table, name: &str, value: &str) -> Result<Filter, ViewEr
     })
 }
 
-fn filtered_column(table: &Table, parameter: &str, name: &str) -> Result<usize, ViewError> {
+pub(super) fn filtered_column(
+    table: &Table,
+    parameter: &str,
+    name: &str,
+) -> Result<usize, ViewError> {
     column_at(table, name)
         .ok_or_else(|| refused(parameter, format!("{}; {}", no_column(name), known(table))))
 }
 
-/// Adds the comma-separated values of an `[in]` filter.
+/// Adds the comma-separated values of an `[in]` filter, or the one value of an `[any]` filter.
 fn add_values(
     table: &Table,
     column: usize,
@@ -395,7 +438,8 @@ fn add_values(
     list: &str,
     values: &mut BTreeSet<Value>,
 ) -> Result<(), ViewError> {
-    for text in list.split(',') {
+    let is_list = parameter.ends_with("[in]");
+    for text in list.split(|it| is_list && it == ',') {
         values.insert(parse_value(table, column, parameter, text)?);
         if values.len() > MAX_IN_VALUES {
             let reason = format!("`{parameter}` takes at most {MAX_IN_VALUES} values");
@@ -413,7 +457,7 @@ pub(crate) fn parse_key_filter(
     let (key, column) = (&*table.key, table.key_at());
     let mut keys = BTreeSet::new();
     for (at, (name, value)) in pairs.iter().enumerate() {
-        let is_list = name.strip_suffix("[in]") == Some(key);
+        let is_list = listed_column(name) == Some(key);
         if at > 0 && !(is_list && pairs.first().is_some_and(|(first, _)| first == name)) {
             return Err(refused(name, "a change stream takes only one filter"));
         }
@@ -422,7 +466,8 @@ pub(crate) fn parse_key_filter(
         } else if name == key {
             keys.insert(parse_value(table, column, name, value)?);
         } else {
-            let reason = format!("changes can be filtered only by `{key}=` or `{key}[in]=`");
+            let reason =
+                format!("changes can be filtered only by `{key}=`, `{key}[in]=` or `{key}[any]=`");
             return Err(refused(name, reason));
         }
     }

@@ -60,6 +60,7 @@ pub(crate) struct Shared {
     pub(crate) planning: tokio::sync::Mutex<u64>,
     /// Whether a view answers only once it has caught up.
     pub(crate) tracks_coverage: AtomicBool,
+    pub(crate) max_group_rows: u64,
     /// Stands for the code of the views in Rust.
     pub(crate) program: u64,
     pub(crate) feed: Arc<dyn Feed>,

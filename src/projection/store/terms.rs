@@ -35,7 +35,7 @@ fn stored_terms(text: &str) -> BTreeSet<String> {
 }
 
 /// The terms that a text must have to match a search. Pairs keep the order of characters.
-pub(crate) fn search_terms(search: &str) -> BTreeSet<String> {
+pub(crate) fn search_terms<T: FromIterator<String>>(search: &str) -> T {
     let runs = runs(search);
     let terms = runs
         .iter()
@@ -306,7 +306,7 @@ mod tests {
             ("東、京", "東京", false),
             ("ガイドブック", "ｶﾞｲﾄﾞ", true),
         ] {
-            let wanted = search_terms(search);
+            let wanted: BTreeSet<String> = search_terms(search);
             assert!(!wanted.is_empty(), "{search}");
             assert_eq!(
                 wanted.is_subset(&stored_terms(text)),

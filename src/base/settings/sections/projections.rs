@@ -107,10 +107,21 @@ impl Default for ProjectionSettings {
 }
 
 /// The keys of `[projections]` that [`ProjectionSettings`] has no field for.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ExtraProjectionSettings {
     /// How many projectors run handlers at once; 0 for one per core.
     pub workers: usize,
+    /// How many rows one grouping may cover.
+    pub max_group_rows: u64,
+}
+
+impl Default for ExtraProjectionSettings {
+    fn default() -> Self {
+        Self {
+            workers: 0,
+            max_group_rows: 1_000_000,
+        }
+    }
 }

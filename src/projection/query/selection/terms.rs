@@ -1,13 +1,15 @@
-//! The filters `[has]` and `[search]`, which look terms up in a column's side table.
+//! The filters `[has]`, `[lacks]`, `[search]` and `[match]`, which look terms up in a column's side table.
 //!
 //! A search is split into words as the stored text was, and each word is bound. It has no syntax.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use phalanx_actors::projection::{
     ColumnKind, ROW_COLUMN, TERM_COLUMN, Table, Value, quoted, terms_table,
 };
 
+use super::words::{MAX_WORDS, Word};
 use super::{filtered_column, refused};
 use crate::state::build::{BuildId, stored_as};
 use crate::state::error::ViewError;
@@ -19,13 +21,30 @@ const MAX_TERMS: usize = 256;
 /// Up to this many get a subquery each, so that the planner can start with the rarest. More would be slow to plan.
 const MAX_SUBQUERIES: usize = 32;
 
-/// What a row must have, all of it. Its `Debug` text goes into cursors.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// What a row must have, all of it.
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Terms {
     /// Column and term.
     required: BTreeSet<(String, Value)>,
     /// Whether a search has only signs, which no row has as a word.
     is_unmatchable: bool,
+    /// By column, the items that its list must not have.
+    lacking: BTreeMap<String, BTreeSet<Value>>,
+    pub(super) words: Vec<Word>,
+}
+
+/// This text goes into cursors, which must stay valid across releases.
+impl fmt::Debug for Terms {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = f.debug_struct("Terms");
+        text.field("required", &self.required)
+            .field("is_unmatchable", &self.is_unmatchable);
+        if !self.lacking.is_empty() || !self.words.is_empty() {
+            text.field("lacking", &self.lacking)
+                .field("words", &self.words);
+        }
+        text.finish()
+    }
 }
 
 impl Terms {
@@ -36,31 +55,51 @@ impl Terms {
         name: &str,
         value: &str,
     ) -> Result<bool, ViewError> {
-        let (column, terms) = if let Some(column) = name.strip_suffix("[has]") {
-            filtered_column(table, name, column)?;
-            if table.kind(column) != ColumnKind::List {
-                return Err(refused(name, format!("`{column}` is not a list column")));
-            }
-            (column, BTreeSet::from([value.to_string()]))
-        } else if let Some(column) = name.strip_suffix("[search]") {
-            filtered_column(table, name, column)?;
-            if !table.is_searchable(column) {
-                return Err(refused(
-                    name,
-                    format!("`{column}` is not declared searchable"),
-                ));
-            }
-            let words = search_terms(value);
-            // An empty search box filters nothing.
-            self.is_unmatchable |= words.is_empty() && !value.trim().is_empty();
-            (column, words)
-        } else {
+        let Some((column, operator)) = name.strip_suffix(']').and_then(|it| it.split_once('['))
+        else {
             return Ok(false);
         };
-        for term in terms {
-            self.required.insert((column.to_owned(), term.into()));
+        let terms: Vec<String> = match operator {
+            "has" | "lacks" => {
+                filtered_column(table, name, column)?;
+                if table.kind(column) != ColumnKind::List {
+                    return Err(refused(name, format!("`{column}` is not a list column")));
+                }
+                vec![value.to_owned()]
+            }
+            "search" | "match" => {
+                filtered_column(table, name, column)?;
+                if !table.is_searchable(column) {
+                    return Err(refused(
+                        name,
+                        format!("`{column}` is not declared searchable"),
+                    ));
+                }
+                search_terms(value)
+            }
+            _ => return Ok(false),
+        };
+        // An empty search box filters nothing.
+        self.is_unmatchable |= terms.is_empty() && !value.trim().is_empty();
+        for (number, term) in (1..).zip(&terms) {
+            if operator == "match" {
+                self.words
+                    .push(Word::new(column, term, number == terms.len()));
+            } else if operator == "lacks" {
+                self.lacking
+                    .entry(column.to_owned())
+                    .or_default()
+                    .insert(term.into());
+            } else {
+                self.required.insert((column.to_owned(), term.into()));
+            }
         }
-        if self.required.len() > MAX_TERMS {
+        if self.words.len() > MAX_WORDS {
+            let reason =
+                format!("`[match]` takes at most {MAX_WORDS} words and pairs of characters");
+            return Err(refused(name, reason));
+        }
+        if self.required.len() + self.lacking.values().flatten().count() > MAX_TERMS {
             let reason = format!(
                 "a query takes at most {MAX_TERMS} list items, search words and pairs of characters"
             );
@@ -76,6 +115,9 @@ impl Terms {
         build: BuildId,
         bound: &mut Vec<&'a Value>,
     ) -> Vec<String> {
+        if *self == Self::default() {
+            return Vec::new();
+        }
         if self.is_unmatchable {
             return vec!["FALSE".to_owned()];
         }
@@ -84,10 +126,22 @@ impl Terms {
             by_column.entry(column.as_str()).or_default().push(value);
         }
         let mut conditions = Vec::new();
+        let [key, row, term] = [&*table.key, ROW_COLUMN, TERM_COLUMN].map(quoted);
+        let side_of = |column: &str| quoted(&stored_as(build, &terms_table(column)));
+        for word in &self.words {
+            let (side, spellings) = (side_of(&word.column), word.sql(bound));
+            conditions.push(format!(
+                "{key} IN (SELECT {row} FROM {side} WHERE {spellings})"
+            ));
+        }
+        for (column, items) in &self.lacking {
+            let view = quoted(&stored_as(build, &table.name));
+            let (side, places) = (side_of(column), placeholders(items.len()));
+            conditions.push(format!("NOT EXISTS (SELECT 1 FROM {side} WHERE {row} = {view}.{key} AND {term} IN ({places}))"));
+            bound.extend(items);
+        }
         for (column, values) in by_column {
-            let side = stored_as(build, &terms_table(column));
-            let [key, row, side, term] =
-                [&*table.key, ROW_COLUMN, side.as_str(), TERM_COLUMN].map(quoted);
+            let side = side_of(column);
             let lookup = format!("{key} IN (SELECT {row} FROM {side} WHERE {term}");
             let count = values.len();
             if self.required.len() <= MAX_SUBQUERIES {

@@ -165,3 +165,9 @@ fn a_page_ends_where_its_cursor_can_be_sent() {
     }
     assert!(ends.iter().all(|count| *count > 100), "{ends:?}");
 }
+
+#[test]
+fn terms_keep_the_text_that_released_cursors_depend_on() {
+    let text = format!("{:?}", Terms::default());
+    assert_eq!(text, "Terms { required: {}, is_unmatchable: false }");
+}

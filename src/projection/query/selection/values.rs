@@ -7,7 +7,7 @@ use super::refused;
 use crate::state::error::ViewError;
 
 /// Refuses a list or JSON column, whose stored text has no meaningful order or equality.
-pub(super) fn comparable(
+pub(crate) fn comparable(
     table: &Table,
     column: usize,
     parameter: &str,

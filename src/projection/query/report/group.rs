@@ -1,0 +1,236 @@
+//! Reads the parameters `group[...]`, and has the store compute the partial groups that a tally merges.
+
+use jiff::tz::TimeZone;
+use phalanx_actors::projection::{ColumnKind, ColumnType, Dialect, Table, Value, quoted};
+
+use super::buckets::{Bucket, find_zone, slot_sql};
+use super::measure::{Field, Function, Measure, SELECT};
+use super::tally::{Stop, Tally};
+use super::{Items, listed, single};
+use crate::query::selection::{Selection, refused};
+use crate::query::views::{Pairs, Views, view_table};
+use crate::state::build::Build;
+use crate::state::error::ViewError;
+use crate::store::database::Connection;
+
+pub(super) const BY: &str = "group[by]";
+const MAX_DIMENSIONS: usize = 3;
+const MAX_SELECTED: usize = 16;
+
+/// A column to group by.
+pub(super) struct Dimension {
+    pub(super) field: Field,
+    /// With the seconds of its slots.
+    pub(super) bucket: Option<(Bucket, i64)>,
+}
+
+impl Dimension {
+    fn parse(table: &Table, zone: &TimeZone, text: &str) -> Result<Self, ViewError> {
+        let name = column_of(text);
+        let field = Field::parse(table, BY, name)?;
+        if field.kind == ColumnKind::Json {
+            return Err(refused(
+                BY,
+                format!("`{name}` cannot be grouped, because it is JSON"),
+            ));
+        }
+        let Some((_, unit)) = text.split_once(':') else {
+            return Ok(Self {
+                field,
+                bucket: None,
+            });
+        };
+        if field.column_type != ColumnType::Time {
+            return Err(refused(
+                BY,
+                format!("`{name}` is not a time column, so it has no buckets"),
+            ));
+        }
+        let Some((_, bucket)) = Bucket::ALL.into_iter().find(|(name, _)| *name == unit) else {
+            let known = Bucket::ALL.map(|(name, _)| name).join(", ");
+            return Err(refused(BY, format!("`{unit}` is not one of {known}")));
+        };
+        Ok(Self {
+            field,
+            bucket: Some((bucket, bucket.slot_s(zone))),
+        })
+    }
+
+    /// Whether the store's value is the group's.
+    pub(super) fn is_plain(&self) -> bool {
+        self.bucket.is_none() && self.field.kind != ColumnKind::List
+    }
+}
+
+fn column_of(dimension: &str) -> &str {
+    dimension
+        .split_once(':')
+        .map_or(dimension, |(name, _)| name)
+}
+
+/// What groups are sorted by.
+#[derive(Clone, Copy)]
+pub(super) enum SortKey {
+    Count,
+    Dimension(usize),
+    Measure(usize),
+}
+
+pub(super) struct Grouping {
+    pub(super) dimensions: Vec<Dimension>,
+    pub(super) shows_count: bool,
+    pub(super) measures: Vec<Measure>,
+    pub(super) zone: TimeZone,
+    /// Each with whether it descends.
+    pub(super) sort: Vec<(SortKey, bool)>,
+}
+
+impl Grouping {
+    pub(super) fn parse(table: &Table, pairs: &Pairs<'_>) -> Result<Self, ViewError> {
+        let (by, mut selected) = (listed(pairs, BY), listed(pairs, SELECT));
+        if by.is_empty() && selected.is_empty() {
+            return Err(refused(
+                BY,
+                "a grouping needs `group[by]` or `group[select]`",
+            ));
+        }
+        let columns: Vec<&str> = by.iter().copied().map(column_of).collect();
+        require_distinct(BY, &columns, MAX_DIMENSIONS)?;
+        require_distinct(SELECT, &selected, MAX_SELECTED)?;
+        let shows_count = selected.is_empty() || selected.contains(&"count");
+        selected.retain(|it| *it != "count");
+        let name = single(pairs, "group[zone]")?.unwrap_or("UTC");
+        let zone = find_zone(name).ok_or_else(|| {
+            refused(
+                "group[zone]",
+                format!("`{name}` is not an IANA time zone, such as Europe/Berlin"),
+            )
+        })?;
+
+        let order = listed(pairs, "sort");
+        require_distinct("sort", &order, MAX_DIMENSIONS + MAX_SELECTED)?;
+        let mut sort = Vec::new();
+        for part in order {
+            let name = part.strip_prefix('-').unwrap_or(part);
+            let place = |names: &[&str]| names.iter().position(|it| *it == name);
+            let key = (shows_count && name == "count")
+                .then_some(SortKey::Count)
+                .or(place(&selected).map(SortKey::Measure))
+                .or(place(&by).or(place(&columns)).map(SortKey::Dimension))
+                .ok_or_else(|| {
+                    refused(
+                        "sort",
+                        format!("`{name}` is neither in `{BY}` nor in `{SELECT}`"),
+                    )
+                })?;
+            sort.push((key, name != part));
+        }
+        let dimensions = by.iter().map(|it| Dimension::parse(table, &zone, it));
+        let measures = selected.iter().map(|it| Measure::parse(table, it));
+        Ok(Self {
+            dimensions: dimensions.collect::<Result<_, _>>()?,
+            shows_count,
+            measures: measures.collect::<Result<_, _>>()?,
+            zone,
+            sort,
+        })
+    }
+
+    /// The statement and the types of its rows: the count, the dimensions, and the outputs of the measures. They come
+    /// in the order of the plain dimensions, and then of the slots.
+    fn statement(&self, dialect: Dialect, matching: &str, rows: u64) -> (String, Vec<ColumnType>) {
+        let mut inputs = vec!["1".to_owned()];
+        let mut outputs = vec![("count(*)".to_owned(), ColumnType::Integer)];
+        let mut keys = Vec::new();
+        for (at, dimension) in self.dimensions.iter().enumerate() {
+            let name = quoted(&dimension.field.name);
+            let (input, column_type) = match dimension.bucket {
+                Some((_, slot_s)) => (slot_sql(dialect, &name, slot_s), ColumnType::Integer),
+                None => (name, dimension.field.column_type),
+            };
+            inputs.push(format!("{input} AS d{at}"));
+            outputs.push((format!("d{at}"), column_type));
+            keys.push((!dimension.is_plain(), dimension.bucket.is_none(), at));
+        }
+        for (at, measure) in self.measures.iter().enumerate() {
+            inputs.push(format!("{} AS m{at}", measure.input()));
+            outputs.extend(measure.outputs(dialect, &format!("m{at}")));
+        }
+        let (outputs, types): (Vec<String>, Vec<ColumnType>) = outputs.into_iter().unzip();
+        let (inputs, outputs) = (inputs.join(", "), outputs.join(", "));
+        let mut text =
+            format!("SELECT {outputs} FROM (SELECT {inputs} {matching} LIMIT {rows}) AS matching");
+        if !keys.is_empty() {
+            keys.sort_unstable();
+            let keys: Vec<String> = keys.iter().map(|(.., at)| format!("d{at}")).collect();
+            text.push_str(&format!(" GROUP BY {0} ORDER BY {0}", keys.join(", ")));
+        }
+        (text, types)
+    }
+
+    pub(super) async fn run(
+        mut self,
+        views: &Views,
+        mut connection: Connection<'_>,
+        build: &Build,
+        selection: &Selection,
+        items: &mut Items,
+    ) -> Result<(), ViewError> {
+        let max_rows = views.0.max_group_rows;
+        loop {
+            let (matching, bound) = selection.matching(view_table(build)?, build.id);
+            let (text, types) = self.statement(views.dialect(), &matching, max_rows + 1);
+            let mut tally = Tally::new(&self, max_rows, items.room);
+            let mut added = Ok(());
+            let mut take = |row: Vec<Value>| {
+                added = tally.add(row);
+                added.is_ok()
+            };
+            let read = connection.each(text, bound, &types, &mut take).await;
+            read.map_err(|error| views.store_error(error))?;
+            match added {
+                Ok(()) => return tally.write(items),
+                Err(Stop::Failed(error)) => return Err(error),
+                Err(Stop::SplitSlot) => {}
+            }
+            // No bucket begins within a second, so this happens once.
+            for (_, slot_s) in self
+                .dimensions
+                .iter_mut()
+                .filter_map(|it| it.bucket.as_mut())
+            {
+                *slot_s = 1;
+            }
+        }
+    }
+}
+
+fn require_distinct(parameter: &str, items: &[&str], max: usize) -> Result<(), ViewError> {
+    if items.len() > max {
+        return Err(refused(
+            parameter,
+            format!("`{parameter}` takes at most {max} items"),
+        ));
+    }
+    match items
+        .iter()
+        .find(|item| items.iter().filter(|it| it == item).count() > 1)
+    {
+        Some(item) => Err(refused(parameter, format!("`{item}` appears twice"))),
+        None => Ok(()),
+    }
+}
+
+/// The items that `group[by]` and `group[select]` take for a view.
+pub fn group_choices(table: &Table) -> [Vec<String>; 2] {
+    let (mut by, mut selected) = (Vec::new(), Vec::new());
+    for name in table.shown().map(|column| &column.name) {
+        by.push(name.to_string());
+        by.extend(Bucket::ALL.map(|(bucket, _)| format!("{name}:{bucket}")));
+        selected.extend(Function::ALL.map(|(function, _)| format!("{function}:{name}")));
+    }
+    by.retain(|it| Dimension::parse(table, &TimeZone::UTC, it).is_ok());
+    selected.retain(|it| Measure::parse(table, it).is_ok());
+    selected.insert(0, "count".to_owned());
+    [by, selected]
+}

@@ -1,0 +1,229 @@
+//! What a grouping selects: its SQL, how partial results add up, and its JSON.
+
+use std::cmp::Ordering;
+
+use phalanx_actors::projection::{
+    ColumnKind, ColumnType, Dialect, Table, Value, float_from_stored, float_text_column, quoted,
+};
+
+use crate::query::json::append_value;
+use crate::query::selection::{filtered_column, refused};
+use crate::state::error::ViewError;
+
+pub(super) const SELECT: &str = "group[select]";
+
+/// A column that is not hidden.
+pub(super) struct Field {
+    pub(super) name: String,
+    pub(super) column_type: ColumnType,
+    pub(super) kind: ColumnKind,
+}
+
+impl Field {
+    pub(super) fn parse(table: &Table, parameter: &str, name: &str) -> Result<Self, ViewError> {
+        let column = table.columns.get(filtered_column(table, parameter, name)?);
+        Ok(Self {
+            name: name.to_owned(),
+            column_type: column.ok_or(ViewError::Unknown)?.column_type,
+            kind: table.kind(name),
+        })
+    }
+
+    /// Appends one of its values, or an item of its list.
+    pub(super) fn append(&self, out: &mut Vec<u8>, value: &Value) {
+        match value {
+            Value::Integer(stored) if self.kind == ColumnKind::Float => {
+                append_float(out, float_from_stored(*stored))
+            }
+            value => append_value(out, value),
+        }
+    }
+}
+
+fn append_float(out: &mut Vec<u8>, number: f64) {
+    let _written = serde_json::to_writer(out, &number);
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Function {
+    Sum,
+    Min,
+    Max,
+    Avg,
+}
+
+impl Function {
+    pub(super) const ALL: [(&str, Self); 4] = [
+        ("sum", Self::Sum),
+        ("min", Self::Min),
+        ("max", Self::Max),
+        ("avg", Self::Avg),
+    ];
+}
+
+/// A function of a column.
+pub(super) struct Measure {
+    pub(super) function: Function,
+    pub(super) field: Field,
+}
+
+/// A measure over some rows. Sums come with the number of their values.
+#[derive(Debug, Clone, PartialEq, PartialOrd)]
+pub(super) enum Total {
+    Null,
+    Extreme(Value),
+    Integer(i128, i64),
+    Float(f64, i64),
+}
+
+impl Measure {
+    pub(super) fn parse(table: &Table, text: &str) -> Result<Self, ViewError> {
+        let known = text.split_once(':').and_then(|(name, column)| {
+            let (_, function) = Function::ALL.into_iter().find(|(it, _)| *it == name)?;
+            Some((function, column))
+        });
+        let (function, column) = known.ok_or_else(|| {
+            refused(
+                SELECT,
+                format!("`{text}` is not count, sum:COLUMN, min:COLUMN, max:COLUMN or avg:COLUMN"),
+            )
+        })?;
+        let field = Field::parse(table, SELECT, column)?;
+        let needed = match (function, field.kind) {
+            (Function::Sum | Function::Avg, _) if field.column_type != ColumnType::Integer => {
+                "an integer or a float"
+            }
+            (_, ColumnKind::List | ColumnKind::Json) => "neither a list nor JSON",
+            _ => return Ok(Self { function, field }),
+        };
+        Err(refused(
+            SELECT,
+            format!("`{text}` needs a column that is {needed}"),
+        ))
+    }
+
+    fn is_sum(&self) -> bool {
+        matches!(self.function, Function::Sum | Function::Avg)
+    }
+
+    /// What it reads of a row. A stored float only has the order of its number.
+    pub(super) fn input(&self) -> String {
+        if self.is_sum() && self.field.kind == ColumnKind::Float {
+            quoted(&float_text_column(&self.field.name))
+        } else {
+            quoted(&self.field.name)
+        }
+    }
+
+    /// The aggregates over its input that [`Self::read`] takes.
+    pub(super) fn outputs(&self, dialect: Dialect, input: &str) -> Vec<(String, ColumnType)> {
+        let column_type = self.field.column_type;
+        if !self.is_sum() {
+            let name = match (self.function, dialect, column_type) {
+                (Function::Min, Dialect::Postgres, ColumnType::Boolean) => "bool_and",
+                (_, Dialect::Postgres, ColumnType::Boolean) => "bool_or",
+                (Function::Min, ..) => "min",
+                _ => "max",
+            };
+            return vec![(format!("{name}({input})"), column_type)];
+        }
+        let sum = match (dialect, self.field.kind) {
+            (Dialect::Postgres, ColumnKind::Float) => {
+                format!("CAST(sum(CAST({input} AS NUMERIC)) AS TEXT)")
+            }
+            (Dialect::Postgres, _) => format!("CAST(sum({input}) AS TEXT)"),
+            // Unlike a cast, `quote` keeps every digit.
+            (Dialect::Sqlite, ColumnKind::Float) => format!("quote(sum(CAST({input} AS REAL)))"),
+            // In halves, or the order of the rows would decide whether a sum overflows.
+            (Dialect::Sqlite, _) => {
+                format!("sum({input} >> 32) || ' ' || sum({input} & 4294967295)")
+            }
+        };
+        vec![
+            (sum, ColumnType::Text),
+            (format!("count({input})"), ColumnType::Integer),
+        ]
+    }
+
+    /// `None` if the values are not those of [`Self::outputs`].
+    pub(super) fn read(&self, values: &mut impl Iterator<Item = Value>) -> Option<Total> {
+        let first = values.next()?;
+        if !self.is_sum() {
+            return Some(match first {
+                Value::Null => Total::Null,
+                value => Total::Extreme(value),
+            });
+        }
+        Some(match (first, values.next()?) {
+            (_, Value::Integer(0)) => Total::Null,
+            (Value::Text(sum), Value::Integer(count)) if self.field.kind == ColumnKind::Float => {
+                Total::Float(sum.parse().ok()?, count)
+            }
+            (Value::Text(sum), Value::Integer(count)) => {
+                let (high, low) = sum.split_once(' ').unwrap_or(("0", &sum));
+                Total::Integer(
+                    (high.parse::<i128>().ok()? << 32) + low.parse::<i128>().ok()?,
+                    count,
+                )
+            }
+            _ => return None,
+        })
+    }
+
+    pub(super) fn merge(&self, total: &mut Total, part: &Total) {
+        *total = match (&*total, part) {
+            (_, Total::Null) => return,
+            (Total::Integer(a, m), Total::Integer(b, n)) => Total::Integer(a + b, m + n),
+            (Total::Float(a, m), Total::Float(b, n)) => Total::Float(a + b, m + n),
+            (Total::Extreme(a), Total::Extreme(b))
+                if (a < b) == (self.function == Function::Min) =>
+            {
+                return;
+            }
+            _ => part.clone(),
+        };
+    }
+
+    /// The result, without the number of values.
+    fn result(&self, total: &Total) -> Total {
+        match (self.function, total) {
+            (Function::Avg, Total::Integer(sum, count)) => {
+                Total::Float(*sum as f64 / *count as f64, 0)
+            }
+            (Function::Avg, Total::Float(sum, count)) => Total::Float(sum / *count as f64, 0),
+            (_, Total::Integer(sum, _)) => Total::Integer(*sum, 0),
+            (_, Total::Float(sum, _)) => Total::Float(*sum, 0),
+            _ => total.clone(),
+        }
+    }
+
+    /// Orders totals that have passed [`Self::check`].
+    pub(super) fn compare(&self, one: &Total, other: &Total) -> Ordering {
+        self.result(one)
+            .partial_cmp(&self.result(other))
+            .unwrap_or(Ordering::Equal)
+    }
+
+    /// Refuses a result that its column's type cannot hold.
+    pub(super) fn check(&self, total: &Total) -> Result<(), ViewError> {
+        let range = match self.result(total) {
+            Total::Integer(sum, _) if i64::try_from(sum).is_err() => "an integer",
+            Total::Float(sum, _) if !sum.is_finite() => "a float",
+            _ => return Ok(()),
+        };
+        let name = &self.field.name;
+        Err(refused(
+            SELECT,
+            format!("the sum of `{name}` overflows {range} of 64 bits"),
+        ))
+    }
+
+    pub(super) fn append(&self, out: &mut Vec<u8>, total: &Total) {
+        match self.result(total) {
+            Total::Null => append_value(out, &Value::Null),
+            Total::Extreme(value) => self.field.append(out, &value),
+            Total::Integer(sum, _) => out.extend_from_slice(sum.to_string().as_bytes()),
+            Total::Float(number, _) => append_float(out, number),
+        }
+    }
+}

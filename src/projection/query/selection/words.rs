@@ -1,0 +1,171 @@
+//! The filter `[match]`, which ignores accents and takes its last word as a prefix.
+//!
+//! Stored terms have their accents. So the spellings of each word are first looked up in the terms' index, letter by
+//! letter, and the filter then asks for any of them.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::LazyLock;
+
+use phalanx_actors::projection::{ColumnType, TERM_COLUMN, Value, quoted, terms_table};
+use unicode_normalization::UnicodeNormalization as _;
+use unicode_normalization::char::is_combining_mark;
+
+use super::{Selection, refused};
+use crate::query::row_filter::{any_of, upper_bound};
+use crate::query::views::Views;
+use crate::state::build::Build;
+use crate::state::error::ViewError;
+use crate::store::database::Connection;
+
+/// Words of one query, and stored spellings of one word, at most. Each spelling binds two values.
+pub(super) const MAX_WORDS: usize = 32;
+const MAX_SPELLINGS: usize = 256;
+
+/// Every accent and accented letter, with its [`base`]. The last of them are Greek.
+static ACCENTED: LazyLock<Vec<(char, Option<char>)>> = LazyLock::new(|| {
+    let all = ('\u{80}'..='\u{1fff}').map(|it| (it, base(it)));
+    all.filter(|(it, base)| *base != Some(*it)).collect()
+});
+
+/// A letter without its accents; `None` for an accent. The vowel points of Hebrew and Arabic count as accents. The marks
+/// of Asian scripts do not, because no writer leaves them out.
+fn base(character: char) -> Option<char> {
+    let is_accent = |it: char| it < '\u{700}' && is_combining_mark(it);
+    let mut parts = std::iter::once(character).nfd();
+    match parts.next()? {
+        first if is_accent(first) => None,
+        _ if !parts.all(is_accent) => Some(character),
+        // Unicode does not decompose a stroke.
+        'ø' => Some('o'),
+        'ł' => Some('l'),
+        'đ' => Some('d'),
+        'ħ' => Some('h'),
+        first => Some(first),
+    }
+}
+
+/// A word that a row must have. Its `Debug` text, before its spellings are found, goes into cursors.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Word {
+    pub(super) column: String,
+    letters: Vec<char>,
+    is_prefix: bool,
+    /// For a prefix, each with the first text beyond those that begin so.
+    spellings: Vec<(Value, Option<Value>)>,
+}
+
+impl Word {
+    pub(super) fn new(column: &str, term: &str, is_prefix: bool) -> Self {
+        Self {
+            column: column.to_owned(),
+            letters: term.chars().filter_map(base).collect(),
+            is_prefix,
+            spellings: Vec::new(),
+        }
+    }
+
+    /// As an SQL condition on a term. Its values are appended to `bound`.
+    pub(super) fn sql<'a>(&'a self, bound: &mut Vec<&'a Value>) -> String {
+        let (term, mut conditions) = (quoted(TERM_COLUMN), Vec::new());
+        for (spelling, end) in &self.spellings {
+            conditions.push(match end {
+                Some(_) => format!("({term} >= ? AND {term} < ?)"),
+                None => format!("{term} = ?"),
+            });
+            bound.push(spelling);
+            bound.extend(end);
+        }
+        any_of(&conditions)
+    }
+
+    /// Finds its spellings, up to one more than the limit.
+    async fn spell(
+        &mut self,
+        mut connection: Connection<'_>,
+        build: &Build,
+    ) -> Result<(), sqlx::Error> {
+        let (side, term) = (
+            quoted(&build.stored_as(&terms_table(&self.column))),
+            quoted(TERM_COLUMN),
+        );
+        let seek = format!("SELECT {term} FROM {side} WHERE {term} >= ? ORDER BY {term} LIMIT 1");
+        // Beginnings of stored terms, and how many letters of the word each has.
+        let mut stems: Vec<(String, usize)> = vec![(String::new(), 0)];
+        while let Some((stem, letters)) = stems
+            .pop()
+            .filter(|_| self.spellings.len() <= MAX_SPELLINGS)
+        {
+            let wanted = self.letters.get(letters).copied();
+            if wanted.is_none() {
+                let end = upper_bound(&stem).filter(|_| self.is_prefix);
+                self.spellings
+                    .push((Value::from(&stem), end.map(Value::from)));
+                if self.is_prefix {
+                    continue;
+                }
+            }
+            let candidates = continuations(wanted);
+            let mut from = Bound::Unbounded;
+            while let Some(candidate) = candidates.range((from, Bound::Unbounded)).next() {
+                let least = [Value::from(format!("{stem}{candidate}"))];
+                let rows = connection
+                    .rows(seek.as_str(), &least, &[ColumnType::Text])
+                    .await?;
+                let Some(Value::Text(found)) = rows.first().and_then(|row| row.first()) else {
+                    break;
+                };
+                let Some(next) = found
+                    .strip_prefix(&stem)
+                    .and_then(|rest| rest.chars().next())
+                else {
+                    break;
+                };
+                if candidates.contains(&next) {
+                    stems.push((
+                        format!("{stem}{next}"),
+                        letters + usize::from(base(next).is_some()),
+                    ));
+                }
+                from = Bound::Excluded(next);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The forms of a letter, and the accents that may stand before it.
+fn continuations(letter: Option<char>) -> BTreeSet<char> {
+    let accented = ACCENTED
+        .iter()
+        .filter(|(_, base)| base.is_none() || *base == letter);
+    accented.map(|(it, _)| *it).chain(letter).collect()
+}
+
+impl Selection {
+    pub(crate) fn needs_spellings(&self) -> bool {
+        !self.terms.words.is_empty()
+    }
+}
+
+impl Views {
+    /// Completes a selection's `[match]` filters, in the snapshot in which it will run.
+    pub(crate) async fn find_spellings(
+        &self,
+        mut connection: Connection<'_>,
+        build: &Build,
+        selection: &mut Selection,
+    ) -> Result<(), ViewError> {
+        for word in &mut selection.terms.words {
+            let spelt = word.spell(connection.again(), build).await;
+            spelt.map_err(|error| self.store_error(error))?;
+            if word.spellings.len() > MAX_SPELLINGS {
+                let reason = format!(
+                    "a word has more than {MAX_SPELLINGS} spellings in the view: use `[search]`"
+                );
+                return Err(refused(&format!("{}[match]", word.column), reason));
+            }
+        }
+        Ok(())
+    }
+}
