@@ -34,6 +34,7 @@ pub use self::send::{Outcome, SendCommand, Sent};
 pub use self::sql::{Parameter, Sql};
 pub use self::state::ReadState;
 pub use self::transact::{ParticipantRejection, SendTransaction, TransactError, Transacted};
+pub use self::view::report::{Bucket, Edge, Group, Grouping, Groups, ViewLag, Walk};
 pub use self::view::{Page, ViewQuery};
 use phalanx_base::settings::{AppSettings, AppSettingsError};
 use phalanx_http::{App, LocalApi};

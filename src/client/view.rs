@@ -1,11 +1,13 @@
 //! Queries of one view. They are the queries of the HTTP API, whose read side checks them.
 
+pub(super) mod report;
+
 use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use phalanx_http::{Code, Problem};
+use phalanx_http::Code;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -24,7 +26,7 @@ pub struct ViewQuery<'a> {
     wait: Duration,
     matches_nothing: bool,
     counts: bool,
-    mistake: Option<Error>,
+    headers: Vec<(&'static str, String)>,
 }
 
 /// A page of rows.
@@ -52,13 +54,14 @@ impl<'a> ViewQuery<'a> {
             wait: Duration::MAX,
             matches_nothing: false,
             counts: false,
-            mistake: None,
+            headers: Vec::new(),
         }
     }
 
     /// The column equals the value.
     pub fn eq(self, column: &str, value: impl Display) -> Self {
-        self.set(column, &value)
+        let name = self.unused(column);
+        self.set(&name, &value)
     }
 
     /// The column does not equal the value.
@@ -86,18 +89,21 @@ impl<'a> ViewQuery<'a> {
         self.filter(column, "lte", &value)
     }
 
-    /// The column equals one of at most 100 values, none of which may contain a comma. With no values, no
-    /// row matches.
+    /// The column equals one of at most 100 values. With no values, no row matches.
     pub fn one_of(mut self, column: &str, values: impl IntoIterator<Item: Display>) -> Self {
         let values: Vec<String> = values.into_iter().map(|it| it.to_string()).collect();
-        self.matches_nothing |= values.is_empty();
-        if let Some(value) = values.iter().find(|value| value.contains(',')) {
-            let detail = format!(
-                "the value {value:?} for `{column}` contains a comma, which `one_of` cannot match; use `eq` or SQL"
-            );
-            self.mistake = Some(Error::new(Problem::query(column, detail)));
+        if values.is_empty() {
+            self.matches_nothing = true;
+            return self.is_null(column).is_not_null(column);
         }
-        self.filter(column, "in", &values.join(","))
+        // Members of every release know `[in]`.
+        if !values.iter().any(|value| value.contains(',')) {
+            return self.filter(column, "in", &values.join(","));
+        }
+        let name = self.unused(&format!("{column}[any]"));
+        values
+            .iter()
+            .fold(self, |query, value| query.set(&name, value))
     }
 
     /// The column is null.
@@ -117,12 +123,22 @@ impl<'a> ViewQuery<'a> {
 
     /// The list column has this item.
     pub fn has(self, column: &str, item: impl Display) -> Self {
-        self.filter(column, "has", &item)
+        self.set(&format!("{column}[has]"), &item)
+    }
+
+    /// The list column does not have this item, or is null.
+    pub fn lacks(self, column: &str, item: impl Display) -> Self {
+        self.set(&format!("{column}[lacks]"), &item)
     }
 
     /// The searchable column has all of these words, in any letter case.
     pub fn search(self, column: &str, words: impl Display) -> Self {
-        self.filter(column, "search", &words)
+        self.set(&format!("{column}[search]"), &words)
+    }
+
+    /// Like [`search`](Self::search), but accents do not count, and the last word is a prefix.
+    pub fn matches(self, column: &str, words: impl Display) -> Self {
+        self.set(&format!("{column}[match]"), &words)
     }
 
     /// Sorts by comma-separated columns; `-` before one reverses it, as in `-created,id`.
@@ -174,6 +190,22 @@ impl<'a> ViewQuery<'a> {
         self
     }
 
+    /// Fails with `view-behind` if the answer may be older than this, or the view has dead letters.
+    pub fn max_lag(mut self, lag: Duration) -> Self {
+        let millis = u32::try_from(lag.as_millis()).unwrap_or(u32::MAX);
+        self.headers = vec![("phalanx-max-lag", format!("{millis}ms"))];
+        self
+    }
+
+    /// Reads all matching rows as CSV with a header line, or one page of them with a `limit`.
+    ///
+    /// # Errors
+    /// As [`page`](Self::page), and beyond 32 MiB.
+    pub async fn csv(mut self) -> Result<String, Error> {
+        self.headers.push(("accept", "text/csv".to_owned()));
+        Ok(String::from_utf8_lossy(&self.fetch(None).await?).into_owned())
+    }
+
     /// Reads a page of rows. `T` has fields with the names of the columns that it needs.
     ///
     /// # Errors
@@ -215,9 +247,6 @@ impl<'a> ViewQuery<'a> {
     }
 
     async fn fetch(mut self, key: Option<&str>) -> Result<Bytes, Error> {
-        if let Some(mistake) = self.mistake.take() {
-            return Err(mistake);
-        }
         let client = self.client;
         let after = self.after.to_string();
         if !after.is_empty() {
@@ -230,12 +259,23 @@ impl<'a> ViewQuery<'a> {
         let key = key.map(|key| format!("/{}", encode(key)));
         let (view, key) = (self.view, key.unwrap_or_default());
         let target = format!("/v1/views/{view}{key}?{}", query.join("&"));
-        let read = Box::pin(client.api().view(target));
+        let read = Box::pin(client.api().view(target, self.headers));
         client.run(read).await.map_err(Error::new)
     }
 
     fn filter(self, column: &str, operator: &str, value: &dyn Display) -> Self {
-        self.set(&format!("{column}[{operator}]"), value)
+        let name = self.unused(&format!("{column}[{operator}]"));
+        self.set(&name, value)
+    }
+
+    /// A name for one more filter. Under the name of an earlier one, it would widen that or be refused.
+    fn unused(&self, filter: &str) -> String {
+        let (mut name, mut number) = (filter.to_owned(), 0);
+        while self.pairs.iter().any(|(used, _)| *used == name) {
+            number += 1;
+            name = format!("and{number}.{filter}");
+        }
+        name
     }
 
     fn set(mut self, name: &str, value: &dyn Display) -> Self {

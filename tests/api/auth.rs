@@ -12,6 +12,7 @@ mod indirect;
 mod jwt;
 mod providers;
 mod reads;
+mod reports;
 mod roles;
 mod searches;
 mod tenants;

@@ -215,6 +215,24 @@ async fn pages_filter_sort_and_continue() {
         (carts().ne("id", "b").is_not_null("owner"), "ac"),
         (carts().is_null("owner"), ""),
         (carts().one_of("id", ["c", "a"]), "ac"),
+        (carts().one_of("id", ["a"]).one_of("id", ["b"]), ""),
+        (carts().one_of("id", ["a"]).eq("id[in]", "b"), ""),
+        (carts().one_of("id", ["a,b", "c"]), "c"),
+        (
+            carts()
+                .one_of("id", [",", "a", "b"])
+                .one_of("id", [",", "b", "c"]),
+            "b",
+        ),
+        (
+            carts()
+                .one_of("cents", [10, 20])
+                .one_of("cents", ["020", "30"]),
+            "c",
+        ),
+        (carts().eq("id", "a").eq("id", "b"), ""),
+        (carts().ne("id", "a").ne("id", "b").ne("id", "d"), "c"),
+        (carts().gt("cents", 20).gt("cents", 0), "b"),
         (carts().one_of("id", Vec::<String>::new()), ""),
         (carts().prefix("owner", "Owner b"), "b"),
         (carts().sort("-cents").offset(1), "ca"),
@@ -228,11 +246,28 @@ async fn pages_filter_sort_and_continue() {
     let rest = query.cursor(&first.next_cursor.unwrap()).page::<Value>();
     assert_eq!(rest.await.unwrap().rows, [json!({"id": "b", "cents": 30})]);
 
-    let comma = carts().one_of("owner", ["a,b"]).page::<Value>().await;
-    let comma = comma.unwrap_err();
-    assert_eq!(comma.code(), "invalid-query");
-    let cause = "\"a,b\" for `owner` contains a comma";
-    assert!(comma.to_string().contains(cause), "{comma}");
+    let sums = || phalanx::client::Grouping::default().sum("cents");
+    let top = carts()
+        .sort("-sum:cents")
+        .limit(1)
+        .groups::<Value>(sums().by("id"))
+        .await
+        .unwrap();
+    assert_eq!(
+        (&top.groups[0].by, top.truncated),
+        (&json!({"id": "b"}), true)
+    );
+    assert_eq!(top.groups[0].sum["cents"], 30);
+    let none = carts().one_of("id", [0; 0]).groups::<Value>(sums()).await;
+    assert_eq!(none.unwrap().groups[0].count, 0);
+    let walk = carts()
+        .walk::<CartRow>(["id", "owner"], "c", 2)
+        .await
+        .unwrap();
+    assert_eq!((walk.edges[0].depth, &*walk.edges[0].row.id), (1, "c"));
+    let csv = carts().fields(["id"]).max_lag(Duration::MAX).csv().await;
+    assert_eq!(csv.unwrap(), "id\r\na\r\nb\r\nc\r\n");
+
     let unfit = carts().page::<u8>().await;
     assert_eq!(unfit.unwrap_err().code(), "internal");
     let future: Positions = "0:99999".parse().unwrap();

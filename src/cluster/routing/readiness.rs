@@ -89,6 +89,14 @@ impl Router {
         cluster.map_or(Duration::ZERO, |at| at.readiness.isolated_for())
     }
 
+    /// How long [`Self::isolated_for`] may stay zero after a cut.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn isolation_delay(&self) -> Duration {
+        let cluster = self.0.cluster.as_ref();
+        cluster.map_or(Duration::ZERO, |at| at.limits.lapse)
+    }
+
     /// Whether this node reaches no majority of the members, nor of some shard: it would hear of nothing that is
     /// committed there, and another node may.
     #[must_use]

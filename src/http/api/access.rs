@@ -17,6 +17,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::State;
 use futures_util::StreamExt as _;
+use futures_util::stream::poll_fn;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, VARY};
 use http::{HeaderMap, HeaderValue, Method, Response, request};
 use percent_encoding::percent_decode_str;
@@ -323,6 +324,10 @@ fn denied(app: &App, outcome: &'static str, principal: &str, reason: &str) {
     }
 }
 
+/// Marks a stream whose regular end says that it is complete.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Download;
+
 /// Ends a stream when its token expires, is revoked or loses a permission. The client reconnects,
 /// and gets 401 or 403 then. Until it ends, it counts towards the caller's share of the streams.
 pub(crate) fn until_revoked(
@@ -342,7 +347,16 @@ pub(crate) fn until_revoked(
         revoked.await;
         drop(permit);
     };
-    response.map(|body| Body::from_stream(body.into_data_stream().take_until(revoked)))
+    let is_download = response.extensions().get::<Download>().is_some();
+    response.map(|body| {
+        let mut pieces = body.into_data_stream().take_until(Box::pin(revoked));
+        Body::from_stream(poll_fn(move |context| {
+            pieces.poll_next_unpin(context).map(|piece| {
+                let is_cut = is_download && pieces.take_result().is_some();
+                piece.or_else(|| is_cut.then(|| Err(axum::Error::new("the token was revoked"))))
+            })
+        }))
+    })
 }
 
 /// Keeps caches from giving one caller's answer to another.

@@ -4,7 +4,9 @@
 //! columns and values.
 
 pub(crate) mod changes;
+pub(crate) mod csv;
 pub(crate) mod etag;
+pub(crate) mod max_lag;
 pub(crate) mod source;
 
 use std::borrow::Cow;
@@ -13,7 +15,9 @@ use std::time::Duration;
 use axum::extract::State;
 use http::{HeaderMap, HeaderValue, StatusCode, request};
 use phalanx_actors::names::Position;
-use phalanx_projection::{Access, Freshness, Lag, MAX_OFFSET, MAX_TOTAL, ViewError, Views};
+use phalanx_projection::{
+    Access, Freshness, Lag, MAX_DEPTH, MAX_OFFSET, MAX_TOTAL, ReportKind, ViewError, Views,
+};
 use serde_json::Value;
 use serde_json::json;
 
@@ -50,23 +54,36 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "lag": reference("Lag"),
             "total": {"type": "integer", "description": "With `page[count]`: the rows of all pages."},
             "total_capped": {"type": "boolean", "description": "Whether there are more rows than `total`."},
+            "groups": array(reference("Group")),
+            "truncated": {"type": "boolean", "description": "For a grouping or a walk: whether there are more groups or rows."},
         }),
     );
-    let sort = "Comma-separated columns; `-` before a column sorts it in descending order.";
+    let sort = "Comma-separated columns; `-` before a column sorts it in descending order. Groups are also \
+        sorted by what they select, as in `-sum:cents`.";
     vec![
         Endpoint::get("/v1/views/{view}", list)
             .access(Permission::ViewPage, NodeRole::Views)
             .describe("listRows", Tag::VIEWS, "Read rows of a view")
             .details(
                 "Filter with `column=value`, `column[gte|gt|lte|lt|ne]=value`, `column[in]=a,b,c`, \
-                 `column[is]=null|notnull`, `column[prefix]=text`, `column[has]=item` or `column[search]=words`. \
-                 `page[fields]=a,b` chooses columns, and `page[with]=link` adds linked rows.",
+                 `column[any]=value`, `column[is]=null|notnull`, `column[prefix]=text`, `column[has|lacks]=item` or \
+                 `column[search|match]=words`; a prefix, as in `and1.column[in]`, adds a second filter of a kind. \
+                 `page[fields]=a,b` chooses columns, and `page[with]=link` adds linked rows. `group[...]` answers with \
+                 `groups` and no rows, and `walk[...]` follows rows as edges. With `Accept: text/csv` the answer is CSV, \
+                 and has everything that matches unless there is a `limit`.",
             )
             .specialized_as("list")
             .parameters([slot("filters"), query("sort", sort, string()), limit(50), cursor()])
             .parameters(page_parameters())
+            .parameters(report_parameters())
             .parameters(freshness_parameters())
-            .response(tagged(200, "A page of rows.").content(JSON, page))
+            // CSV is no second content: generated clients would type every page as a page or a text.
+            .response(
+                tagged(200, "A page of rows, groups or edges; as `text/csv` if `Accept` prefers that.")
+                    .header("Phalanx-Lag", "With CSV: `events=N, seconds=N, dead_letters=N`.")
+                    .header("Phalanx-Truncated", "With CSV: `true` if `limit` has left something out.")
+                    .content(JSON, page),
+            )
             .response(tagged(304, "The rows are unchanged."))
             .problems(&[400, 404, 500, 503, 504]),
         Endpoint::get("/v1/views/{view}/{key}", row)
@@ -93,7 +110,35 @@ fn page_parameters() -> [Value; 2] {
     ]
 }
 
-fn freshness_parameters() -> [Value; 3] {
+fn report_parameters() -> [Value; 6] {
+    let list = |name: &str, description: &str, items: Value| {
+        let mut parameter = query(name, description, array(items));
+        parameter["explode"] = false.into();
+        parameter
+    };
+    let by = "Up to three columns. A time takes `:minute`, `:hour`, `:day`, `:week`, `:month` or `:year`.";
+    let select = "`count` (the default), `sum:column`, `min:column`, `max:column` or `avg:column`.";
+    let edge = "The two columns at which an edge begins and ends. The first is the key, or begins an index.";
+    let depth = json!({"type": "integer", "minimum": 1, "maximum": MAX_DEPTH});
+    [
+        list("group[by]", by, slot("dimension")),
+        list("group[select]", select, slot("measure")),
+        query(
+            "group[zone]",
+            "The IANA zone of time buckets; UTC by default.",
+            string(),
+        ),
+        list("walk[edge]", edge, string()),
+        query(
+            "walk[from]",
+            "The value at which the walk starts.",
+            string(),
+        ),
+        query("walk[depth]", "The most hops; 1 by default.", depth),
+    ]
+}
+
+fn freshness_parameters() -> [Value; 4] {
     let positions = json!({"type": "string", "pattern": "^[0-9]+:[0-9]+(,[0-9]+:[0-9]+)*$"});
     let wait = "How long to wait for `after`, such as `2s`; then 504 `view-behind`. One second unless \
         `Prefer` says otherwise.";
@@ -110,10 +155,15 @@ fn freshness_parameters() -> [Value; 3] {
             "`wait=2`: the same as `wait`, in seconds.",
             string(),
         ),
+        header(
+            max_lag::HEADER,
+            "Such as `5s`: 504 `view-behind` in place of an answer that may be older.",
+            string(),
+        ),
     ]
 }
 
-/// Answers with a page of rows.
+/// Answers with a page of rows, with groups, or with a walk.
 async fn list(
     State(app): AppState,
     Segments([view]): Segments<1>,
@@ -128,11 +178,16 @@ async fn list(
         rows: row_filter(&parts).map(|filter| &**filter),
         links: link_grants(&parts),
     };
-    let page = Box::pin(views.page(&view, &rest, &fresh, access));
+    let page = Box::pin(async {
+        if ReportKind::of(&rest).is_some() {
+            return Box::pin(views.report(&view, &rest, &fresh, access.rows)).await;
+        }
+        Ok(views.page(&view, &rest, &fresh, access).await?.to_json())
+    });
     let listed = tokio::time::timeout(limit, page).await;
     let listed = listed.map_err(|_| crate::response::answers::timed_out(false, limit))?;
     let page = listed.map_err(|error| problem(error, views.count_letters(&view)))?;
-    Ok(rendered(page.to_json(), applied))
+    Ok(rendered(page, applied))
 }
 
 /// Answers with one row.
@@ -209,6 +264,21 @@ fn freshness<'a>(app: &App, parts: &'a request::Parts) -> Result<Asked<'a>, Prob
         wait: handed_on.map_or(wait, |handed_on| handed_on.left_of(wait)),
     };
     Ok((fresh, rest, applied))
+}
+
+/// Gives a parameter of a request a value that needs no escape, in place of any other.
+fn set_parameter(parts: &mut request::Parts, name: &str, value: &str) -> Result<(), Problem> {
+    let mut pairs: Vec<&str> = parts.uri.query().unwrap_or_default().split('&').collect();
+    pairs.retain(|pair| {
+        pair.split('=')
+            .next()
+            .and_then(decode)
+            .is_none_or(|it| it != name)
+    });
+    let target = format!("{}?{name}={value}&{}", parts.uri.path(), pairs.join("&"));
+    let too_long = |_| Problem::new(Code::UriTooLong, "the query is longer than 64 KiB");
+    parts.uri = target.parse().map_err(too_long)?;
+    Ok(())
 }
 
 /// A view is beyond every position that a restore has lost, so waiting for one would prove nothing.

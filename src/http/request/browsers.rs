@@ -30,7 +30,8 @@ const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto
 /// The response headers of this API that browsers hide from other origins by default.
 const EXPOSED: HeaderValue = HeaderValue::from_static(
     "ETag, Location, Link, Retry-After, Allow, Accept, Accept-Encoding, WWW-Authenticate, \
-     Phalanx-Position, Idempotent-Replay, Preference-Applied, Phalanx-Timeline, Phalanx-Omitted",
+     Phalanx-Position, Idempotent-Replay, Preference-Applied, Phalanx-Timeline, Phalanx-Omitted, \
+     Phalanx-Lag, Phalanx-Truncated",
 );
 
 /// How long a browser may cache a preflight response, in seconds.

@@ -415,7 +415,7 @@ codes! {
         "The view has not caught up in time"
         "The view did not reach the requested position before the wait ended; `lag` says how far it is \
          behind. Or that event, or an earlier one of its aggregate, is a dead letter; `detail` then says \
-         so."
+         so. Or the answer may be older than `Phalanx-Max-Lag` allows."
         "Retry with the same position, wait longer with `wait=`, or read the aggregate itself with \
          `after=`. If the lag persists, check /v1/projections and /v1/projections/{name}/dead-letters.";
     TransferTimeout "transfer-timeout" GATEWAY_TIMEOUT true Unknown

@@ -29,8 +29,9 @@ use crate::api::access::{self, audit};
 use crate::api::app::App;
 use crate::api::app::unknown_names::unless_behind;
 use crate::api::problem_reply::problem_reply_under;
-use crate::api::views::etag;
+use crate::api::views::max_lag::MaxLag;
 use crate::api::views::source::{self, Source};
+use crate::api::views::{csv, etag};
 use crate::api::{body, query_proxy};
 use crate::metrics::RouteMetrics;
 use crate::request::buffers::SMALL_ANSWER_BYTES;
@@ -136,7 +137,7 @@ pub(super) async fn serve(
 impl Route {
     /// Calls the handler, or the member that has the read models.
     async fn dispatch(
-        &self,
+        self: &Arc<Self>,
         parts: &mut Parts,
         content: Bytes,
         next: Next,
@@ -151,9 +152,14 @@ impl Route {
         let ends_at_close = rules.is_read_only && !query_proxy::is_in_process(parts);
         let answer = async {
             match whom {
-                _ if rules.role == NodeRole::Views => {
-                    self.read_view(parts, content, next, whom).await
+                _ if rules.permission == Permission::ViewPage && csv::is_wanted(&parts.headers) => {
+                    let fetch = Arc::clone(self).pages(next, whom);
+                    collect(Box::pin(csv::respond(&self.app, parts, fetch)).await?).await
                 }
+                _ if rules.role == NodeRole::Views => self
+                    .read_view(parts, content, next, whom)
+                    .await
+                    .map(Handled::Complete),
                 Some(whom) => Box::pin(query_proxy::answer(app, parts, rules, whom))
                     .await
                     .map(Handled::Complete),
@@ -167,15 +173,27 @@ impl Route {
         }
     }
 
+    /// Reads the pages of a download, which outlasts its handler.
+    fn pages(self: Arc<Self>, next: Next, whom: Option<QueryTarget>) -> csv::Fetch {
+        Box::new(move |mut parts| {
+            let (route, next) = (Arc::clone(&self), next.clone());
+            Box::pin(async move { route.read_view(&mut parts, Bytes::new(), next, whom).await })
+        })
+    }
+
     /// Reads a row or a page, here or at another member.
     async fn read_view(
         &self,
-        parts: &Parts,
+        parts: &mut Parts,
         content: Bytes,
         next: Next,
         whom: Option<QueryTarget>,
-    ) -> Result<Handled, Box<Problem>> {
+    ) -> Answered {
         let (app, rules) = (&*self.app, &self.rules);
+        let max_lag = MaxLag::read(&parts.headers)?;
+        if let Some(max_lag) = max_lag {
+            Box::pin(max_lag.confirm(app, parts)).await?;
+        }
         let view = source::view_of(parts.uri.path()).unwrap_or_default();
         let chosen = if source::needs_member(app, &view) {
             Box::pin(source::choose(app, parts, rules, &view, whom)).await?
@@ -188,7 +206,10 @@ impl Route {
                 let was_stale = source::is_stale(app, &view);
                 let answered = match call(next, parts, content).await {
                     Ok(Handled::Complete(reply)) => Ok(reply),
-                    Ok(stream) => return Ok(stream),
+                    Ok(Handled::Stream(_)) => Err(Box::new(Problem::new(
+                        Code::Internal,
+                        "a view answered with a stream",
+                    ))),
                     // A later version of the view may have the column.
                     Err(problem)
                         if problem.code() == Code::InvalidQuery && !app.is_compiled_view(&view) =>
@@ -200,6 +221,9 @@ impl Route {
                 (answered, was_stale || source::is_stale(app, &view))
             }
         };
+        if let Some(max_lag) = max_lag {
+            max_lag.check(&answered, is_stale)?;
+        }
         if rules.permission == Permission::ViewRow {
             // Whichever member has read the row, this one knows the caller.
             answered = access::hide_foreign_row(rules, parts, answered);
@@ -207,7 +231,7 @@ impl Route {
                 answered = source::refuse_absence(&view, answered);
             }
         }
-        Ok(Handled::Complete(etag::apply(&parts.headers, answered?)))
+        Ok(etag::apply(&parts.headers, answered?))
     }
 
     /// Completes a reply, or renders the problem that stands for it, and counts it.

@@ -223,9 +223,16 @@ impl LocalApi {
     }
 
     /// The body of a row or a page.
-    pub async fn view(&self, target: String) -> Result<Bytes, Box<Problem>> {
+    pub async fn view(
+        &self,
+        target: String,
+        headers: Vec<(&'static str, String)>,
+    ) -> Result<Bytes, Box<Problem>> {
         roles::require_membership(&self.app)?;
         let mut request = Request::get(target).extension(InProcess);
+        for (name, value) in headers {
+            request = request.header(name, value);
+        }
         if let Some(traceparent) = current_traceparent() {
             request = request.header(TRACEPARENT, &*traceparent);
         }

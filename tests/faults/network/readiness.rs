@@ -141,6 +141,13 @@ fn a_node_that_is_cut_off_does_not_call_its_views_up_to_date() {
     });
     site.net.harm(&Site::ways_of(1), Harm::Cut);
     let cut = Instant::now();
+    // The node may not have noticed the cut yet.
+    harness::client::store(
+        &mut Client::new(site.cluster.address(2)),
+        &harness::client::open("behind-the-cut"),
+    );
+    let bounded = Request::get("/v1/views/accounts").header("Phalanx-Max-Lag", "0s");
+    assert_eq!(Client::new(address).send(&bounded).code(), "view-behind");
     wait_says(&site, 1, 503, SAID_WITHIN);
     let (since, said) = (cut.elapsed(), lag());
     if site.calm.held(cut, Instant::now()) {

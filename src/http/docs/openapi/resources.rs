@@ -35,6 +35,18 @@ fn add_projections(components: &mut Components) {
     let (number, count) = (json!({"type": "number"}), at_least(0));
     let node = described(integer(), "The node that reports it.");
     components.add("NullFilter", one_of(&["null", "notnull"]));
+    let numbers = json!({"type": "object", "additionalProperties": {"type": ["number", "null"]}});
+    let group = json!({
+        "by": any_object(),
+        "count": count,
+        "sum": numbers,
+        "min": any_object(),
+        "max": any_object(),
+        "avg": numbers,
+    });
+    let about =
+        "The values that some rows share, and what `group[select]` computes of them, by column.";
+    components.add("Group", described(object(&["by"], group), about));
     let age = "The age of the oldest of them. A node that is cut off reports at least how long it has been.";
     let lag = json!({
         "events": described(integer(), "Committed events that are not in the rows yet."),

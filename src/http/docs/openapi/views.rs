@@ -1,15 +1,15 @@
 //! The row schema and the filter parameters of one view.
 
 use phalanx_actors::projection::{Column, ColumnKind, ColumnType, ProjectionDefinition, Table};
-use phalanx_projection::MAX_IN_VALUES;
+use phalanx_projection::{MAX_IN_VALUES, group_choices};
 use serde_json::{Map, Value, json};
 
 use crate::docs::schema::Components;
-use crate::routes::operation::{any_object, query, reference};
+use crate::routes::operation::{any_object, query, reference, string};
 
 /// What the slots of the views' endpoints hold for any view.
 pub(super) fn general_slots() -> Value {
-    json!({"row": any_object(), "filters": [], "key_filters": []})
+    json!({"row": any_object(), "filters": [], "key_filters": [], "dimension": string(), "measure": string()})
 }
 
 /// Adds the row schema of a view. Returns what the slots hold for it.
@@ -21,10 +21,14 @@ pub(super) fn slots(
     let key = table.columns.get(table.key_at());
     let filters = table.shown().flat_map(|column| filters(table, column));
     let filters: Vec<Value> = filters.chain(choices(table)).collect();
-    let key_filters = |key: &Column| vec![equals(table, key), one_of(table, key)];
+    let key_filters =
+        |key: &Column| vec![equals(table, key), one_of(table, key), any_of(table, key)];
+    let [dimensions, measures] = group_choices(table);
     json!({
         "row": components.add(&format!("{}.Row", definition.name), row_schema(definition, table)),
         "filters": filters,
+        "dimension": {"type": "string", "enum": dimensions},
+        "measure": {"type": "string", "enum": measures},
         "key_filters": key.map_or_else(Vec::new, key_filters),
     })
 }
@@ -67,7 +71,10 @@ fn filters(table: &Table, column: &Column) -> Vec<Value> {
     let value = json!({"type": type_of(table, column)});
     let kind = table.kind(&column.name);
     let mut filters = match kind {
-        ColumnKind::List => vec![operator("has", "The list has this item.", &value)],
+        ColumnKind::List => vec![
+            operator("has", "The list has this item.", &value),
+            operator("lacks", "The list does not have this item.", &value),
+        ],
         ColumnKind::Json => Vec::new(),
         _ => vec![
             equals(table, column),
@@ -77,6 +84,7 @@ fn filters(table: &Table, column: &Column) -> Vec<Value> {
             operator("lt", "Below this value.", &value),
             operator("ne", "Any other value, or null.", &value),
             one_of(table, column),
+            any_of(table, column),
         ],
     };
     if kind == ColumnKind::Plain && column.column_type == ColumnType::Text {
@@ -86,6 +94,11 @@ fn filters(table: &Table, column: &Column) -> Vec<Value> {
         filters.push(operator(
             "search",
             "Has all of these words, in any letter case.",
+            &value,
+        ));
+        filters.push(operator(
+            "match",
+            "Like `search`, but accents do not count, and the last word is a prefix.",
             &value,
         ));
     }
@@ -111,6 +124,15 @@ fn one_of(table: &Table, column: &Column) -> Value {
     let mut parameter = query(&format!("{}[in]", column.name), description, values);
     parameter["explode"] = false.into();
     parameter
+}
+
+fn any_of(table: &Table, column: &Column) -> Value {
+    let values = one_of(table, column)["schema"].take();
+    query(
+        &format!("{}[any]", column.name),
+        "One of these values, each in a parameter of its own.",
+        values,
+    )
 }
 
 /// The type of a column's values in a query.
@@ -150,6 +172,9 @@ fn row_schema(definition: &ProjectionDefinition, table: &Table) -> Value {
     let mut lag = reference("Lag");
     lag["description"] = "Only when a single row is read.".into();
     properties.insert("lag".to_owned(), lag);
+    let depth =
+        json!({"type": "integer", "description": "Only in a walk: 1 for the edges of its start."});
+    properties.insert("_depth".to_owned(), depth);
     json!({
         "type": "object",
         "description": definition.description,

@@ -1,0 +1,180 @@
+//! Groupings and walks of a view.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Error, ViewQuery, unfit};
+
+/// A span of local time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Bucket {
+    /// A minute.
+    Minute,
+    /// An hour. One that the clock repeats gives two buckets.
+    Hour,
+    /// A calendar day.
+    Day,
+    /// A week from Monday.
+    Week,
+    /// A calendar month.
+    Month,
+    /// A calendar year.
+    Year,
+}
+
+/// What [`ViewQuery::groups`] groups by and computes. The default counts all rows in one group.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct Grouping(Vec<(&'static str, String)>);
+
+impl Grouping {
+    /// Groups by a column, or by the items of a list. Up to three columns go together.
+    pub fn by(self, column: &str) -> Self {
+        self.with("group[by]", column.to_owned())
+    }
+
+    /// Groups by a time column. A group's value is the start of its bucket.
+    pub fn by_time(self, column: &str, bucket: Bucket) -> Self {
+        let bucket = format!("{bucket:?}").to_lowercase();
+        self.with("group[by]", format!("{column}:{bucket}"))
+    }
+
+    /// The IANA zone of the buckets, such as `Europe/Berlin`. The default is UTC.
+    pub fn zone(self, name: &str) -> Self {
+        self.with("group[zone]", name.to_owned())
+    }
+
+    /// Adds the sum of an integer or float column.
+    pub fn sum(self, column: &str) -> Self {
+        self.with("group[select]", format!("sum:{column}"))
+    }
+
+    /// Adds the least value of a column.
+    pub fn min(self, column: &str) -> Self {
+        self.with("group[select]", format!("min:{column}"))
+    }
+
+    /// Adds the greatest value of a column.
+    pub fn max(self, column: &str) -> Self {
+        self.with("group[select]", format!("max:{column}"))
+    }
+
+    /// Adds the mean of an integer or float column.
+    pub fn avg(self, column: &str) -> Self {
+        self.with("group[select]", format!("avg:{column}"))
+    }
+
+    fn with(mut self, parameter: &'static str, value: String) -> Self {
+        self.0.push((parameter, value));
+        self
+    }
+}
+
+/// The result of a grouping.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[non_exhaustive]
+pub struct Groups<B> {
+    /// Each covers all of its rows.
+    pub groups: Vec<Group<B>>,
+    /// Whether the limit has left groups out.
+    pub truncated: bool,
+    /// What the rows lack.
+    pub lag: ViewLag,
+}
+
+/// One group. Its maps go by column, and hold null where no row has a value.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[non_exhaustive]
+pub struct Group<B> {
+    /// The values that its rows share.
+    pub by: B,
+    /// The number of its rows.
+    pub count: u64,
+    /// See [`Grouping::sum`].
+    #[serde(default)]
+    pub sum: BTreeMap<String, Value>,
+    /// See [`Grouping::min`].
+    #[serde(default)]
+    pub min: BTreeMap<String, Value>,
+    /// See [`Grouping::max`].
+    #[serde(default)]
+    pub max: BTreeMap<String, Value>,
+    /// See [`Grouping::avg`].
+    #[serde(default)]
+    pub avg: BTreeMap<String, Option<f64>>,
+}
+
+/// The result of a walk.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[non_exhaustive]
+pub struct Walk<T> {
+    /// By depth, and then by key.
+    #[serde(rename = "rows")]
+    pub edges: Vec<Edge<T>>,
+    /// Whether the limit has left edges out.
+    pub truncated: bool,
+    /// What the rows lack.
+    pub lag: ViewLag,
+}
+
+/// A row that a walk has reached.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Edge<T> {
+    /// 1 for the edges of the start.
+    #[serde(rename = "_depth")]
+    pub depth: u32,
+    /// Its columns.
+    #[serde(flatten)]
+    pub row: T,
+}
+
+/// How far a view was behind.
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[non_exhaustive]
+pub struct ViewLag {
+    /// Committed events that are not in the rows yet.
+    pub events: u64,
+    /// The age of the oldest of them.
+    pub seconds: f64,
+    /// Aggregates whose newest events the rows lack, because a handler has failed.
+    pub dead_letters: u64,
+}
+
+impl ViewQuery<'_> {
+    /// Groups the matching rows. `B` has fields with the names of the columns to group by. `sort` also takes
+    /// `count` and what the grouping computes, as in `-sum:cents`.
+    ///
+    /// # Errors
+    /// As [`page`](Self::page), and when a sum overflows or more than `projections.max_group_rows` rows match.
+    pub async fn groups<B: DeserializeOwned>(self, grouping: Grouping) -> Result<Groups<B>, Error> {
+        let mut query = self.set("group[select]", &"count");
+        for (parameter, value) in grouping.0 {
+            query = query.set(parameter, &value);
+        }
+        serde_json::from_slice(&query.fetch(None).await?).map_err(unfit)
+    }
+
+    /// Follows the matching rows as edges from the first column to the second, for 1 to 32 hops. The first column is
+    /// the key, or begins an index.
+    ///
+    /// # Errors
+    /// As [`page`](Self::page).
+    pub async fn walk<T: DeserializeOwned>(
+        self,
+        edge: [&str; 2],
+        from: impl Display,
+        depth: u32,
+    ) -> Result<Walk<T>, Error> {
+        let query = self
+            .set("walk[edge]", &edge.join(","))
+            .set("walk[from]", &from)
+            .set("walk[depth]", &depth);
+        serde_json::from_slice(&query.fetch(None).await?).map_err(unfit)
+    }
+}

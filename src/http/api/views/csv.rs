@@ -1,0 +1,296 @@
+//! `Accept: text/csv`: rows, groups or edges as in RFC 4180.
+//!
+//! The node that took the request converts one JSON page after another. So any member can have the rows, and a slow
+//! client holds no connection to the store. Invariant: a body that lacks rows ends in an error.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use http::header::{
+    ACCEPT, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, ETAG, IF_NONE_MATCH, VARY,
+};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, StatusCode};
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_projection::{MAX_LIMIT, Pairs, ReportKind, listed};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::set_parameter;
+use super::source::view_of;
+use crate::api::access::Download;
+use crate::api::app::App;
+use crate::request::connection_state::{Answering, ConnectionState};
+use crate::request::query;
+use crate::response::Answered;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+
+/// Answers a request in JSON.
+pub(crate) type Fetch = Box<dyn Fn(Parts) -> BoxFuture<'static, Answered> + Send + Sync>;
+
+/// Raw values keep every digit of their numbers.
+type Object<'a> = BTreeMap<&'a str, &'a RawValue>;
+
+#[derive(Deserialize)]
+struct Page<'a> {
+    #[serde(borrow)]
+    rows: Vec<Object<'a>>,
+    #[serde(borrow, default)]
+    groups: Vec<Object<'a>>,
+    next_cursor: Option<String>,
+    #[serde(default)]
+    truncated: bool,
+    #[serde(borrow)]
+    lag: Object<'a>,
+}
+
+/// Whether a request prefers CSV to JSON. Of two that it names and likes equally, the first counts.
+pub(crate) fn is_wanted(headers: &HeaderMap) -> bool {
+    let lines = headers
+        .get_all(ACCEPT)
+        .iter()
+        .filter_map(|it| it.to_str().ok());
+    let (mut best, mut is_csv) = ((0.0, true), false);
+    for range in lines.flat_map(|line| line.split(',')) {
+        let mut parts = range.split(';').map(str::trim);
+        let name = parts.next().unwrap_or_default();
+        let is = |known: &str| name.eq_ignore_ascii_case(known);
+        let quality = parts.find_map(|it| it.strip_prefix("q=")?.parse::<f32>().ok());
+        let rank = (quality.unwrap_or(1.0), !is("*/*"));
+        if rank > best && (is("text/csv") || is("application/json") || is("*/*")) {
+            (best, is_csv) = (rank, is("text/csv"));
+        }
+    }
+    is_csv
+}
+
+/// Answers with everything that matches, or with one page if the query has a `limit`.
+pub(crate) async fn respond(
+    app: &Arc<App>,
+    asked: &Parts,
+    fetch: Fetch,
+) -> Result<Response, Box<Problem>> {
+    let pairs = query::pairs(asked.uri.query())?;
+    if listed(&pairs, "page[count]") == ["true"] {
+        return Err(Box::new(Problem::query(
+            "page[count]",
+            "CSV has no place for `page[count]`",
+        )));
+    }
+    let mut parts = asked.clone();
+    parts.headers.remove(IF_NONE_MATCH);
+    let has_limit = !listed(&pairs, "limit").is_empty();
+    if !has_limit {
+        let limit = ReportKind::of(&pairs).map_or(MAX_LIMIT.to_string(), |_| "all".to_owned());
+        set_parameter(&mut parts, "limit", &limit)?;
+    }
+    let reply = fetch(parts.clone()).await?;
+    if reply.status() != StatusCode::OK {
+        return Ok(reply.map(Body::new));
+    }
+    let (mut head, json) = reply.into_parts();
+    let page = Page::parse(&json)?;
+    let is_truncated = page.truncated || (has_limit && page.next_cursor.is_some());
+    describe(&mut head.headers, &page.lag, is_truncated);
+    let columns = match page.rows.first() {
+        Some(row) => columns_of(row),
+        None => declared_columns(app, &view_of(asked.uri.path()).unwrap_or_default(), &pairs),
+    };
+    let first = Bytes::from(format!(
+        "{}\r\n{}",
+        columns.join(","),
+        page.lines(&columns)?
+    ));
+    let cursor = page.next_cursor.filter(|_| !has_limit);
+    if cursor.is_none() {
+        return Ok(Response::from_parts(head, first.into()));
+    }
+
+    let first = app.buffers.answer(first)?;
+    let answering = parts
+        .extensions
+        .get_or_insert_default::<Arc<ConnectionState>>()
+        .answering();
+    answering.given();
+    let rest = Rest {
+        app: Arc::clone(app),
+        parts,
+        fetch,
+        columns,
+        cursor,
+        answering,
+    };
+    let rest = stream::try_unfold(rest, |mut rest| async move {
+        let lines = rest.next().await.map_err(|problem| {
+            phalanx_base::warn!(
+                code = problem.code().describe().name,
+                "aborted a CSV download"
+            );
+            io::Error::other("a page could not be read")
+        })?;
+        io::Result::Ok(lines.map(|lines| (lines, rest)))
+    });
+    head.extensions.insert(Download);
+    Ok(Response::from_parts(
+        head,
+        Body::from_stream(stream::iter([Ok(first)]).chain(rest)),
+    ))
+}
+
+/// The pages behind the first.
+struct Rest {
+    app: Arc<App>,
+    parts: Parts,
+    fetch: Fetch,
+    columns: Vec<String>,
+    cursor: Option<String>,
+    answering: Answering,
+}
+
+impl Rest {
+    async fn next(&mut self) -> Result<Option<Bytes>, Box<Problem>> {
+        let Some(cursor) = self.cursor.take() else {
+            return Ok(None);
+        };
+        self.answering.taken();
+        set_parameter(&mut self.parts, "cursor", &cursor)?;
+        let reply = (self.fetch)(self.parts.clone()).await?;
+        if reply.status() != StatusCode::OK {
+            return Err(Box::new(Problem::parse(reply.body())));
+        }
+        let page = Page::parse(reply.body())?;
+        let lines = self.app.buffers.answer(page.lines(&self.columns)?.into())?;
+        self.cursor = page.next_cursor;
+        self.answering.given();
+        Ok(Some(lines))
+    }
+}
+
+/// Turns the headers of a JSON answer into those of CSV, which has no other place for the lag.
+fn describe(headers: &mut HeaderMap, lag: &Object<'_>, is_truncated: bool) {
+    headers.remove(ETAG);
+    headers.remove(CONTENT_LENGTH);
+    headers.insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("text/csv; charset=utf-8"),
+    );
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.append(VARY, HeaderValue::from_static("Accept"));
+    let member = |name: &str| Some(format!("{name}={}", lag.get(name)?));
+    let lag: Vec<String> = ["events", "seconds", "dead_letters"]
+        .into_iter()
+        .filter_map(member)
+        .collect();
+    for (name, value) in [
+        ("phalanx-lag", lag.join(", ")),
+        ("phalanx-truncated", is_truncated.to_string()),
+    ] {
+        if let Ok(value) = HeaderValue::try_from(value) {
+            headers.insert(name, value);
+        }
+    }
+}
+
+/// The names of a row's members, in the order of its text.
+fn columns_of(row: &Object<'_>) -> Vec<String> {
+    let mut names: Vec<&str> = row.keys().copied().collect();
+    names.sort_by_key(|name| name.as_ptr());
+    names.into_iter().map(str::to_owned).collect()
+}
+
+/// The columns of a valid query, where no row shows them.
+fn declared_columns(app: &App, view: &str, pairs: &Pairs<'_>) -> Vec<String> {
+    let kind = ReportKind::of(pairs);
+    if kind == Some(ReportKind::Groups) {
+        let by = listed(pairs, "group[by]")
+            .into_iter()
+            .filter_map(|it| it.split(':').next());
+        // A column named `count` must differ from the count.
+        let by = by.map(|name| if name == "count" { "by:count" } else { name });
+        let selected = listed(pairs, "group[select]");
+        let default = selected.is_empty().then_some("count");
+        return by
+            .chain(selected)
+            .chain(default)
+            .map(str::to_owned)
+            .collect();
+    }
+    let (fields, links) = (listed(pairs, "page[fields]"), listed(pairs, "page[with]"));
+    let (.., views) = app.current();
+    let mut columns: Vec<&str> = Vec::new();
+    if let Some(table) = views
+        .iter()
+        .find(|it| it.name == view)
+        .and_then(|it| it.tables.first())
+    {
+        columns.extend(table.shown().map(|column| &*column.name));
+        columns.retain(|name| fields.is_empty() || fields.contains(name));
+        columns.extend(
+            table
+                .links()
+                .map(|link| link.name)
+                .filter(|name| links.contains(name)),
+        );
+    }
+    columns.extend(kind.map(|_| "_depth"));
+    columns.into_iter().map(str::to_owned).collect()
+}
+
+impl<'a> Page<'a> {
+    fn parse(json: &'a [u8]) -> Result<Self, Problem> {
+        serde_json::from_slice(json)
+            .map_err(|error| Problem::new(Code::Internal, error.to_string()))
+    }
+
+    fn lines(&self, columns: &[String]) -> Result<String, Problem> {
+        let value = |item: &Object<'a>, column: &str| {
+            if self.groups.is_empty() || column == "count" {
+                return item.get(column).copied();
+            }
+            let (outer, inner) = column.split_once(':').unwrap_or(("by", column));
+            let members: Object<'a> = serde_json::from_str(item.get(outer).copied()?.get()).ok()?;
+            members.get(inner).copied()
+        };
+        let mut lines = String::new();
+        for item in self.rows.iter().chain(&self.groups) {
+            let cells = columns.iter().map(|column| value(item, column).map(cell));
+            let cells: Option<Vec<Cow<'_, str>>> = cells.collect();
+            let cells = cells
+                .ok_or_else(|| Problem::new(Code::NotReady, "the view's columns have changed"))?;
+            let line = cells.join(",");
+            // Readers skip a blank line.
+            lines.push_str(if line.is_empty() { "\"\"" } else { &line });
+            lines.push_str("\r\n");
+        }
+        Ok(lines)
+    }
+}
+
+fn cell(value: &RawValue) -> Cow<'_, str> {
+    let text: Cow<'_, str> = match value.get() {
+        "null" => return "".into(),
+        json if json.starts_with('"') => {
+            let mut text: String = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+            // A spreadsheet would take it for a formula.
+            if text.starts_with(['\t', '\r', '\n'])
+                || text.trim_start().starts_with(['=', '+', '-', '@'])
+            {
+                text.insert(0, '\'');
+            }
+            text.into()
+        }
+        json => json.into(),
+    };
+    // Some spreadsheets also split at semicolons and tabs.
+    if text.is_empty() || text.contains(['"', ',', ';', '\t', '\r', '\n']) {
+        return format!("\"{}\"", text.replace('"', "\"\"")).into();
+    }
+    text
+}

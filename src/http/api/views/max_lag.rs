@@ -1,0 +1,103 @@
+//! `Phalanx-Max-Lag`: refuses an answer that may be older than the client accepts.
+//!
+//! The node that took the request judges the answer, so it holds whichever member has read the rows.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use http::request::Parts;
+use http::{HeaderMap, StatusCode};
+use phalanx_actors::names::{Position, ShardId};
+use phalanx_base::util::duration;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{DEFAULT_WAIT, freshness, set_parameter};
+use crate::api::app::App;
+use crate::response::Answered;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+
+pub(super) const HEADER: &str = "Phalanx-Max-Lag";
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MaxLag(Duration);
+
+#[derive(Deserialize)]
+struct WithLag {
+    lag: Value,
+}
+
+impl MaxLag {
+    pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
+        let mut values = headers.get_all(HEADER).iter();
+        let Some(value) = values.next() else {
+            return Ok(None);
+        };
+        match (value.to_str().ok().and_then(duration::parse), values.next()) {
+            (Some(max), None) => Ok(Some(Self(max))),
+            _ => Err(Problem::header(
+                HEADER,
+                "`Phalanx-Max-Lag` is one time such as 5s or 250ms",
+            )),
+        }
+    }
+
+    /// A node takes a while to notice that it is cut off, and reports no lag meanwhile. For a shorter bound, this adds
+    /// to `after` what the shards' leaders have committed.
+    pub(crate) async fn confirm(self, app: &App, parts: &mut Parts) -> Result<(), Problem> {
+        if self.0 >= app.router.isolation_delay() {
+            return Ok(());
+        }
+        let (fresh, ..) = freshness(app, parts)?;
+        let wait = fresh.wait.max(DEFAULT_WAIT);
+        let heads =
+            try_join_all((0..app.router.shards()).map(|shard| app.router.head(shard, wait)));
+        let heads = heads.await.map_err(|failure| behind(&failure.detail))?;
+        let mut after: BTreeMap<ShardId, u64> = (0..).zip(heads).collect();
+        for Position { shard, number } in fresh.after {
+            let head = after.entry(shard).or_default();
+            *head = number.max(*head);
+        }
+        let after: Vec<String> = after
+            .iter()
+            .map(|(shard, number)| format!("{shard}:{number}"))
+            .collect();
+        set_parameter(parts, "after", &after.join(","))
+    }
+
+    /// Judges rows, and the answer that there is no such row.
+    pub(crate) fn check(self, answered: &Answered, is_stale: bool) -> Result<(), Problem> {
+        let lag = match answered {
+            Ok(reply) if matches!(reply.status(), StatusCode::OK | StatusCode::NOT_FOUND) => {
+                serde_json::from_slice(reply.body())
+                    .ok()
+                    .map(|it: WithLag| it.lag)
+            }
+            Err(problem) if problem.code() == Code::RowNotFound => problem.member("lag").cloned(),
+            _ => None,
+        };
+        let Some(lag) = lag else {
+            return Ok(());
+        };
+        let seconds = lag["seconds"].as_f64().unwrap_or(f64::INFINITY);
+        let cause = match lag["dead_letters"].as_u64() {
+            _ if seconds > self.0.as_secs_f64() => &format!("the view is {seconds:.3} s behind"),
+            _ if is_stale && seconds == 0.0 => {
+                "the view has not caught up, and cannot tell how far it is behind"
+            }
+            None => "the member that has the view runs a release that does not report dead letters",
+            Some(1..) => "the view has dead letters",
+            Some(0) => return Ok(()),
+        };
+        Err(behind(cause).with("lag", lag))
+    }
+}
+
+fn behind(cause: &str) -> Problem {
+    Problem::new(
+        Code::ViewBehind,
+        format!("the answer may be older than `{HEADER}` allows: {cause}"),
+    )
+}

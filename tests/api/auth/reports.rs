@@ -1,0 +1,320 @@
+//! Groupings, walks, CSV and `Phalanx-Max-Lag` for callers who see some rows, also through nodes that forward.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use harness::cluster::Cluster;
+use harness::http::{Client, Request, Response};
+use harness::{client, temp_dir, wait};
+use serde_json::{Value, json};
+
+use super::{SOON, Secured, block, by, ids, policy};
+use crate::cases::assert_problem;
+
+/// Each command puts rows into the view `edges`, whose `note` is repeated `size` times.
+const MODULE: &str = r#"
+const schema = {type: "object", properties: {rows: {type: "string"}}, required: ["rows"]};
+const Put = (data, _meta, rows) => JSON.parse(data.rows).forEach(
+  ([id, next, owner, cents, note, size]) => rows.put({id, next, owner, cents, note: note?.repeat(size ?? 1) ?? null, secret: "s"}));
+export default {
+  api: 1,
+  aggregates: {graph: {
+    initial: {},
+    commands: {Put: {schema, decide: (_state, data) => [{type: "Put", data}]}},
+    events: {Put: {schema, evolve: (state) => state}},
+  }},
+  views: {edges: {
+    key: "id",
+    columns: {id: "text", next: "text", owner: "text", cents: "integer", note: {type: "text", nullable: true}, secret: {type: "text", hidden: true}},
+    on: {graph: {Put}},
+  }},
+};"#;
+
+fn deploy(http: &mut Client) {
+    let request =
+        Request::new("PUT", "/v1/modules/graph").header("Content-Type", "text/javascript");
+    client::expect_success(http, &by("root", request.body(MODULE)));
+}
+
+/// Gives the position.
+fn put(http: &mut Client, rows: &Value) -> String {
+    let request = Request::command(
+        "graph",
+        "g",
+        "Put",
+        json!({"rows": rows.to_string()}).to_string(),
+    );
+    client::store(
+        http,
+        &by("root", request.key(&rand::random::<u64>().to_string())),
+    )
+}
+
+fn edges(principal: &str, rest: &str) -> Request {
+    by(principal, Request::get(&format!("/v1/views/edges{rest}")))
+}
+
+fn csv(principal: &str, rest: &str) -> Request {
+    edges(principal, rest).header("Accept", "text/csv")
+}
+
+/// Asks until the view is neither unavailable nor behind.
+#[track_caller]
+fn read(http: &mut Client, request: &Request) -> Response {
+    let answer = wait::until("the view answers", SOON, || {
+        http.try_send(request)
+            .ok()
+            .filter(|it| !matches!(it.status, 503 | 504))
+    });
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    answer
+}
+
+#[test]
+fn reports_show_a_caller_the_same_own_rows_at_every_node() {
+    let directory = temp_dir();
+    let file = directory.path().join("policy.toml");
+    let roles = "[roles.one]\nallow = ['view:edges?owner=ann']\n[roles.some]\nallow = ['view:edges?owner=an*']\n";
+    fs::write(
+        &file,
+        policy() + roles + &block("one", "one") + &block("some", "some"),
+    )
+    .unwrap();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| harness::load::patient(setup).set("AUTH__POLICY_FILE", file.display()));
+    for setup in &mut cluster.setups[1..] {
+        *setup = setup.clone().set("NODE__ROLES", "command,gateway");
+    }
+    cluster.start_ready();
+    let http = &mut Client::new(cluster.address(1));
+    deploy(http);
+    // A chain, of which the fourth link is somebody else's.
+    let link = |n: u32| {
+        json!([
+            format!("{n:04}"),
+            format!("{:04}", n + 1),
+            if n == 3 { "bob" } else { "ann" },
+            2
+        ])
+    };
+    for from in (0..1200).step_by(200) {
+        put(http, &(from..from + 200).map(link).collect());
+    }
+    let own: Vec<String> = (0..1200)
+        .filter(|n| *n != 3)
+        .map(|n| format!("{n:04}"))
+        .collect();
+    for (node, caller) in [(2, "one"), (2, "some"), (1, "one"), (1, "some")] {
+        let http = &mut Client::new(cluster.address(node));
+        let sum = edges(caller, "?group[by]=owner&group[select]=sum:cents")
+            .header("Phalanx-Max-Lag", "0s");
+        assert_eq!(
+            read(http, &sum).json()["groups"],
+            json!([{"by": {"owner": "ann"}, "sum": {"cents": 2398}}])
+        );
+        let walk = edges(caller, "?walk[edge]=id,next&walk[from]=0001&walk[depth]=9");
+        assert_eq!(ids(&read(http, &walk)), ["0001", "0002"]);
+        assert!(ids(&read(http, &edges(caller, "?and1.owner=bob"))).is_empty());
+        let rows = read(http, &csv(caller, "?page[fields]=id")).text();
+        assert_eq!(rows, format!("id\r\n{}\r\n", own.join("\r\n")));
+        let groups = read(http, &csv(caller, "?group[by]=id")).text();
+        assert_eq!(groups, format!("id,count\r\n{},1\r\n", own.join(",1\r\n")));
+        assert_eq!(
+            read(http, &csv(caller, "?id=0003")).text(),
+            "id,next,owner,cents,note\r\n"
+        );
+        assert_problem(
+            &http.send_until_answered(&csv(caller, "?group[by]=secret")),
+            400,
+            "invalid-query",
+        );
+    }
+
+    cluster.kill(2);
+    cluster.kill(3);
+    let bounded = edges("root", "").header("Phalanx-Max-Lag", "100ms");
+    wait::until("a node without a quorum refuses", SOON, || {
+        let answer = http.send(&bounded);
+        (answer.status == 504).then(|| assert_problem(&answer, 504, "view-behind"))
+    });
+}
+
+#[test]
+fn csv_quotes_texts_disarms_formulas_and_says_what_it_lacks() {
+    let site = Secured::with(|setup| setup.set("HTTP__ALLOWED_ORIGINS", "https://app.example"));
+    let http = &mut site.node.client();
+    deploy(http);
+    let rows = json!([
+        ["a", "b", "=1+1", -5, "x,\"y\"\n"],
+        ["b", "", " @x", 7],
+        ["c", "a", "=1+1", 1, "é"]
+    ]);
+    let after = put(http, &rows);
+    let header = "id,next,owner,cents,note";
+    let (a, b, c) = (
+        "a,b,'=1+1,-5,\"x,\"\"y\"\"\n\"",
+        "b,\"\",' @x,7,",
+        "c,a,'=1+1,1,é",
+    );
+    for (query, lines, truncated) in [
+        ("", format!("{header}|{a}|{b}|{c}|"), "false"),
+        ("sort=-id&limit=1", format!("{header}|{c}|"), "true"),
+        ("id=b&page[fields]=note", "note|\"\"|".to_owned(), "false"),
+        (
+            "walk[edge]=id,next&walk[from]=c",
+            format!("{header},_depth|{c},1|"),
+            "false",
+        ),
+        (
+            "group[by]=owner&group[select]=sum:cents,count&sort=-count&limit=1",
+            "owner,sum:cents,count|'=1+1,-4,2|".to_owned(),
+            "true",
+        ),
+    ] {
+        let request =
+            csv("root", &format!("?after={after}&{query}")).header("Origin", "https://app.example");
+        let answer = read(http, &request);
+        assert_eq!(answer.text(), lines.replace('|', "\r\n"));
+        assert_eq!(answer.header("Phalanx-Truncated"), Some(truncated));
+        assert!(
+            answer
+                .header("Access-Control-Expose-Headers")
+                .unwrap()
+                .contains("Phalanx-Lag")
+        );
+    }
+    for (accept, media_type) in [
+        ("*/*, TEXT/CSV", "text/csv; charset=utf-8"),
+        (
+            "application/json;q=0.5, text/csv",
+            "text/csv; charset=utf-8",
+        ),
+        ("application/json, text/csv", "application/json"),
+        ("text/csv;q=0", "application/json"),
+    ] {
+        let answer = read(http, &edges("root", "").header("Accept", accept));
+        assert_eq!(answer.header("Content-Type"), Some(media_type), "{accept}");
+    }
+    let preflight = Request::new("OPTIONS", "/v1/views/edges")
+        .header("Origin", "https://app.example")
+        .header("Access-Control-Request-Method", "GET")
+        .header("Access-Control-Request-Headers", "phalanx-max-lag");
+    assert_eq!(
+        http.send(&preflight).header("Access-Control-Allow-Headers"),
+        Some("phalanx-max-lag")
+    );
+}
+
+#[test]
+fn a_bound_on_the_lag_refuses_old_rows_and_those_with_dead_letters() {
+    let site = Secured::new();
+    let http = &mut site.node.client();
+    deploy(http);
+    put(http, &json!([["a", "b", "ann", 1]]));
+    let within = |lag: &str, request: Request| request.header("Phalanx-Max-Lag", lag);
+    read(http, &within("0s", edges("root", "/a")));
+    assert_problem(
+        &http.send(&within("soon", edges("root", ""))),
+        400,
+        "invalid-header",
+    );
+    let operate = |what: &str| {
+        by(
+            "root",
+            Request::post(&format!("/v1/projections/edges/{what}"), ""),
+        )
+    };
+    client::expect_success(http, &operate("pause"));
+    put(http, &json!([["b", "c", "ann", "no number"]]));
+    let total = "?group[select]=sum:cents";
+    for request in ["", "/a", "/b", total]
+        .map(|it| edges("root", it))
+        .into_iter()
+        .chain([csv("root", "")])
+    {
+        let refused = within("1ms", request.clone());
+        let answer = wait::until("the lag exceeds the bound", SOON, || {
+            Some(http.send(&refused)).filter(|it| it.status == 504)
+        });
+        assert_problem(&answer, 504, "view-behind");
+        assert!(matches!(
+            http.send_until_answered(&within("1h", request)).status,
+            200 | 404
+        ));
+    }
+    client::expect_success(http, &operate("resume"));
+    wait::until("the sum names its dead letter", SOON, || {
+        (read(http, &edges("root", total)).json()["lag"]["dead_letters"] == 1).then_some(())
+    });
+    assert!(
+        read(http, &csv("root", total))
+            .header("Phalanx-Lag")
+            .unwrap()
+            .ends_with("dead_letters=1")
+    );
+    assert_problem(
+        &http.send(&within("1h", edges("root", total))),
+        504,
+        "view-behind",
+    );
+}
+
+#[test]
+fn old_rows_that_stand_still_give_no_sum() {
+    let directory = temp_dir();
+    let setup = harness::node::NodeSetup::new(directory.path());
+    let mut node = setup.start();
+    let http = &mut node.client();
+    let after = client::store(http, &client::open("a"));
+    let total = Request::get(&format!(
+        "/v1/views/accounts?group[select]=count&after={after}"
+    ));
+    read(http, &total);
+    client::expect_success(http, &Request::post("/v1/projections/accounts/pause", ""));
+    client::store(http, &client::open("b"));
+    node.stop();
+    let node = setup.start();
+    let http = &mut node.client();
+    assert_eq!(ids(&read(http, &Request::get("/v1/views/accounts"))), ["a"]);
+    assert_problem(&http.send(&total), 503, "not-ready");
+}
+
+#[test]
+fn a_download_that_fails_or_loses_its_token_does_not_end_regularly() {
+    let site = Secured::with(|setup| setup.set("HTTP__BODY_TIMEOUT_MS", 60_000));
+    let http = &mut site.node.client();
+    deploy(http);
+    put(http, &json!([["short", "", "ann", 1, "a"]]));
+    // More than the sockets hold.
+    for id in 0..48 {
+        put(http, &json!([[id.to_string(), "", "ann", 1, "x", 500_000]]));
+    }
+    read(http, &edges("root", "/47").header("Phalanx-Max-Lag", "0s"));
+    // The second page finds no row whose sort value fits into a cursor.
+    assert!(
+        site.node
+            .client()
+            .try_send(&csv("root", "?sort=note"))
+            .is_err()
+    );
+
+    let mut socket = TcpStream::connect(site.node.address).unwrap();
+    socket.set_read_timeout(Some(SOON)).unwrap();
+    socket
+        .write_all(
+            &csv("root", "")
+                .header("Connection", "close")
+                .to_bytes(site.node.address),
+        )
+        .unwrap();
+    let mut received = vec![0; 12];
+    socket.read_exact(&mut received).unwrap();
+    assert_eq!(received, b"HTTP/1.1 200");
+    fs::write(&site.policy, policy().replace(&block("root", "admin"), "")).unwrap();
+    wait::until("the token is revoked", SOON, || {
+        (site.get("root", "/v1/whoami").status == 401).then_some(())
+    });
+    let _closed_or_reset = socket.read_to_end(&mut received);
+    assert!(!received.ends_with(b"\r\n0\r\n\r\n"));
+}
