@@ -112,6 +112,11 @@ mod projections_page {}
 
 /// And this one.
 #[cfg(doctest)]
+#[doc = include_str!("../docs/projections/reports.md")]
+mod reports_page {}
+
+/// And this one.
+#[cfg(doctest)]
 #[doc = include_str!("../docs/effects.md")]
 mod saga {}
 
