@@ -48,6 +48,8 @@ pub use self::extras::{
 };
 #[doc(hidden)]
 pub use self::matches::Scan;
+#[doc(hidden)]
+pub use self::registry::{DEFAULT_STORE, STORE_NAME_RULE, is_store_name};
 pub use self::registry::{ProjectionDefinition, ProjectionRegistry};
 pub use self::row::{Key, Row, Value, moment};
 pub use self::rows::Rows;

@@ -171,6 +171,8 @@ pub struct ViewManifest {
     pub is_of_state: bool,
     #[serde(default)]
     pub has_row: bool,
+    #[serde(default)]
+    pub store: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -30,7 +30,7 @@ export function describe(definition) {
   const readsMeta = aggregates.some((type) => type.events.some((/** @type {any} */ it) => it.readsMeta));
   return {
     // First, because the log tells by this beginning which releases can read the manifest.
-    ...((views.some((it) => it.isScoped) || readsMeta || publications.some((it) => it.previousSequence)) && { format: 4 }),
+    ...((views.some((it) => it.isScoped || it.store) || readsMeta || publications.some((it) => it.previousSequence)) && { format: 4 }),
     description: description(module, "the default export"),
     aggregates,
     views,
@@ -148,16 +148,18 @@ function event(value, path) {
  * @param {string} path
  */
 function view(value, path) {
-  const keys = ["description", "version", "key", "columns", "indexes", "from", "row", "scope", "onDemand", "on", "onErased"];
+  const keys = ["description", "version", "key", "columns", "indexes", "from", "row", "scope", "onDemand", "store", "on", "onErased"];
   const it = fields(value, path, keys);
   const indexes = it.indexes ?? [];
   if (!Array.isArray(indexes) || !indexes.every(Array.isArray)) {
     throw new ContractError(`${path}.indexes must be an array of arrays of column names, such as [["guest"]]`);
   }
+  if (it.store !== undefined && !SQL.pattern.test(text(it.store, `${path}.store`))) throw new ContractError(`${path}.store must be ${SQL.rule}`);
   const read = it.from === undefined ? reader(it, path) : stateReader(it, path);
   return {
     ...read,
     ...scope(it, path, read.sources.length),
+    ...(it.store !== undefined && { store: it.store }),
     key: text(it.key, `${path}.key`),
     columns: each(it.columns, `${path}.columns`, SQL, column),
     indexes: indexes.map((index) => index.map((name) => text(name, `a column in ${path}.indexes`))),

@@ -168,7 +168,7 @@ defineModule({
       columns: { id: "text", count: "integer" },
       row: ({ items }) => (is<readonly string[]>()(items, true), { count: items.length }),
     },
-    foreign: { from: "account", key: "id", columns: { id: "text" }, onDemand: true },
+    foreign: { from: "account", key: "id", columns: { id: "text" }, onDemand: true, store: "reports" },
     // @ts-expect-error The type is neither in the module nor in `ForeignEvents`.
     from: { from: "crat", key: "id", columns: { id: "text" } },
     // @ts-expect-error `count` is a number.

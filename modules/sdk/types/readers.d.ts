@@ -72,6 +72,8 @@ export interface View<From, Cs> {
   scope?: "aggregate";
   /** Stores no rows: reading one folds its aggregate's events, and the view cannot be listed. It implies the scope. */
   onDemand?: boolean;
+  /** Keeps the view in the file `views-NAME.sqlite`, or where the nodes' `[stores.NAME]` says. */
+  store?: string;
   on?: NoInfer<{
     [Type in keyof From]?: { [Name in keyof From[Type]]?: (data: Frozen<From[Type][Name]>, meta: Meta, rows: Rows<Cs>) => void };
   }>;

@@ -18,6 +18,18 @@ use crate::format::record::Record;
 use crate::replay::rules::Rules;
 use crate::runtime::types::TypeRegistry;
 
+/// The store of the views that name none.
+pub const DEFAULT_STORE: &str = "default";
+
+/// What [`is_store_name`] accepts, for messages.
+pub const STORE_NAME_RULE: &str = "a letter, then up to 47 of a-z, 0-9 and _";
+
+/// Whether a store may have this name, which becomes part of a file's.
+#[must_use]
+pub fn is_store_name(name: &str) -> bool {
+    is_name(name)
+}
+
 /// A registered projection.
 #[derive(Debug, Clone)]
 pub struct ProjectionDefinition {
@@ -36,6 +48,7 @@ pub struct ProjectionDefinition {
     in_time_order: bool,
     is_of_module: bool,
     scope: Option<Scope>,
+    store: &'static str,
     code: Option<u64>,
     kept_rows: Option<u64>,
 }
@@ -65,6 +78,13 @@ impl ProjectionDefinition {
     #[must_use]
     pub fn is_scoped(&self) -> bool {
         self.scope.is_some()
+    }
+
+    /// The name of the store that it declares.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn store(&self) -> &'static str {
+        self.store
     }
 
     /// Whether a module declares it.
@@ -192,6 +212,7 @@ impl ProjectionDefinition {
             handlers.entry(aggregate_type).or_insert_with(no_events);
         }
         let mut definition = definition
+            .in_store(subscriptions.store)?
             .with_handlers(handlers)
             .with_compiled_sources(subscriptions.rules);
         definition.in_time_order |= subscriptions.in_time_order;
@@ -219,6 +240,22 @@ impl ProjectionDefinition {
             projection,
             table: definition.tables[0].name.to_string(),
             reason: problem,
+        })
+    }
+
+    /// Sets [`Self::store`].
+    pub(crate) fn in_store(mut self, store: Option<&'static str>) -> Result<Self, ProjectionError> {
+        self.store = store.unwrap_or(DEFAULT_STORE);
+        if is_store_name(self.store) {
+            return Ok(self);
+        }
+        Err(ProjectionError::Table {
+            projection: self.name,
+            table: self.tables[0].name.to_string(),
+            reason: format!(
+                "the name of the store {:?} must be {STORE_NAME_RULE}",
+                self.store
+            ),
         })
     }
 
@@ -255,6 +292,7 @@ impl ProjectionDefinition {
             in_time_order: false,
             is_of_module: false,
             scope: None,
+            store: DEFAULT_STORE,
             code: None,
             kept_rows: None,
         })
@@ -362,6 +400,15 @@ impl ProjectionRegistry {
         self.projections.values()
     }
 
+    /// The projections that `keep` accepts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn filtered(&self, keep: impl Fn(&ProjectionDefinition) -> bool) -> Self {
+        let mut kept = self.clone();
+        kept.projections.retain(|_, it| keep(it));
+        kept
+    }
+
     /// Whether no projection is registered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -400,8 +447,12 @@ impl ProjectionRegistry {
         let type_of = |table: &Table, name: &str| table.find(name).map(|c| c.column_type);
         for Link { name, column, view } in table.links() {
             let is_on_demand = self.get(view).is_some_and(|linked| linked.is_on_demand());
+            let is_apart = self
+                .get(view)
+                .is_some_and(|linked| linked.store != definition.store);
             let problem = match self.get(view).and_then(|linked| linked.tables.first()) {
                 _ if is_on_demand => "which stores no rows".to_owned(),
+                _ if is_apart => "which is in another store".to_owned(),
                 None => "which is not registered".to_owned(),
                 Some(linked) if type_of(linked, &linked.key) != type_of(table, column) => {
                     format!("whose key has another type than `{column}`")

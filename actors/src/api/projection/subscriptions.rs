@@ -34,6 +34,7 @@ pub struct Subscriptions {
     pub(super) in_time_order: bool,
     pub(super) is_scoped: bool,
     pub(super) is_on_demand: bool,
+    pub(super) store: Option<&'static str>,
     pub(super) state: Option<StateSource>,
 }
 
@@ -75,6 +76,14 @@ impl Subscriptions {
     pub fn on_demand(mut self) -> Self {
         self.is_on_demand = true;
         self.per_aggregate()
+    }
+
+    /// Keeps the view in the store of this name: the file `views-NAME.sqlite`, unless `[stores.NAME]` says otherwise.
+    /// A name is a letter, then up to 47 of `a-z`, `0-9` and `_`. Links and SQL reach only the views of one store.
+    #[must_use]
+    pub fn in_store(mut self, name: &'static str) -> Self {
+        self.store = Some(name);
+        self
     }
 
     /// Subscribes to all events of an aggregate type.

@@ -55,7 +55,8 @@ impl ViewCode {
                 reader.version.into(),
                 description,
                 vec![rows::table(manifest)],
-            )?,
+            )?
+            .in_store(manifest.store.as_deref().map(intern))?,
             layout: Layout::new(manifest),
             prefetch: handlers.collect(),
         };
