@@ -58,8 +58,12 @@ impl Arguments {
 /// What is dubious about valid settings.
 pub(super) fn warnings(loaded: &LoadedSettings) -> Vec<String> {
     let mut warnings = loaded.warnings().to_vec();
-    for warning in StoreAddress::warnings(&loaded.settings.projections.store.0) {
-        warnings.push(format!("projections.store: {warning}"));
+    for (key, url) in loaded.extra.store_urls(&loaded.settings) {
+        warnings.extend(
+            StoreAddress::warnings(url)
+                .iter()
+                .map(|it| format!("{key}: {it}")),
+        );
     }
     warnings.extend(OtelVariables::read(&loaded.settings.tracing).warnings);
     warnings

@@ -13,7 +13,7 @@ use super::error::{Problem, ProblemKind};
 use super::extra;
 use super::origin::Origin;
 use super::rules;
-use super::schema::{ANY_NAME, HIDDEN, SECRET, Schema, Sort, join};
+use super::schema::{ANY_NAME, HIDDEN, Schema, Sort, is_secret, join};
 use super::sections::auth::IssuerSettings;
 use super::tree::{Node, Tree, to_toml};
 
@@ -232,7 +232,7 @@ fn bad_value(key: &str, value: &Value, error: &figment::Error, schema: &Schema) 
         },
     };
     ProblemKind::BadValue {
-        found: if key == SECRET {
+        found: if is_secret(key) {
             HIDDEN.to_owned()
         } else {
             to_toml(value).to_string()

@@ -14,7 +14,7 @@ use super::check::{Layer, of_blocks};
 use super::error::ProblemKind;
 use super::origin::Origin;
 use super::paths;
-use super::schema::{HIDDEN, SECRET, Schema, VARIABLE_PREFIX, value_at, variable_of};
+use super::schema::{HIDDEN, Schema, VARIABLE_PREFIX, is_secret, value_at, variable_of};
 use super::tree::{self, Node, Tree};
 
 /// The overrides among the given variables.
@@ -26,7 +26,9 @@ pub(crate) fn read(
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value))
         .partition(|(name, _)| name.starts_with(VARIABLE_PREFIX));
     overrides.sort();
-    let keys = schema.keys();
+    let mut keys = schema.keys();
+    let names = overrides.iter().chain(&others);
+    keys.extend(names.filter_map(|(name, _)| store_keys(name)).flatten());
     let mut layer = Layer::default();
     for (name, _) in &others {
         let meant = key_meant_by(name, schema, &keys).map(|key| variable_of(&key));
@@ -55,12 +57,19 @@ pub(crate) fn read(
     layer
 }
 
+/// The keys of the store that a variable names.
+fn store_keys(variable: &str) -> Option<[String; 2]> {
+    let rest = variable.strip_prefix("PHALANX")?.trim_start_matches('_');
+    let (name, _) = rest.strip_prefix("STORES__")?.rsplit_once("__")?;
+    Some(["url", "nodes"].map(|key| format!("stores.{}.{key}", name.to_lowercase())))
+}
+
 fn take(key: &str, value: OsString, origin: Origin, schema: &Schema, layer: &mut Layer) {
     let text = match value.into_string() {
         Ok(text) => text,
         Err(value) => {
             let kind = ProblemKind::BadValue {
-                found: if key == SECRET {
+                found: if is_secret(key) {
                     HIDDEN.to_owned()
                 } else {
                     format!("{value:?}")
@@ -99,7 +108,11 @@ fn parse(key: &str, text: &str, schema: &Schema) -> toml_edit::Value {
             // A shell leaves `[a, b]` of `["a", "b"]`.
             let inner = bare.strip_prefix('[').and_then(|s| s.strip_suffix(']'));
             let items = inner.unwrap_or(bare).split(',').map(unquoted);
-            items.filter(|item| !item.is_empty()).collect()
+            let value = |item: &str| match (example.first(), item.parse::<i64>()) {
+                (Some(Value::Num(..)), Ok(number)) => toml_edit::Value::from(number),
+                _ => item.into(),
+            };
+            items.filter(|item| !item.is_empty()).map(value).collect()
         }
         (_, Ok(value)) => value,
         (_, Err(_)) => bare.into(),
@@ -128,7 +141,8 @@ fn key_meant_by(variable: &str, schema: &Schema, keys: &[String]) -> Option<Stri
     let spells = |key: &&String| {
         let name = key.rsplit('.').next().unwrap_or(key);
         // Docker's links inject `PHALANX_NAME`, and `PHALANX_URL` belongs to the command line.
-        letters(key) == written || (letters(name) == written && !matches!(name, "name" | "url"))
+        letters(key) == written
+            || (letters(name) == written && !matches!(name, "name" | "url" | "nodes"))
     };
     let spelt: Vec<String> = keys.iter().filter(spells).cloned().collect();
     let rest = variable.get("phalanx".len()..)?.trim_start_matches('_');

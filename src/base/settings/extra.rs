@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AppSettings, CallSettings, ErasureSettings, ExtraHttpSettings, ExtraProjectionSettings,
-    InboxSettings, ModuleSettings, Settings,
+    InboxSettings, ModuleSettings, Settings, StoreSettings,
 };
 
 /// The settings that [`Settings`] has no field for.
@@ -30,6 +30,8 @@ pub struct ExtraSettings {
     pub http: ExtraHttpSettings,
     /// Further keys of `[projections]`.
     pub projections: ExtraProjectionSettings,
+    /// `[stores.NAME]`: the stores of views, by name.
+    pub stores: BTreeMap<String, StoreSettings>,
     /// `[inboxes.NAME]`: the secrets of inboxes, by name.
     pub inboxes: BTreeMap<String, InboxSettings>,
     /// `[calls.NAME]`: the limits of calls, by name.
@@ -42,6 +44,22 @@ pub struct ExtraSettings {
     pub actors: tests::Section,
     #[cfg(test)]
     pub(crate) test_section: tests::Section,
+}
+
+impl ExtraSettings {
+    /// The key and the value of each store's address, which may hold a password.
+    #[doc(hidden)]
+    pub fn store_urls<'a>(&'a self, settings: &'a Settings) -> Vec<(String, &'a str)> {
+        let default = (
+            "projections.store".to_owned(),
+            &*settings.projections.store.0,
+        );
+        let named = self
+            .stores
+            .iter()
+            .map(|(name, it)| (format!("stores.{name}.url"), &*it.url.0));
+        std::iter::once(default).chain(named).collect()
+    }
 }
 
 /// The values of both, nested as in the file.

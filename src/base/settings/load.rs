@@ -14,7 +14,7 @@ use super::check::{self, Layer};
 use super::error::{Problem, ProblemKind, SettingsError};
 use super::origin::Origin;
 use super::rules::{self, Violation};
-use super::schema::{self, SECRET, Schema};
+use super::schema::{self, Schema};
 use super::values::store_address::StoreAddress;
 use super::{ExtraSettings, Settings, environment, extra, file, memory, paths, protections, tree};
 use crate::util::cgroup;
@@ -297,6 +297,7 @@ fn merge(
     }
     violations.extend(rules::violations(&settings));
     violations.extend(rules::extra_violations(&extra));
+    violations.extend(rules::stores::conflicts(&settings, &extra));
     problems.extend(
         violations
             .into_iter()
@@ -324,14 +325,12 @@ fn merge(
 
 /// What may hold a password is shown without it.
 fn shown_values(settings: &Settings, extra: &ExtraSettings) -> Result<Dict, SettingsError> {
-    let mut values = schema::to_dict(settings, extra)?;
-    let (section, name) = SECRET.split_once('.').unwrap_or_default();
-    if let Some(Value::Dict(_, section)) = values.get_mut(section)
-        && let Some(Value::String(_, text)) = section.get_mut(name)
-    {
-        *text = StoreAddress::shown(text);
+    let (mut settings, mut extra) = (settings.clone(), extra.clone());
+    let named = extra.stores.values_mut().map(|store| &mut store.url);
+    for url in named.chain([&mut settings.projections.store]) {
+        url.0 = StoreAddress::shown(&url.0);
     }
-    Ok(values)
+    schema::to_dict(&settings, &extra)
 }
 
 /// As they stand in the file, and those of elsewhere behind them.

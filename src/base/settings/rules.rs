@@ -8,6 +8,7 @@ mod backup;
 mod cluster;
 mod level;
 mod sinks;
+pub(super) mod stores;
 mod tls;
 mod tracing;
 
@@ -169,6 +170,7 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
 pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
     let mut found = Vec::new();
     ranges(extra, &mut found);
+    stores::check(extra, &mut found);
     for (name, call) in &extra.calls {
         for (key, value, least, most) in [
             ("timeout_ms", call.timeout_ms, 10, 3_600_000),

@@ -8,13 +8,12 @@ use figment::value::{Dict, Value};
 use super::error::SettingsError;
 use super::sections::auth::IssuerSettings;
 use super::sections::cluster::Peer;
-use super::{CallSettings, ExtraSettings, InboxSettings, Settings, SinkSettings, extra, tree};
+use super::{
+    CallSettings, ExtraSettings, InboxSettings, Settings, SinkSettings, StoreSettings, extra, tree,
+};
 
 /// What the name of a variable starts with when it overrides a key.
 pub const VARIABLE_PREFIX: &str = "PHALANX__";
-
-/// The key whose value may hold a password: no message and no report shows it as it is.
-pub(crate) const SECRET: &str = "projections.store";
 
 /// In the example, the section that stands for all whose names the user chooses.
 pub(crate) const ANY_NAME: &str = "NAME";
@@ -58,6 +57,11 @@ impl Schema {
         let secret_files = vec!["x".into()];
         let inbox = InboxSettings { secret_files };
         extra_example.inboxes.insert(ANY_NAME.to_owned(), inbox);
+        let store = StoreSettings {
+            nodes: vec![1],
+            ..StoreSettings::default()
+        };
+        extra_example.stores.insert(ANY_NAME.to_owned(), store);
         let call = CallSettings::default();
         extra_example.calls.insert(ANY_NAME.to_owned(), call);
         Ok(Self {
@@ -89,7 +93,8 @@ impl Schema {
         let key = without_numbers(key);
         let (section, name) = split(&key);
         let named = section.split_once('.');
-        let named = named.filter(|(kind, _)| ["sinks", "calls", "inboxes"].contains(kind));
+        let named =
+            named.filter(|(kind, _)| ["sinks", "calls", "inboxes", "stores"].contains(kind));
         let mut names = Vec::new();
         collect_names(&self.example, "", &mut names);
         names
@@ -110,16 +115,24 @@ impl Schema {
     }
 }
 
+/// Whether a key's value may hold a password: no message and no report shows it as it is.
+pub(crate) fn is_secret(key: &str) -> bool {
+    key == "projections.store" || (key.starts_with("stores.") && split(key).1 == "url")
+}
+
 /// The variable that overrides a key: `http.listen` becomes `PHALANX__HTTP__LISTEN`.
 pub(crate) fn variable_of(key: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", key.to_uppercase().replace('.', "__"))
 }
 
-/// The value of a dotted key.
+/// The value of a dotted key; [`ANY_NAME`] stands for any section.
 pub(crate) fn value_at<'a>(dict: &'a Dict, key: &str) -> Option<&'a Value> {
     match key.split_once('.') {
         None => dict.get(key),
-        Some((section, rest)) => value_at(dict.get(section)?.as_dict()?, rest),
+        Some((section, rest)) => {
+            let section = dict.get(section).or_else(|| dict.get(ANY_NAME))?;
+            value_at(section.as_dict()?, rest)
+        }
     }
 }
 

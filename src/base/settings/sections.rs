@@ -16,5 +16,6 @@ pub(super) mod node;
 pub(super) mod projections;
 pub(super) mod raft;
 pub(super) mod sinks;
+pub(super) mod stores;
 pub(super) mod tracing;
 pub(super) mod transport;

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use clap::Args;
 use phalanx_backup::{ErasureReport, RestoreOptions, Restored};
-use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::store_address::StoreAddress;
+use phalanx_base::settings::{ExtraSettings, LoadedSettings, Settings};
 
 use super::offline::{self, TargetArguments};
 use crate::cli::{self, output, table};
@@ -52,7 +52,9 @@ impl Arguments {
     }
 
     fn restore(self) -> Result<ExitCode, ExitCode> {
-        let settings = offline::load_settings(self.config.as_deref())?;
+        let LoadedSettings {
+            settings, extra, ..
+        } = offline::load_all_settings(self.config.as_deref())?;
         let store = offline::open_store(&settings, self.from.as_deref())?;
         let options = RestoreOptions {
             target: self.target.target(),
@@ -71,7 +73,7 @@ impl Arguments {
         let restored =
             restored.map_err(|e| output::failed(&format_args!("nothing was restored: {e}")))?;
         let written = offline::print(&restored, self.json, |restored| {
-            describe(restored, &settings)
+            describe(restored, &settings, &extra)
         });
         if restored.split_transactions > 0 {
             cli::settings::warn(&format!(
@@ -177,7 +179,7 @@ fn list(names: &[String]) -> String {
     list
 }
 
-fn describe(restored: &Restored, settings: &Settings) -> String {
+fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> String {
     let mut text = format!(
         "restored {} events of timeline {} into {}, at this cut:\n\n",
         restored.events,
@@ -228,11 +230,11 @@ fn describe(restored: &Restored, settings: &Settings) -> String {
         text += "- every position has changed: consumers of /v1/events must drop their ids, and share \
                  the new shards\n";
     }
-    if matches!(
-        StoreAddress::parse(&settings.projections.store.0),
-        Ok(StoreAddress::Postgres(_))
-    ) {
-        text += "- give it a PostgreSQL database without the original's schema `phalanx`\n";
+    for (key, url) in extra.store_urls(settings) {
+        if matches!(StoreAddress::parse(url), Ok(StoreAddress::Postgres(_))) {
+            let advice = "give it a PostgreSQL database without the original's schema `phalanx`";
+            writeln!(text, "- {advice} ({key})").ok();
+        }
     }
     if restored.drill {
         return text

@@ -46,10 +46,10 @@ impl SettingsFile {
         };
         let changed = (&values(&self.loaded) ^ &values(new)).into_iter();
         let mut keys: BTreeSet<String> = changed.map(|(key, _)| key).collect();
-        // Its entry hides the password.
-        if self.loaded.settings.projections.store != new.settings.projections.store {
-            keys.insert("projections.store".to_owned());
-        }
+        // Their entries hide the passwords.
+        let [before, after] =
+            [&self.loaded, new].map(|it| BTreeSet::from_iter(it.extra.store_urls(&it.settings)));
+        keys.extend((&before ^ &after).into_iter().map(|(key, _)| key));
         if self.loaded.extra.app != new.extra.app {
             keys.insert("app".to_owned());
         }

@@ -238,6 +238,44 @@ fn rules_over_several_keys_are_reported_at_the_line_that_broke_them() {
 }
 
 #[test]
+fn named_stores_are_checked_and_their_passwords_hidden() {
+    let url = "postgres://u:s3cret@127.0.0.1:1/d";
+    let check = |variables: &[(&str, &str)]| {
+        let variables = variables
+            .iter()
+            .map(|(name, value)| (format!("PHALANX__{name}"), value));
+        let output = phalanx(&["check-config"]).envs(variables).output().unwrap();
+        let all = format!("{}{}", stdout(&output), stderr(&output));
+        assert!(!all.contains("s3cret"), "{all}");
+        output
+    };
+    let good = check(&[
+        ("STORES__MY_SUMS__URL", url),
+        ("STORES__MY_SUMS__NODES", "4,5"),
+    ]);
+    for line in [
+        "stores.my_sums.url = \"postgres://u:***@",
+        "stores.my_sums.nodes = [4, 5]",
+    ] {
+        assert!(stdout(&good).contains(line), "{}", stderr(&good));
+    }
+    for (variable, cause) in [
+        (("STORES__A__URL", url), "name one database"),
+        (
+            ("STORES__A__URL", "mysql://u:s3cret@h/d"),
+            "`stores.a.url` cannot be used",
+        ),
+        (("STORES__A__URI", url), "PHALANX__STORES__A__URL"),
+        (("STORES__A__NODES", "0"), "start at 1"),
+        (("STORES__A__NODES", "four"), "four"),
+        (("STORES__1A__URL", "sqlite"), "must be a letter"),
+        (("STORES__DEFAULT__URL", "sqlite"), "`projections.store`"),
+    ] {
+        assert_refused(&check(&[("PROJECTIONS__STORE", url), variable]), &[cause]);
+    }
+}
+
+#[test]
 fn the_password_of_the_store_is_shown_nowhere() {
     let secret = "s3cret";
     let shown = |text: &str| {

@@ -54,6 +54,15 @@ impl StoreAddress {
         Ok(Self::Postgres(Box::new(options)))
     }
 
+    /// The name of the database, which defaults to the user's; `None` for SQLite.
+    #[doc(hidden)]
+    pub fn database(&self) -> Option<&str> {
+        match self {
+            Self::Sqlite => None,
+            Self::Postgres(server) => Some(server.get_database().unwrap_or(server.get_username())),
+        }
+    }
+
     /// Where to look up the password for each connection, unless the setting or `PGPASSWORD` has one.
     #[doc(hidden)]
     pub fn password_file(text: &str) -> Option<PasswordFile> {

@@ -1,0 +1,61 @@
+//! The rules of `[stores.NAME]`.
+
+use std::collections::BTreeMap;
+
+use phalanx_actors::projection::{DEFAULT_STORE, STORE_NAME_RULE, is_store_name};
+
+use super::Violation;
+use crate::settings::values::roles::Role;
+use crate::settings::values::store_address::StoreAddress;
+use crate::settings::{ExtraSettings, Settings};
+
+/// What is wrong with each section by itself.
+pub(super) fn check(extra: &ExtraSettings, found: &mut Vec<Violation>) {
+    for (name, store) in &extra.stores {
+        let [url, nodes] = ["url", "nodes"].map(|key| format!("stores.{name}.{key}"));
+        if name == DEFAULT_STORE {
+            let rule = format!("the store `{name}` is set by `projections.store` and `node.roles`");
+            found.push(Violation::new(&[&url, &nodes], rule));
+        } else if !is_store_name(name) {
+            let rule = format!("the name of the store {name:?} must be {STORE_NAME_RULE}");
+            found.push(Violation::new(&[&url, &nodes], rule));
+        }
+        if let Err(reason) = StoreAddress::parse(&store.url.0) {
+            let rule = format!("`{url}` cannot be used: {reason}");
+            found.push(Violation::new(&[&url], rule));
+        }
+        if store.nodes.contains(&0) {
+            let rule = format!("`{nodes}` lists node ids, which start at 1");
+            found.push(Violation::new(&[&nodes], rule));
+        }
+    }
+}
+
+/// Where the sections contradict each other or the other settings.
+pub(crate) fn conflicts(settings: &Settings, extra: &ExtraSettings) -> Vec<Violation> {
+    let mut found = Vec::new();
+    let mut databases = BTreeMap::new();
+    for (key, url) in extra.store_urls(settings) {
+        let Ok(address @ StoreAddress::Postgres(server)) = &StoreAddress::parse(url) else {
+            continue;
+        };
+        let host = (server.get_socket().cloned(), server.get_host().to_owned());
+        let database = (
+            host,
+            server.get_port(),
+            address.database().map(str::to_owned),
+        );
+        if let Some(other) = databases.insert(database, key.clone()) {
+            let rule = format!("`{key}` and `{other}` name one database; each store needs its own");
+            found.push(Violation::new(&[&key, &other], rule));
+        }
+    }
+    for (name, store) in &extra.stores {
+        if store.nodes.contains(&settings.node.id) && !settings.node.has(Role::Query) {
+            let key = format!("stores.{name}.nodes");
+            let rule = format!("`{key}` lists this node, but `node.roles` lacks `query`");
+            found.push(Violation::new(&[&key, "node.roles"], rule));
+        }
+    }
+    found
+}
