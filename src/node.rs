@@ -122,7 +122,8 @@ impl Node {
         &self.manager
     }
 
-    /// The views of this node; `None` when it has none. A deployment of a module may add the first.
+    /// The views in this node's default store; `None` when it has none. A deployment of a module may add the first.
+    /// [`Self::client`] reads those of any store.
     #[must_use]
     pub fn views(&self) -> Option<&Views> {
         self.read_side.views()

@@ -189,7 +189,7 @@ groups:
           runbook: docs/runbook.md#read-models
 
       - alert: PhalanxReadModelsWithoutWriter
-        expr: max by (job) (phalanx_projection_store_writing) == 0
+        expr: max by (job, store) (phalanx_projection_store_writing) == 0
         for: 5m
         labels: { severity: critical }
         annotations:

@@ -141,6 +141,7 @@ struct Projection {
     whole: Option<bool>,
     #[serde(default)]
     kept_rows: bool,
+    moving_to: Option<String>,
     lag: Lag,
     events_per_second: f64,
     dead_letters: u64,
@@ -173,6 +174,14 @@ struct Shard {
 struct Projections {
     node: u64,
     projections: Vec<Projection>,
+    #[serde(default)]
+    unavailable: Vec<Unavailable>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Unavailable {
+    name: String,
+    reason: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -414,7 +423,7 @@ fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Failed> {
 }
 
 fn listed(all: &Projections) -> String {
-    if all.projections.is_empty() {
+    if all.projections.is_empty() && all.unavailable.is_empty() {
         return format!("node {} has no projections\n", all.node);
     }
     let header = [
@@ -446,10 +455,16 @@ fn listed(all: &Projections) -> String {
         &header,
         all.projections.iter().map(row).collect(),
     );
+    for Unavailable { name, reason } in &all.unavailable {
+        writeln!(text, "{name} is unavailable: {reason}").ok();
+    }
     for projection in &all.projections {
         let name = &projection.name;
         if projection.whole == Some(false) {
             writeln!(text, "{name} has not caught up on node {}", all.node).ok();
+        }
+        if let Some(store) = &projection.moving_to {
+            writeln!(text, "{name} is moving to the store {store}").ok();
         }
         if projection.kept_rows {
             writeln!(

@@ -9,9 +9,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
-use phalanx_base::util::blocking;
 use phalanx_net::NodeId;
-use phalanx_projection::Views;
 
 use super::Obstacle;
 use super::protocol::{MemberState, Question};
@@ -124,28 +122,13 @@ pub(super) async fn own_state(
 }
 
 async fn are_views_purged(service: &Service, shard: ShardId, position: u64) -> bool {
-    // A deployment may give this node its first views, whose file must not be deleted under them.
-    let Some(_no_restart) = service.views.hold() else {
-        return false;
+    let Some(views) = &service.views else {
+        return true;
     };
-    let views = service.views.get();
-    if let Some(unused) = service.unused_views.clone()
-        && views.as_ref().is_none_or(Views::is_shared)
-        && let Err(error) = blocking::run(move || unused.remove()).await
-    {
+    views.are_purged(shard, position).await.unwrap_or_else(|error| {
         phalanx_base::warn!(%error, "failed to delete the read models that this node no longer uses");
-        return false;
-    }
-    match &views {
-        Some(views) => purged_through(views, shard).await >= position,
-        None => true,
-    }
-}
-
-async fn purged_through(views: &Views, shard: ShardId) -> u64 {
-    let positions = views.purged_through().await;
-    let index = usize::try_from(shard).unwrap_or(usize::MAX);
-    positions.get(index).copied().unwrap_or(0)
+false
+})
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub use self::client::{progress, purge_now, status};
 pub use self::leftovers::{LeftoverSearch, Leftovers};
 pub use self::metrics::NodeGauges;
 pub use self::request::PurgeRequest;
-pub use self::service::{ErasureDeps, PurgeMemory, UnusedViews, start};
+pub use self::service::{ErasureDeps, PurgeMemory, ViewStores, start};
 use phalanx_net::NodeId;
 
 /// How far the purge of one erased aggregate is.

@@ -1,7 +1,6 @@
 //! Runs a purger for each shard that this node leads, and answers the calls of other nodes.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use bytes::Bytes;
 use phalanx_actors::format::effects;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::replay::ports::Clock;
+use phalanx_actors::replay::ports::{BoxFuture, Clock};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
@@ -23,7 +22,6 @@ use phalanx_cluster::manager::ClusterManager;
 use phalanx_cluster::routing::calls::{Replying, ServiceCall as _, internal};
 use phalanx_cluster::routing::{LeaderService, Router};
 use phalanx_journal::{ErasedStream, Journal};
-use phalanx_projection::ViewsHandle;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 
@@ -46,8 +44,7 @@ pub struct ErasureDeps {
     pub journal: Journal,
     pub clock: Arc<dyn Clock>,
     pub backup: Option<Arc<Backup>>,
-    pub views: ViewsHandle,
-    pub unused_views: Option<UnusedViews>,
+    pub views: Option<Arc<dyn ViewStores>>,
     pub purge_memory: Option<PurgeMemory>,
 }
 
@@ -60,17 +57,10 @@ impl std::fmt::Debug for PurgeMemory {
     }
 }
 
-/// The SQLite files that a node may have kept from other settings. No rebuild reaches them.
-#[derive(Debug, Clone)]
-pub struct UnusedViews {
-    pub data_dir: PathBuf,
-    pub remove: fn(&std::path::Path) -> io::Result<()>,
-}
-
-impl UnusedViews {
-    pub(super) fn remove(&self) -> io::Result<()> {
-        (self.remove)(&self.data_dir)
-    }
+/// The stores in which a node keeps views, or has kept some.
+pub trait ViewStores: std::fmt::Debug + Send + Sync {
+    /// Whether all are rid of what a shard's purge records list, up to this position. It deletes abandoned files.
+    fn are_purged(&self, shard: ShardId, position: u64) -> BoxFuture<'_, io::Result<bool>>;
 }
 
 /// What all shards' purgers share.
@@ -81,8 +71,7 @@ pub(super) struct Service {
     pub(super) journal: Journal,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) backup: Option<Arc<Backup>>,
-    pub(super) views: ViewsHandle,
-    pub(super) unused_views: Option<UnusedViews>,
+    pub(super) views: Option<Arc<dyn ViewStores>>,
     pub(super) purge_memory: Option<PurgeMemory>,
     pub(super) interval_us: i64,
     /// Each purger has a clone, so that they wake together.
@@ -103,7 +92,6 @@ pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()
         clock: deps.clock,
         backup: deps.backup,
         views: deps.views,
-        unused_views: deps.unused_views,
         purge_memory: deps.purge_memory,
         interval_us: i64::try_from(interval_us).unwrap_or(i64::MAX),
         ticks: AlignedInterval::every(TICK_INTERVAL),

@@ -46,7 +46,6 @@ use phalanx_journal::Journal;
 use phalanx_net::NodeId;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_net::rpc::transport;
-use phalanx_projection::ViewsHandle;
 use phalanx_replication::group::handle::GroupHandle;
 use phalanx_replication::group::heartbeat;
 use phalanx_replication::group::service::RaftCalls;
@@ -106,8 +105,7 @@ impl Core {
             journal,
             clock,
             backup: None,
-            views: ViewsHandle::default(),
-            unused_views: None,
+            views: None,
             purge_memory: None,
         };
         core.background

@@ -1,48 +1,55 @@
 //! Builds a node's read side, if it has one.
 
 mod catch_up;
+pub(super) mod config;
+mod files;
+mod placement;
 pub(super) mod recorder;
 pub(super) mod runner;
+mod store;
+mod stores;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::{Feed, Streams};
 use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::roles::Role;
-use phalanx_erasure::UnusedViews;
-use phalanx_journal::Journal;
-use phalanx_projection::{
-    NodeOptions, ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress,
-    discard_if_ahead,
-};
+use phalanx_cluster::remote::feed::ClusterFeed;
+use phalanx_cluster::remote::queries::Queries;
+use phalanx_cluster::routing::Router;
+use phalanx_journal::{Journal, OpenError};
+use phalanx_net::rpc::peers::Peers;
+use phalanx_projection::{NodeOptions, ProjectionDeps, discard_if_ahead};
 
+use self::config::StoreConfig;
 use super::NodeError;
 use super::core::Core;
 use super::shapes::Held;
 
-/// The file with the read models, in the data directory.
-const FILE: &str = "views.sqlite";
-
 /// How often is looked which shards have a copy here.
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Deletes the read models of a data directory that no node is serving from.
-pub(super) fn remove_files(data_dir: &std::path::Path) -> std::io::Result<()> {
-    for suffix in ["-wal", "-shm", ""] {
-        phalanx_base::util::files::remove_if_present(&data_dir.join(format!("{FILE}{suffix}")))?;
-    }
-    Ok(())
+/// What the views stand on.
+#[derive(Debug)]
+pub(crate) struct ReadSideDeps {
+    pub(crate) config: StoreConfig,
+    pub(crate) journal: Journal,
+    /// What all stores have in common.
+    pub(crate) node: NodeOptions,
+    pub(crate) router: Router,
+    pub(crate) cluster_feed: ClusterFeed,
+    pub(crate) peers: Arc<dyn Peers>,
+    pub(crate) queries: Queries,
+    pub(crate) missing_shards: Arc<AtomicUsize>,
+    pub(crate) projections: ProjectionDeps,
 }
 
-/// The files that a purge must delete, unless the views keep their rows there.
-pub(super) fn unused_files(settings: &Settings) -> UnusedViews {
-    UnusedViews {
-        data_dir: settings.node.data_dir.clone(),
-        remove: remove_files,
-    }
+/// Deletes the read models of a data directory that no node is serving from.
+pub(super) fn remove_files(data_dir: &std::path::Path) -> std::io::Result<()> {
+    files::remove_sqlite(data_dir, &BTreeSet::new())
 }
 
 /// The committed events of all shards: of the journal alone where there are no other members.
@@ -92,46 +99,13 @@ pub(crate) async fn check_copy(settings: &Settings, journal: &Journal) -> Result
         let has_replica = matches!(journal.log_bounds(shard), Ok(Some(_)));
         has_replica.then(|| journal.logged_position(shard))
     };
-    let path = settings.node.data_dir.join(FILE);
-    Ok(discard_if_ahead(&path, log_end).await?)
-}
-
-/// Starts to fill what is registered; `None` when there is nothing or it is turned off.
-async fn start(
-    settings: &Settings,
-    registry: &ProjectionRegistry,
-    journal: &Journal,
-    node: NodeOptions,
-    missing_shards: Arc<AtomicUsize>,
-    deps: ProjectionDeps,
-) -> Result<Option<Projections>, StartError> {
-    let wanted = settings.projections.enabled && settings.node.has(Role::Query);
-    if registry.is_empty() || !wanted {
-        return Ok(None);
+    let data_dir = &settings.node.data_dir;
+    let stores = files::sqlite_stores(data_dir).map_err(|source| OpenError::Io {
+        path: data_dir.clone(),
+        source: Arc::new(source),
+    })?;
+    for store in stores {
+        discard_if_ahead(&files::sqlite_path(data_dir, &store), log_end).await?;
     }
-    let address = StoreAddress::parse(&settings.projections.store.0);
-    for warning in StoreAddress::warnings(&settings.projections.store.0) {
-        tracing::warn!("projections.store: {warning}");
-    }
-    let options = ProjectionOptions {
-        // Loaded settings have passed this; a program that built its own hears of it here.
-        address: address.map_err(|reason| StartError::Address { reason })?,
-        cluster: settings.cluster.name.clone(),
-        node: settings.node.id.to_string(),
-        follow_interval: Duration::from_millis(settings.projections.follow_interval_ms),
-        path: settings.node.data_dir.join(FILE),
-        journal: journal.incarnation().to_string(),
-        shards: settings.cluster.shards,
-        missing_shards,
-        batch_bytes: settings.projections.batch_bytes,
-        commit_interval: Duration::from_millis(settings.projections.commit_interval_ms),
-        unread_interval: Duration::from_millis(settings.projections.unread_interval_ms),
-        cache_rows: settings.projections.cache_rows,
-        read_connections: settings.projections.read_connections,
-        check_at_start: settings.projections.check_at_start,
-        check_interval: Duration::from_secs(settings.projections.check_interval_s),
-    };
-    Ok(Some(
-        Projections::start_on(node, registry, options, deps).await?,
-    ))
+    Ok(())
 }

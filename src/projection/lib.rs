@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
+use phalanx_actors::projection::{DEFAULT_STORE, ProjectionDefinition, ProjectionRegistry};
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::replay::ports::{Clock, Feed, Journal, Streams};
 use phalanx_actors::runtime::tasks::Tasks;
@@ -51,7 +51,9 @@ pub use self::control::bulk_retry::RetryCursor;
 pub use self::control::letters::DeadLetter;
 pub use self::control::status::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
 pub use self::pipeline::retry::{Retried, RetryRecorder};
-pub use self::query::handle::ViewsHandle;
+pub use self::query::handle::{
+    StoreDirectory, StoreReport, ViewLocation, ViewReport, ViewRoute, ViewsHandle,
+};
 pub use self::query::links::LinkGrants;
 pub use self::query::page::{Access, MAX_TOTAL};
 pub use self::query::report::{MAX_DEPTH, ReportKind, group_choices, listed};
@@ -65,9 +67,11 @@ pub use self::state::changes::RowChanges;
 pub use self::state::coverage::Coverage;
 pub use self::state::error::{OperationError, StartError, StoreError, ViewError};
 pub use self::state::lag::Lag;
+pub use self::state::metrics::show_store;
 pub use self::state::store_status::{StoreRole, StoreStatus};
 pub use self::store::postgres::check_tables as check_for_any_store;
 pub use self::store::sqlite::ahead::discard_if_ahead;
+pub use self::store::sqlite::file::remove as remove_sqlite_file;
 pub use phalanx_base::settings::values::store_address::StoreAddress;
 
 use phalanx_base::settings::values::store_address::password_file::PasswordFile;
@@ -146,6 +150,8 @@ pub struct ProjectionOptions {
 /// What a node adds to [`ProjectionOptions`], which can get no further field.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
+    /// The name of the store.
+    pub store: String,
     /// A shared database of another one is refused.
     pub timeline: Timeline,
     /// How long views wait for the check at start.
@@ -164,6 +170,7 @@ pub struct NodeOptions {
 impl Default for NodeOptions {
     fn default() -> Self {
         Self {
+            store: DEFAULT_STORE.to_owned(),
             timeline: Timeline::default(),
             check_wait: Duration::MAX,
             password_file: None,
@@ -189,7 +196,7 @@ pub struct ProjectionDeps {
     pub clock: Arc<dyn Clock>,
 }
 
-/// The running read side of a node.
+/// The running projections of one store.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Projections {
@@ -332,7 +339,7 @@ impl Projections {
                 writer_election(shared, server, &options, owner, deps.journal).run(),
             ));
         }
-        let gauges = tasks.spawn("view-gauges", gauges(views.clone()));
+        let gauges = tasks.spawn("view-gauges", gauges(views.clone(), node.store));
         Ok(Self {
             views,
             writer: handle,
@@ -520,7 +527,7 @@ fn corruption_recovery(
 }
 
 /// Sets the gauges and begins the upkeep that is due, until the task is aborted.
-async fn gauges(views: Views) {
+async fn gauges(views: Views, store: String) {
     let mut rounds = tokio::time::interval(GAUGE_INTERVAL);
     let mut last = tokio::time::Instant::now();
     let mut before: BTreeMap<&str, u64> = BTreeMap::new();
@@ -541,10 +548,15 @@ async fn gauges(views: Views) {
             entry.rate.store(rate.to_bits(), Ordering::Relaxed);
         }
         for status in views.statuses() {
+            // A view that moves is in two stores, and the new one reports it.
+            let entry = views.0.entries.get(status.name);
+            if entry.is_none_or(|it| it.definition().store() != store) {
+                continue;
+            }
             control::gauges::show(&status);
             let is_whole = views.coverage(status.name) == Some(Coverage::Whole);
             metrics::show_whole(status.name, is_whole);
         }
-        metrics::show_store(views.standing().state);
+        show_store(&store, views.standing().state);
     }
 }

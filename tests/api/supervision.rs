@@ -66,6 +66,7 @@ fn the_tasks_of_a_single_node_stop_it() {
         "snapshots",
         "term-watch",
         "view-gauges",
+        "view-placement",
         "view-replicas",
         "view-scrub",
         "view-writer",

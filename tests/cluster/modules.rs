@@ -5,6 +5,7 @@ mod deployments;
 mod logs;
 mod members;
 mod overtaken;
+mod stores;
 mod typescript;
 mod unknown_names;
 

@@ -256,6 +256,7 @@ tests:
     input_series:
       - { series: 'phalanx_projection_store_writing{job="phalanx-bad"}', values: 0x60 }
       - { series: 'phalanx_projection_store_writing{job="phalanx-bad",instance="b"}', values: 0x60 }
+      - { series: 'phalanx_projection_store_writing{job="phalanx-bad",store="reports"}', values: 1x60 }
       - { series: 'phalanx_projection_store_writing{job="phalanx-ok"}', values: 0x60 }
       - { series: 'phalanx_projection_store_writing{job="phalanx-ok",instance="b"}', values: 1x60 }
     promql_expr_test:

@@ -2,6 +2,7 @@
 
 mod cart;
 mod erasure;
+mod stores;
 mod transactions;
 
 use std::time::Duration;

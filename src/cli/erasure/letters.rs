@@ -23,6 +23,8 @@ struct Projections {
 
 #[derive(Deserialize)]
 struct Projection {
+    /// Another one than the list's, if that lacks its store.
+    node: Option<u64>,
     name: String,
     dead_letters: u64,
 }
@@ -61,8 +63,9 @@ pub(super) fn all(connection: &Connection) -> Result<Vec<Letter>, AskError> {
         Ok(None) | Err(_) => return Ok(Vec::new()),
     };
     let mut letters = Vec::new();
-    for Projection { name, .. } in listed.projections.iter().filter(|it| it.dead_letters > 0) {
-        let (node, mut after) = (listed.node, Some(0));
+    for Projection { name, node, .. } in listed.projections.iter().filter(|it| it.dead_letters > 0)
+    {
+        let (node, mut after) = (node.unwrap_or(listed.node), Some(0));
         while let Some(id) = after {
             let path = format!(
                 "/v1/projections/{name}/dead-letters?node={node}&limit={PAGE_LETTERS}&after={id}"

@@ -4,16 +4,16 @@
 //! from another member is never forwarded again. Invariants:
 //!
 //! - A mutating request fails over only if the previous member certainly did nothing.
-//! - A node sticks to one member while that is available, so its clients' reads do not go back in
-//!   time.
-//! - The number of requests in flight is bounded; any more are rejected immediately.
+//! - A node sticks to one member per store while that is available, so its clients' reads do not go
+//!   back in time.
+//! - The number of requests in flight is bounded per store; any more are rejected immediately.
 //!
 //! ```text
 //! http --Queries--> a member with the role `query` --QueryHandler--> its http
 //!          '-- the next one, when that is away, says 503 or keeps no read models
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -109,7 +109,24 @@ pub enum Unanswered {
 
 /// Forwards read-model requests to a member with the role `query`. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Queries(Arc<Inner>);
+pub struct Queries(Arc<Inner>, Arc<Channel>);
+
+/// The requests about one store, which a slow one must not take from the others.
+#[derive(Debug)]
+struct Channel {
+    /// Who answered last.
+    last: Mutex<Option<NodeId>>,
+    slots: Semaphore,
+}
+
+impl Channel {
+    fn new(at_once: usize) -> Arc<Self> {
+        Arc::new(Self {
+            last: Mutex::default(),
+            slots: Semaphore::new(at_once.min(Semaphore::MAX_PERMITS)),
+        })
+    }
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -118,9 +135,8 @@ struct Inner {
     roles: Arc<dyn Roles>,
     /// Gone while this node starts and stops.
     desk: OnceLock<Weak<dyn QueryHandler>>,
-    /// Who answered last.
-    last: Mutex<Option<NodeId>>,
-    slots: Semaphore,
+    by_store: Mutex<BTreeMap<String, Arc<Channel>>>,
+    at_once: usize,
     /// The longest answer in bytes that goes to another node.
     answer_bytes: usize,
     metrics: ForwardMetrics,
@@ -144,16 +160,28 @@ impl Queries {
         roles: Arc<dyn Roles>,
         limits: QueryLimits,
     ) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Inner {
             me,
             peers,
             roles,
             desk: OnceLock::new(),
-            last: Mutex::default(),
-            slots: Semaphore::new(limits.at_once.min(Semaphore::MAX_PERMITS)),
+            by_store: Mutex::default(),
+            at_once: limits.at_once,
             answer_bytes: limits.answer_bytes,
             metrics: ForwardMetrics::default(),
-        }))
+        };
+        Self(Arc::new(inner), Channel::new(limits.at_once))
+    }
+
+    /// The same for the views of one store.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_store(&self, store: String) -> Self {
+        let mut channels = self.0.by_store.lock();
+        let channel = channels
+            .entry(store)
+            .or_insert_with(|| Channel::new(self.0.at_once));
+        Self(Arc::clone(&self.0), Arc::clone(channel))
     }
 
     /// Has other members' requests answered, as long as somebody holds the desk. The first one stays.
@@ -185,14 +213,14 @@ impl Queries {
         {
             return Err(Unanswered::NoMember(node));
         }
-        let Ok(_slot) = self.0.slots.try_acquire() else {
+        let Ok(_slot) = self.1.slots.try_acquire() else {
             return Err(Unanswered::Busy);
         };
         let mut tried: Vec<NodeId> = Vec::new();
         let mut said: Option<(NodeId, QueryResponse)> = None;
         let mut last = self.0.nobody(whom);
         let mut first = match whom {
-            QueryTarget::Any => *self.0.last.lock(),
+            QueryTarget::Any => *self.1.last.lock(),
             QueryTarget::First(node) | QueryTarget::Only(node) => Some(node),
         };
         while let Some(member) = self.0.next(whom, first.take(), &tried) {
@@ -211,7 +239,7 @@ impl Queries {
                 }
                 Step::Answered(answer) => {
                     if !matches!(whom, QueryTarget::Only(_)) {
-                        *self.0.last.lock() = Some(member);
+                        *self.1.last.lock() = Some(member);
                     }
                     return Ok((member, answer));
                 }

@@ -5,12 +5,14 @@
 //! another member is never forwarded again. Invariant: the client gets the serving member's status,
 //! relevant headers and body, byte for byte.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use http::uri::{PathAndQuery, Uri};
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, request};
+use phalanx_actors::projection::DEFAULT_STORE;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_cluster::protocol::{Header, QueryRequest, QueryResponse};
 use phalanx_cluster::remote::queries::{self, Query, QueryTarget, Unanswered};
@@ -19,6 +21,7 @@ use tokio::time::Instant;
 
 use super::admin::cluster::unknown_node;
 use super::app::App;
+use super::segments::decode;
 use crate::request::query;
 use crate::response::answers::timed_out;
 use crate::response::code::Code;
@@ -33,6 +36,9 @@ pub(crate) const PLACE: HeaderName = HeaderName::from_static(PLACE_NAME);
 pub(crate) const PLACE_NAME: &str = "phalanx-place";
 /// See [`queries::ASK`].
 pub(crate) const ASK: HeaderName = HeaderName::from_static(queries::ASK);
+
+/// One of the views of a request whose target names none. It selects the store.
+pub(crate) const SUBJECT: &str = "phalanx-view";
 
 /// Headers of a client's request that travel with it.
 const CLIENT_ASKS_WITH: [&str; 3] = ["prefer", "traceparent", "last-event-id"];
@@ -118,14 +124,22 @@ pub(crate) fn addressee(
     Ok(match named {
         Some(node) if node == app.node_id => None,
         Some(node) => Some(QueryTarget::Only(node)),
-        None => any_other(app),
+        None => any_other(app, &subject(parts.uri.path())),
     })
 }
 
-/// Any other member, if this node keeps no read models.
-pub(crate) fn any_other(app: &App) -> Option<QueryTarget> {
-    let lacks = !app.roles.contains(&Role::Query) && app.views.get().is_none();
-    lacks.then_some(QueryTarget::Any)
+/// Any other member, if this node keeps no read models, or not the store of this view.
+pub(crate) fn any_other(app: &App, view: &str) -> Option<QueryTarget> {
+    let lacks_all = !app.roles.contains(&Role::Query) && !app.views.has_stores();
+    (lacks_all || app.views.is_elsewhere(view)).then_some(QueryTarget::Any)
+}
+
+/// The view or projection that a target is about; empty if it names none.
+pub(crate) fn subject(target: &str) -> Cow<'_, str> {
+    let rest = target.strip_prefix("/v1/views/");
+    let rest = rest.or_else(|| target.strip_prefix("/v1/projections/"));
+    let name = rest.and_then(|rest| rest.split(['/', '?', FILTER_SEPARATOR]).next());
+    name.and_then(decode).unwrap_or_default()
 }
 
 /// Takes the parameter `node` out of the query.
@@ -245,12 +259,20 @@ pub(crate) async fn ask_until(
     whom: QueryTarget,
     is_usable: &(dyn Fn(&QueryResponse) -> bool + Sync),
 ) -> Result<(u64, QueryResponse), Box<Problem>> {
-    let asked = match &app.queries {
+    let view = match query.headers.iter().find(|(name, _)| name == SUBJECT) {
+        Some((_, view)) => String::from_utf8_lossy(view),
+        None => subject(&query.target),
+    };
+    let store = app.views.store_of(&view);
+    let asked = match app.queries.as_ref().map(|it| it.of_store(store.clone())) {
         Some(queries) => Box::pin(queries.ask_until(query, whom, is_usable)).await,
         None => Err(Unanswered::Nobody("there are no other members".to_owned())),
     };
     asked.map_err(|error| {
         let mut detail = error.to_string();
+        if matches!(error, Unanswered::Nobody(_)) && store != DEFAULT_STORE {
+            detail = format!("no member in `stores.{store}.nodes` answers: {detail}");
+        }
         if matches!(error, Unanswered::Nobody(_)) && query.target.contains(FILTER_SEPARATOR) {
             detail.push_str("; the caller's row filter needs a member of release 0.3.0 or later");
         }

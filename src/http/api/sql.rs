@@ -47,11 +47,11 @@ pub(crate) async fn run(
 ) -> Result<SqlRows, Box<Problem>> {
     let since = Instant::now();
     let deadline = since + app.limits.answer_within();
-    let mut views: Vec<&str> = app.served().view_keys.keys().copied().collect();
-    views.retain(|view| query.mentions(view));
-    let fallback = query_proxy::any_other(app);
+    let views = views_of(app, query)?;
+    let subject = views.first().copied().unwrap_or_default();
+    let fallback = query_proxy::any_other(app, subject);
     if fallback.is_none() && !views.iter().any(|view| source::needs_member(app, view)) {
-        return run_here(app, query, fresh, deadline).await;
+        return run_here(app, subject, query, fresh, deadline).await;
     }
     let question = Question {
         query: query.clone(),
@@ -67,7 +67,10 @@ pub(crate) async fn run(
     let forwarded = Query {
         posts: false,
         target: TARGET.to_owned(),
-        headers: vec![(QUESTION.to_owned(), question)],
+        headers: vec![
+            (QUESTION.to_owned(), question),
+            (query_proxy::SUBJECT.to_owned(), subject.into()),
+        ],
         is_large: true,
         since,
         deadline,
@@ -78,7 +81,7 @@ pub(crate) async fn run(
     let whole = source::ask_for_whole(app, &forwarded).await;
     let answer = match (whole.filter(is_final), fallback) {
         (Some(answer), _) => answer,
-        (None, None) => return run_here(app, query, fresh, deadline).await,
+        (None, None) => return run_here(app, subject, query, fresh, deadline).await,
         (None, Some(whom)) => match query_proxy::ask(app, &forwarded, whom).await {
             Ok((_, answer)) => answer,
             Err(problem) if problem.code() == Code::NotReady => {
@@ -94,8 +97,35 @@ pub(crate) async fn run(
     Ok(serde_json::from_slice(&answer.body).map_err(internal)?)
 }
 
+/// The views that a statement may read, all of one store. A word that only begins with the name of a view, as a
+/// private table's does, selects the store only if no word is a view's name.
+fn views_of(app: &App, query: &SqlQuery) -> Result<Vec<&'static str>, ViewError> {
+    let mut views: Vec<&str> = app.served().view_keys.keys().copied().collect();
+    views.retain(|view| query.mentions(view));
+    let Some(first) = views
+        .iter()
+        .max_by_key(|it| (query.names(it), it.len()))
+        .copied()
+    else {
+        return Ok(views);
+    };
+    let store = app.views.store_of(first);
+    let (inside, outside): (Vec<&str>, Vec<&str>) = views
+        .into_iter()
+        .partition(|it| app.views.store_of(it) == store);
+    match outside.into_iter().find(|it| query.names(it)) {
+        Some(other) => Err(ViewError::Query {
+            parameter: "sql".to_owned(),
+            reason: format!("the views `{first}` and `{other}` are in different stores"),
+        }),
+        None => Ok(inside),
+    }
+}
+
+/// Runs it in the store of the view `subject`.
 async fn run_here(
     app: &App,
+    subject: &str,
     query: &SqlQuery,
     fresh: &Freshness,
     deadline: Instant,
@@ -109,7 +139,7 @@ async fn run_here(
         wait: HandedOn::until(deadline).left_of(fresh.wait),
     };
     let run = async {
-        let views = app.views.running().await.ok_or(ViewError::Unknown)?;
+        let views = app.views.of(subject)?;
         views.sql(query, &fresh).await
     };
     let found = timeout_at(deadline, Box::pin(run)).await;
@@ -120,7 +150,8 @@ async fn run_here(
 pub(crate) async fn answer_member(app: &App, request: &QueryRequest) -> Option<QueryResponse> {
     let header = |wanted: &str| request.headers.iter().find(|(name, _)| name == wanted);
     let question: Question = serde_json::from_slice(&header(QUESTION)?.1).ok()?;
-    let views = app.views.get()?;
+    let subject = question.views.first().map_or("", String::as_str);
+    let views = app.views.of(subject).ok()?;
     let wants_whole = header(WHOLE).is_some();
     let can_read = |view: &String| {
         app.served().view_keys.contains_key(view.as_str())
@@ -135,7 +166,7 @@ pub(crate) async fn answer_member(app: &App, request: &QueryRequest) -> Option<Q
         wait: question.wait.saturating_sub(millis(request.waited_ms)),
     };
     let deadline = Instant::now() + millis(request.time_left_ms);
-    let (status, body) = match run_here(app, &question.query, &fresh, deadline).await {
+    let (status, body) = match run_here(app, subject, &question.query, &fresh, deadline).await {
         Ok(rows) => (StatusCode::OK, serde_json::to_vec(&rows).ok()?.into()),
         Err(problem) => {
             let (head, body) = problem.render("", "", "");

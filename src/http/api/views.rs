@@ -16,7 +16,7 @@ use axum::extract::State;
 use http::{HeaderMap, HeaderValue, StatusCode, request};
 use phalanx_actors::names::Position;
 use phalanx_projection::{
-    Access, Freshness, Lag, MAX_DEPTH, MAX_OFFSET, MAX_TOTAL, ReportKind, ViewError, Views,
+    Access, Freshness, Lag, MAX_DEPTH, MAX_OFFSET, MAX_TOTAL, ReportKind, ViewError,
 };
 use serde_json::Value;
 use serde_json::json;
@@ -173,7 +173,7 @@ async fn list(
     let (fresh, rest, applied) = freshness(&app, &parts)?;
     check_positions(&app, &fresh).await?;
     let limit = app.limits.request_timeout();
-    let views = running(&app).await?.ok_or(ViewError::Unknown)?;
+    let views = app.views.of(&view)?;
     let access = Access {
         rows: row_filter(&parts).map(|filter| &**filter),
         links: link_grants(&parts),
@@ -206,7 +206,7 @@ async fn row(
     let no_text = || Problem::new(Code::RowNotFound, "the key is not UTF-8");
     let key = decode(&key).ok_or_else(no_text)?;
     let limit = app.limits.request_timeout();
-    let views = running(&app).await?.ok_or(ViewError::Unknown)?;
+    let views = app.views.of(&view)?;
     let found = tokio::time::timeout(limit, views.look_up(&view, &key, &fresh)).await;
     let found = found.map_err(|_| crate::response::answers::timed_out(false, limit))?;
     let letters = views.count_letters(&view);
@@ -220,17 +220,11 @@ async fn row(
     Ok(rendered(body, applied))
 }
 
-/// The name of a view, on a node that has views.
+/// The name of a view, on a node that may have it.
 fn name<'v>(app: &App, view: &'v str) -> Result<Cow<'v, str>, Problem> {
-    let has_views = app.views.get().is_some() || app.views.hold().is_none();
-    (decode(view).filter(|_| has_views)).ok_or_else(|| ViewError::Unknown.into())
-}
-
-/// The node's views, once a deployment is no longer starting them.
-pub(crate) async fn running(app: &App) -> Result<Option<Views>, Problem> {
-    let limit = app.limits.answer_within();
-    let views = tokio::time::timeout(limit, app.views.running()).await;
-    views.map_err(|_| crate::response::answers::timed_out(false, limit))
+    let name = decode(view).ok_or(ViewError::Unknown)?;
+    app.views.of(&name)?;
+    Ok(name)
 }
 
 /// What must be in the rows, what else the query says, and how long a preference let it wait.

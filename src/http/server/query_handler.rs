@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
+use http::StatusCode;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_cluster::protocol::{QueryRequest, QueryResponse};
 use phalanx_cluster::remote::queries::{self, Queries, QueryHandler};
+use phalanx_projection::{StoreReport, ViewError};
 
 use super::service::Site;
 use crate::api::admin::{activity, doctor};
 use crate::api::query_proxy::{
-    CLIENT_IS_ANSWERED_WITH, MAX_ANSWER, PLACE_NAME, picked, request_of,
+    CLIENT_IS_ANSWERED_WITH, MAX_ANSWER, PLACE_NAME, picked, request_of, subject,
 };
 use crate::api::sql;
 use crate::api::views::source::{self, WHOLE};
@@ -47,12 +49,25 @@ impl QueryHandler for SiteQueryHandler {
                 let lacks = || "this node lacks a view, or has not caught up".to_owned();
                 return answer.ok_or_else(lacks);
             }
-            let Some(views) = site.app.views.get() else {
+            if question.target == StoreReport::TARGET {
+                let report = serde_json::to_vec(&site.app.views.directory().report);
+                return Ok(QueryResponse {
+                    status: StatusCode::OK.as_u16(),
+                    headers: Vec::new(),
+                    body: report.map_err(|error| error.to_string())?.into(),
+                });
+            }
+            if !site.app.views.has_stores() {
                 return Err("this node keeps no read models".to_owned());
+            }
+            let views = match site.app.views.of(&subject(&question.target)) {
+                Err(ViewError::Away { reason }) => return Err(reason),
+                views => views.ok(),
             };
+            let is_current = |view: &str| views.as_ref().is_some_and(|it| it.is_current(view));
             let view = source::view_of(&question.target);
             let wants_whole = question.headers.iter().any(|(name, _)| name == WHOLE);
-            if wants_whole && view.as_ref().is_some_and(|view| !views.is_current(view)) {
+            if wants_whole && view.as_ref().is_some_and(|view| !is_current(view)) {
                 return Err("this node lacks the view, or has not caught up".to_owned());
             }
             let is_stale = || view.as_ref().map(|view| source::is_stale(&site.app, view));

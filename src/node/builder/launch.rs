@@ -28,7 +28,7 @@ use phalanx_net::handshake::PROTOCOL_MAX;
 use phalanx_net::otlp;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_outbox::Sinks;
-use phalanx_projection::{NodeOptions, ProjectionDeps, StoreAddress};
+use phalanx_projection::{NodeOptions, ProjectionDeps};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -42,7 +42,9 @@ use crate::node::care::{ballast, reclaim, restart};
 use crate::node::core::{Core, CoreDeps};
 use crate::node::members::other_clusters::{self, Outsiders};
 use crate::node::members::{Members, founding};
-use crate::node::read_side::runner::{ReadSide, ReadSideDeps};
+use crate::node::read_side::ReadSideDeps;
+use crate::node::read_side::config::StoreConfig;
+use crate::node::read_side::runner::ReadSide;
 use crate::node::shapes::ShapeCheck;
 use crate::node::{Node, NodeError, NodeFailure, members, open_files, outbox, read_side};
 
@@ -264,21 +266,27 @@ impl<'a> Launch<'a> {
         own: &ProjectionRegistry,
     ) -> Result<Arc<ReadSide>, NodeError> {
         let read_side = ReadSide::new(ReadSideDeps {
-            settings: self.settings.clone(),
+            config: StoreConfig {
+                settings: self.settings.clone(),
+                named: self.extra.stores.clone(),
+            },
             journal: self.journal.clone(),
             node: NodeOptions {
                 timeline: self.timeline.clone(),
                 check_wait: Duration::from_millis(self.settings.projections.check_wait_ms),
-                password_file: StoreAddress::password_file(&self.settings.projections.store.0),
                 workers: self.extra.projections.workers,
                 max_group_rows: self.extra.projections.max_group_rows,
                 engines: self.extra.modules.engine_count(),
                 recorder: Some(Arc::new(read_side::recorder::Recorder(
                     self.core.router.clone(),
                 ))),
+                ..NodeOptions::default()
             },
             router: self.core.router.clone(),
             cluster_feed: self.core.feed.clone(),
+            peers: Arc::clone(&self.peers),
+            queries: self.core.queries.clone(),
+            missing_shards: Arc::default(),
             projections: ProjectionDeps {
                 feed: Arc::clone(feed),
                 journal: Arc::new(self.journal.clone()),
@@ -305,7 +313,12 @@ impl<'a> Launch<'a> {
         backup
     }
 
-    fn start_erasure(&mut self, backup: &Arc<Backup>, read_side: &ReadSide, modules: Arc<Modules>) {
+    fn start_erasure(
+        &mut self,
+        backup: &Arc<Backup>,
+        read_side: &Arc<ReadSide>,
+        modules: Arc<Modules>,
+    ) {
         let purge_logs = move |shard, position| modules.purge_logs(shard, position);
         let deps = ErasureDeps {
             purge_memory: Some(phalanx_erasure::PurgeMemory(Box::new(purge_logs))),
@@ -314,8 +327,7 @@ impl<'a> Launch<'a> {
             journal: self.journal.clone(),
             clock: Arc::clone(&self.clock),
             backup: Some(Arc::clone(backup)),
-            unused_views: Some(read_side::unused_files(self.settings)),
-            views: read_side.handle().clone(),
+            views: Some(Arc::clone(read_side) as _),
         };
         self.keep(phalanx_erasure::start(&self.extra.erasure, deps));
     }

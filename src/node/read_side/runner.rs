@@ -1,41 +1,41 @@
-//! Runs a node's views with their background tasks, and tells them of deployments.
+//! Runs a node's stores with their background tasks, and tells them of deployments and purges.
 
-use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
-use phalanx_actors::projection::ProjectionRegistry;
+use futures_util::future::join_all;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::projection::{DEFAULT_STORE, ProjectionRegistry};
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::runtime::tasks::Tasks;
-use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::roles::Role;
-use phalanx_cluster::remote::feed::ClusterFeed;
-use phalanx_cluster::routing::Router;
-use phalanx_journal::Journal;
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_base::util::blocking;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_cluster::remote::queries::{Query, QueryTarget};
+use phalanx_erasure::ViewStores;
 use phalanx_modules::ViewRunner;
-use phalanx_projection::{
-    NodeOptions, ProjectionDeps, Projections, StartError, Views, ViewsHandle,
-};
+use phalanx_projection::{StartError, StoreReport, Views, ViewsHandle};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
-use super::catch_up;
+use super::store::Store;
+use super::stores::Stores;
+use super::{ReadSideDeps, files};
 
-/// What the views stand on.
+/// How often moves, and stores that are slow or have failed, are looked after.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
-pub(crate) struct ReadSideDeps {
-    pub(crate) settings: Settings,
-    pub(crate) journal: Journal,
-    pub(crate) node: NodeOptions,
-    pub(crate) router: Router,
-    pub(crate) cluster_feed: ClusterFeed,
-    pub(crate) projections: ProjectionDeps,
-}
-
-#[derive(Debug, Default)]
 struct State {
     /// Whether the views are those of the installed revision.
     is_current: bool,
-    projections: Option<Projections>,
+    stores: Stores,
     tasks: Vec<JoinHandle<()>>,
     /// Follows other members' shards. The flag says whether it follows all of them.
     following: Option<(bool, JoinHandle<()>)>,
@@ -45,19 +45,31 @@ struct State {
 /// The read side of one node.
 #[derive(Debug)]
 pub(crate) struct ReadSide {
-    deps: ReadSideDeps,
+    this: Weak<Self>,
+    deps: Arc<ReadSideDeps>,
     handle: ViewsHandle,
     state: Mutex<State>,
-    views: OnceLock<Views>,
+    default_views: OnceLock<Views>,
+    log: LogThrottle,
 }
 
 impl ReadSide {
     pub(crate) fn new(deps: ReadSideDeps) -> Arc<Self> {
-        Arc::new(Self {
+        let deps = Arc::new(deps);
+        let state = State {
+            is_current: false,
+            stores: Stores::new(Arc::clone(&deps)),
+            tasks: Vec::new(),
+            following: None,
+            is_closed: false,
+        };
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             deps,
             handle: ViewsHandle::default(),
-            state: Mutex::default(),
-            views: OnceLock::new(),
+            state: Mutex::new(state),
+            default_views: OnceLock::new(),
+            log: LogThrottle::default(),
         })
     }
 
@@ -65,8 +77,9 @@ impl ReadSide {
         &self.handle
     }
 
+    /// Those of the default store.
     pub(crate) fn views(&self) -> Option<&Views> {
-        self.views.get()
+        self.default_views.get()
     }
 
     async fn run(&self, registry: &ProjectionRegistry) -> Result<(), StartError> {
@@ -74,67 +87,155 @@ impl ReadSide {
         if state.is_current || state.is_closed {
             return Ok(());
         }
-        let ReadSideDeps {
-            settings,
-            journal,
-            node,
-            router,
-            cluster_feed,
-            projections: deps,
-        } = &self.deps;
-        if let Some(views) = self.views.get() {
-            let redefined = Box::pin(views.redefine(registry)).await;
-            let path = settings
-                .node
-                .data_dir
-                .join(super::FILE)
-                .display()
-                .to_string();
-            redefined.map_err(|source| StartError::Open { path, source })?;
-            state.is_current = true;
-            return Ok(());
+        if super::describes_views(&self.deps.config.settings) {
+            state.stores.registry = registry.clone();
         }
-        let missing_shards = Arc::new(AtomicUsize::new(deps.feed.unreadable_shards().len()));
-        let missing = Arc::clone(&missing_shards);
-        state.projections = super::start(
-            settings,
-            registry,
-            journal,
-            node.clone(),
-            missing,
-            deps.clone(),
-        )
-        .await?;
+        let missing = self.deps.projections.feed.unreadable_shards().len();
+        self.deps.missing_shards.store(missing, Ordering::Relaxed);
+        self.reconcile(&mut state, None).await?;
         state.is_current = true;
-        let (tasks, views) = (
-            Tasks::current(),
-            state.projections.as_ref().map(|it| it.views().clone()),
-        );
-        if let Some(views) = &views {
-            let catch_up = catch_up::begin(views.clone(), router.clone(), Arc::clone(&deps.feed));
-            let watch = super::watch_copies(Arc::clone(&deps.feed), missing_shards);
-            self.views.get_or_init(|| views.clone());
+        self.start_tasks(&mut state);
+        Ok(())
+    }
+
+    async fn reconcile(
+        &self,
+        state: &mut State,
+        members: Option<&[StoreReport]>,
+    ) -> Result<(), StartError> {
+        let (directory, served) = Box::pin(state.stores.reconcile(members)).await;
+        if let Some(views) = directory.stores.get(DEFAULT_STORE) {
+            self.default_views.get_or_init(|| views.clone());
+        }
+        self.handle.publish(directory);
+        served
+    }
+
+    fn start_tasks(&self, state: &mut State) {
+        let (tasks, deps) = (Tasks::current(), &self.deps);
+        let has_stores = !state.stores.by_name.is_empty();
+        if has_stores && state.tasks.is_empty() {
+            let feed = Arc::clone(&deps.projections.feed);
+            let watch = super::watch_copies(feed, Arc::clone(&deps.missing_shards));
             state.tasks = vec![
-                tasks.spawn("view-catch-up", catch_up),
                 tasks.spawn("view-replicas", watch),
+                tasks.spawn(
+                    "view-placement",
+                    Self::keep_reconciling(Weak::clone(&self.this)),
+                ),
             ];
         }
         // A view's lag needs current positions, also while the view is paused or another node writes it.
-        let follows_all = views.is_some();
-        let streams = settings.node.has(Role::Query) || settings.node.has(Role::Gateway);
-        if router.has_peers()
-            && streams
-            && state
-                .following
-                .as_ref()
-                .is_none_or(|(all, _)| *all != follows_all)
-        {
+        let node = &deps.config.settings.node;
+        let streams = node.has(Role::Query) || node.has(Role::Gateway);
+        let follows_all = state.following.as_ref().map(|(all, _)| *all);
+        if deps.router.has_peers() && streams && follows_all != Some(has_stores) {
             state.following.take().inspect(|(_, task)| task.abort());
-            let task = tasks.spawn("feed", cluster_feed.clone().follow_shards(follows_all));
-            state.following = Some((follows_all, task));
+            let task = tasks.spawn("feed", deps.cluster_feed.clone().follow_shards(has_stores));
+            state.following = Some((has_stores, task));
         }
-        self.handle.resume(views);
-        Ok(())
+    }
+
+    async fn keep_reconciling(this: Weak<Self>) {
+        let mut rounds = AlignedInterval::every(RECONCILE_INTERVAL);
+        loop {
+            rounds.next().await;
+            let Some(this) = this.upgrade() else {
+                return;
+            };
+            let has_moves = this
+                .handle
+                .directory()
+                .routes
+                .values()
+                .any(|it| it.moving_to.is_some());
+            let members = match has_moves {
+                true => Some(this.member_reports().await),
+                false => None,
+            };
+            let mut state = this.state.lock().await;
+            if state.is_current
+                && let Err(error) = this.reconcile(&mut state, members.as_deref()).await
+                && this.log.is_news("reconcile")
+            {
+                tracing::error!(%error, "failed to change the views of a store; trying again");
+            }
+        }
+    }
+
+    /// Of the other members that answer.
+    async fn member_reports(&self) -> Vec<StoreReport> {
+        let since = Instant::now();
+        let query = &Query {
+            posts: false,
+            target: StoreReport::TARGET.to_owned(),
+            headers: Vec::new(),
+            is_large: false,
+            since,
+            deadline: since + REPORT_TIMEOUT,
+        };
+        let ask = |node| async move {
+            let (_, answer) = self
+                .deps
+                .queries
+                .ask(query, QueryTarget::Only(node))
+                .await
+                .ok()?;
+            serde_json::from_slice::<StoreReport>(&answer.body).ok()
+        };
+        let answers = join_all(self.deps.peers.peers().into_iter().map(ask)).await;
+        answers.into_iter().flatten().collect()
+    }
+
+    /// Deletes the SQLite files that no store uses. Returns the stores, or `None` if one is not open.
+    async fn remove_abandoned_files(&self) -> io::Result<Option<Vec<Views>>> {
+        // Held throughout, so that no deployment opens a file that is being deleted.
+        let state = self.state.lock().await;
+        if state.is_closed {
+            return Ok(None);
+        }
+        let (config, stores) = (&self.deps.config, &state.stores.by_name);
+        let kept: BTreeSet<String> = stores
+            .keys()
+            .filter(|it| config.is_file(it))
+            .cloned()
+            .collect();
+        let data_dir = config.settings.node.data_dir.clone();
+        blocking::run(move || files::remove_sqlite(&data_dir, &kept)).await?;
+        Ok(stores.values().map(|it| it.views().cloned()).collect())
+    }
+
+    /// The marker of a database that has been given rows, and that no member purges.
+    async fn abandoned_database(&self) -> io::Result<Option<String>> {
+        let data_dir = self.deps.config.settings.node.data_dir.clone();
+        let mut markers = blocking::run(move || files::markers(&data_dir)).await?;
+        markers.retain(|it| !self.handle.directory().report.databases.contains(it));
+        if !markers.is_empty() {
+            for member in self.member_reports().await {
+                markers.retain(|it| !member.databases.contains(it));
+            }
+        }
+        Ok(markers.pop())
+    }
+
+    async fn check_purged(&self, shard: ShardId, position: u64) -> io::Result<bool> {
+        let Some(stores) = self.remove_abandoned_files().await? else {
+            return Ok(false);
+        };
+        if let Some(file) = self.abandoned_database().await? {
+            if self.log.is_news(&file) {
+                tracing::warn!(
+                    file,
+                    "the purge waits for a database of views that no reachable member uses; configure it again, \
+                     or drop its schema `phalanx` and delete this file from the data directory"
+                );
+            }
+            return Ok(false);
+        }
+        let purged = join_all(stores.iter().map(Views::purged_through)).await;
+        Ok(purged
+            .iter()
+            .all(|it| it.get(shard as usize) >= Some(&position)))
     }
 
     /// Ends the background tasks, and any further change. The views still answer.
@@ -147,12 +248,12 @@ impl ReadSide {
             .iter()
             .chain(following)
             .for_each(JoinHandle::abort);
+        state.stores.by_name.values().for_each(Store::close);
     }
 
     pub(crate) async fn stop(&self) {
-        if let Some(projections) = self.state.lock().await.projections.take() {
-            projections.stop().await;
-        }
+        let stores = std::mem::take(&mut self.state.lock().await.stores.by_name);
+        join_all(stores.into_values().map(Store::stop)).await;
     }
 }
 
@@ -160,18 +261,20 @@ impl ViewRunner for ReadSide {
     fn withdraw<'a>(&'a self, next: &'a ProjectionRegistry) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let mut state = self.state.lock().await;
-            if state.is_closed {
-                return;
-            }
-            state.is_current = false;
-            match self.views.get() {
-                Some(views) => views.withdraw(next).await,
-                None => self.handle.pause().await,
+            if !state.is_closed {
+                state.is_current = false;
+                state.stores.withdraw(next).await;
             }
         })
     }
 
     fn start<'a>(&'a self, views: &'a ProjectionRegistry) -> BoxFuture<'a, Result<(), StartError>> {
         Box::pin(self.run(views))
+    }
+}
+
+impl ViewStores for ReadSide {
+    fn are_purged(&self, shard: ShardId, position: u64) -> BoxFuture<'_, io::Result<bool>> {
+        Box::pin(self.check_purged(shard, position))
     }
 }

@@ -1,61 +1,123 @@
-//! The way to a node's views, of which a deployment of modules may start the first.
+//! The way to a node's views: which store answers for each, and whether that store is on this node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tokio::sync::{RwLock, RwLockReadGuard, watch};
+use parking_lot::RwLock;
+use phalanx_actors::projection::DEFAULT_STORE;
+use serde::{Deserialize, Serialize};
 
 use super::views::Views;
+use crate::state::error::ViewError;
 
+/// A node's stores and views at one moment.
 #[derive(Debug, Default)]
-struct Slot {
-    views: Option<Views>,
-    is_starting: bool,
+pub struct StoreDirectory {
+    /// The stores that are open, by name.
+    pub stores: BTreeMap<String, Views>,
+    /// By view, whichever member keeps it.
+    pub routes: BTreeMap<&'static str, ViewRoute>,
+    pub report: StoreReport,
 }
 
-/// The views that a node has now, if any. Once it has some, they stay. Cheap to clone.
-#[derive(Debug, Clone, Default)]
-pub struct ViewsHandle {
-    slot: watch::Sender<Slot>,
-    /// Read by what their start must not overlap.
-    holds: Arc<RwLock<()>>,
+/// Where a view is read.
+#[derive(Debug)]
+pub struct ViewRoute {
+    /// The store that answers.
+    pub store: String,
+    /// The store that will, once it has caught up.
+    pub moving_to: Option<&'static str>,
+    pub location: ViewLocation,
 }
+
+#[derive(Debug)]
+pub enum ViewLocation {
+    Here(Views),
+    /// This node keeps the store, which has not taken the view on, for this reason.
+    Pending(String),
+    /// Only other members keep the store.
+    Elsewhere,
+}
+
+/// What a node tells other members of its stores. It travels as JSON: never rename a field.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct StoreReport {
+    pub views: BTreeMap<String, ViewReport>,
+    /// The PostgreSQL databases that it uses and purges.
+    pub databases: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ViewReport {
+    /// The store that the node's code declares.
+    pub store: String,
+    /// Whether the view has caught up there. `None` if the node does not keep that store.
+    pub is_whole: Option<bool>,
+}
+
+impl StoreReport {
+    /// The target of a member's request for it. It is no URI, so earlier releases refuse it.
+    pub const TARGET: &str = "<stores>";
+}
+
+/// The current [`StoreDirectory`]. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct ViewsHandle(Arc<RwLock<Arc<StoreDirectory>>>);
 
 impl ViewsHandle {
+    /// With all views in one store.
     pub fn new(views: Option<Views>) -> Self {
         let handle = Self::default();
-        handle.resume(views);
+        handle.publish(StoreDirectory {
+            stores: BTreeMap::from_iter(views.map(|it| (DEFAULT_STORE.to_owned(), it))),
+            ..StoreDirectory::default()
+        });
         handle
     }
 
-    pub fn get(&self) -> Option<Views> {
-        self.slot.borrow().views.clone()
+    pub fn publish(&self, directory: StoreDirectory) {
+        *self.0.write() = Arc::new(directory);
     }
 
-    /// Keeps their start from beginning; `None` during it.
-    pub fn hold(&self) -> Option<RwLockReadGuard<'_, ()>> {
-        (self.holds.try_read().ok()).filter(|_| !self.slot.borrow().is_starting)
+    pub fn directory(&self) -> Arc<StoreDirectory> {
+        Arc::clone(&self.0.read())
     }
 
-    /// Makes queries wait for [`Self::resume`].
-    pub async fn pause(&self) {
-        let _released = self.holds.write().await;
-        self.slot.send_modify(|slot| slot.is_starting = true);
+    /// The store that answers for a view on this node.
+    pub fn of(&self, view: &str) -> Result<Views, ViewError> {
+        let directory = self.0.read();
+        let Some(route) = directory.routes.get(view) else {
+            let default = directory.stores.get(DEFAULT_STORE);
+            return default.cloned().ok_or(ViewError::Unknown);
+        };
+        let cause = match &route.location {
+            ViewLocation::Here(views) => return Ok(views.clone()),
+            ViewLocation::Pending(reason) => reason,
+            ViewLocation::Elsewhere => "this node does not keep it",
+        };
+        Err(ViewError::Away {
+            reason: format!(
+                "the view `{view}` is in the store `{}`: {cause}",
+                route.store
+            ),
+        })
     }
 
-    pub fn resume(&self, views: Option<Views>) {
-        self.slot.send_replace(Slot {
-            views,
-            is_starting: false,
-        });
+    /// The name of the store that answers for a view.
+    pub fn store_of(&self, view: &str) -> String {
+        let directory = self.0.read();
+        let route = directory.routes.get(view);
+        route.map_or(DEFAULT_STORE, |it| &it.store).to_owned()
     }
 
-    /// The views, once no start is under way.
-    pub async fn running(&self) -> Option<Views> {
-        let mut slot = self.slot.subscribe();
-        slot.wait_for(|it| !it.is_starting)
-            .await
-            .ok()?
-            .views
-            .clone()
+    /// Whether only other members keep a view.
+    pub fn is_elsewhere(&self, view: &str) -> bool {
+        let directory = self.0.read();
+        let route = directory.routes.get(view);
+        route.is_some_and(|it| matches!(it.location, ViewLocation::Elsewhere))
+    }
+
+    pub fn has_stores(&self) -> bool {
+        !self.0.read().stores.is_empty()
     }
 }

@@ -33,6 +33,11 @@ pub struct SqlQuery {
 }
 
 impl SqlQuery {
+    /// Whether the statement has this very word.
+    pub fn names(&self, view: &str) -> bool {
+        Statement::scan(&self.text).is_ok_and(|statement| statement.words().contains(view))
+    }
+
     /// Whether the statement may read a table of this view.
     pub fn mentions(&self, view: &str) -> bool {
         let belongs = |word: &String| {

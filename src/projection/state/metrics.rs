@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use metrics::{Histogram, counter, describe_counter, describe_gauge, describe_histogram};
 use metrics::{gauge, histogram};
+use phalanx_actors::projection::DEFAULT_STORE;
 
 use super::store_status::StoreRole;
 
@@ -104,12 +105,14 @@ pub(crate) fn show_whole(projection: &'static str, is_whole: bool) {
 }
 
 /// Sets the gauges of the store, and creates its counters at 0 so that alerts see their first increase.
-pub(crate) fn show_store(part: StoreRole) {
+pub fn show_store(store: &str, part: StoreRole) {
     counter!(DAMAGE_TOTAL).increment(0);
     for result in ["whole", "damaged", "put-off", "failed"] {
         counter!(CHECKS_TOTAL, "result" => result).increment(0);
     }
     let up = !matches!(part, StoreRole::Away | StoreRole::Starting);
-    gauge!(STORE_UP).set(f64::from(u8::from(up)));
-    gauge!(STORE_WRITING).set(f64::from(u8::from(part == StoreRole::Writing)));
+    // The series of the default store were released without a label.
+    let labels = Vec::from_iter((store != DEFAULT_STORE).then(|| ("store", store.to_owned())));
+    gauge!(STORE_UP, &labels).set(f64::from(u8::from(up)));
+    gauge!(STORE_WRITING, &labels).set(f64::from(u8::from(part == StoreRole::Writing)));
 }

@@ -30,6 +30,7 @@ mod restored_effects;
 mod routes;
 mod scopes;
 mod shared_rows;
+mod stores;
 mod views;
 mod warnings;
 

@@ -67,12 +67,14 @@ pub(super) fn occupy(
     let is_pull = rules.permission == Permission::Subscription && rules.template.ends_with("/pull");
     let is_own_schedule =
         rules.permission == Permission::OperateOrOwn && !caller.may(Need::Operate);
+    let is_forwarded =
+        || query_proxy::any_other(app, &query_proxy::subject(parts.uri.path())).is_some();
     let resource = match rules.role {
         _ if rules.is_stream => Resource::Streams,
         _ if is_pull => Resource::Pulls,
         _ if is_own_schedule => Resource::Requests,
         NodeRole::Any | NodeRole::Projections => return Ok(()),
-        NodeRole::Views if query_proxy::any_other(app).is_some() => Resource::ForwardedQueries,
+        NodeRole::Views if is_forwarded() => Resource::ForwardedQueries,
         NodeRole::Gateway | NodeRole::Events | NodeRole::Views | NodeRole::ViewChanges => {
             Resource::Requests
         }

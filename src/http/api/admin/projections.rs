@@ -1,15 +1,21 @@
 //! `/v1/projections`: the status of a node's projections and the operations on them. Every response
 //! names the node that produced it.
 
+mod list;
+
 use std::time::Duration;
 
 use axum::extract::State;
 use http::Uri;
-use phalanx_projection::{Coverage, OperationError, ProjectionStatus, RetryCursor, Views};
+use phalanx_actors::projection::DEFAULT_STORE;
+use phalanx_projection::{
+    Coverage, OperationError, ProjectionStatus, RetryCursor, ViewError, Views,
+};
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::json;
 
+pub(super) use self::list::listing;
 use crate::api::Endpoint;
 use crate::api::app::App;
 use crate::api::extract::{AppState, NoQuery, Segments};
@@ -19,7 +25,7 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
 use crate::routes::operation::{
-    Tag, array, at_least, cursor, integer, limit, object, query, reference, string,
+    Tag, array, at_least, cursor, integer, limit, object, query, reference,
 };
 use crate::routes::{NodeRole, Permission};
 
@@ -66,11 +72,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .problems(&[400, 404, 409, 500, 503, 504, 507])
     };
     vec![
-        Endpoint::get("/v1/projections", all)
+        Endpoint::get("/v1/projections", list::all)
             .access(Permission::Operate, NodeRole::Projections)
             .describe("listProjections", Tag::OPERATION, "List the projections")
             .parameters([node()])
-            .reply_schema(200, "Their status on one node.", list_schema())
+            .reply_schema(200, "Their status on one node.", list::schema())
             .problems(&[400, 404, 503]),
         Endpoint::get("/v1/projections/{projection}", one)
             .access(Permission::Operate, NodeRole::Projections)
@@ -144,25 +150,6 @@ fn node() -> Value {
     query("node", description, at_least(1))
 }
 
-fn list_schema() -> Value {
-    let standing = json!({
-        "state": {"type": "string", "enum": ["starting", "writing", "following", "away"]},
-        "writer": string(),
-        "reason": string(),
-    });
-    let store = json!({
-        "type": ["object", "null"],
-        "required": ["kind", "standing"],
-        "properties": {
-            "kind": {"type": "string", "enum": ["sqlite", "postgres"]},
-            "standing": object(&["state"], standing),
-        },
-    });
-    let fields =
-        json!({"node": integer(), "store": store, "projections": array(reference("Projection"))});
-    object(&["node", "store", "projections"], fields)
-}
-
 /// What can be done to a projection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -171,32 +158,9 @@ enum Action {
     Rebuild,
 }
 
-/// Answers with all projections.
-async fn all(State(app): AppState, _: NoQuery) -> Answered {
-    let views = app.views.get();
-    let statuses = views.as_ref().map(|views| {
-        views.look();
-        let statuses = views.statuses().into_iter();
-        statuses
-            .map(|it| Status::new(views, it))
-            .collect::<Vec<_>>()
-    });
-    let store = views.as_ref().map(|views| {
-        let kind = if views.is_shared() {
-            "postgres"
-        } else {
-            "sqlite"
-        };
-        json!({ "kind": kind, "standing": views.standing() })
-    });
-    rendered(
-        &json!({ "node": app.node_id, "store": store, "projections": statuses.unwrap_or_default() }),
-    )
-}
-
 /// Answers with one projection.
 async fn one(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
-    let views = &find(&app).await?;
+    let views = &find(&app, &name)?;
     views.look();
     show(&app, views, &decoded(&name)?)
 }
@@ -208,7 +172,7 @@ async fn act(
     _: NoQuery,
     action: Action,
 ) -> Answered {
-    let views = &find(&app).await?;
+    let views = &find(&app, &name)?;
     let name = decoded(&name)?;
     match action {
         Action::Pause => views.set_paused(&name, true).await?,
@@ -226,7 +190,7 @@ async fn dead_letters(State(app): AppState, Segments([name]): Segments<1>, uri: 
     let most = i64::MAX.unsigned_abs();
     let after = after.map(|after| query::number("after", &after, 0..=most));
     let after = i64::try_from(after.transpose()?.unwrap_or(0)).unwrap_or(i64::MAX);
-    let views = &find(&app).await?;
+    let views = &find(&app, &name)?;
     let letters = views.dead_letters(&decoded(&name)?, after, limit).await?;
     rendered(&json!({ "node": app.node_id, "dead_letters": letters }))
 }
@@ -238,7 +202,7 @@ async fn retry(
     _: NoQuery,
     skip: bool,
 ) -> Answered {
-    let views = &find(&app).await?;
+    let views = &find(&app, &name)?;
     let letter = decode(&letter).and_then(|letter| letter.parse().ok());
     let letter: i64 = letter.ok_or(OperationError::NoLetter)?;
     let retried = views.retry(&decoded(&name)?, letter, skip).await?;
@@ -260,7 +224,7 @@ async fn retry_all(
     let invalid = || Problem::query("cursor", "`cursor` is the `next_cursor` of a response");
     let cursor = cursor.map(|text| RetryCursor::parse(&text).ok_or_else(invalid));
     let cursor = cursor.transpose()?;
-    let (views, name) = (find(&app).await?, decoded(&name)?);
+    let (views, name) = (find(&app, &name)?, decoded(&name)?);
     let all = Box::pin(views.retry_all(&name, skip, cursor, limit)).await?;
     rendered(&json!({
         "node": app.node_id,
@@ -273,9 +237,12 @@ async fn retry_all(
     }))
 }
 
-async fn find(app: &App) -> Result<Views, Box<Problem>> {
-    let views = crate::api::views::running(app).await?;
-    views.ok_or_else(|| OperationError::Unknown.into())
+/// The store that answers for a projection.
+fn find(app: &App, name: &str) -> Result<Views, Box<Problem>> {
+    app.views.of(&decoded(name)?).map_err(|error| match error {
+        ViewError::Unknown => OperationError::Unknown.into(),
+        error => error.into(),
+    })
 }
 
 fn decoded(name: &str) -> Result<std::borrow::Cow<'_, str>, Box<Problem>> {
@@ -284,7 +251,7 @@ fn decoded(name: &str) -> Result<std::borrow::Cow<'_, str>, Box<Problem>> {
 
 fn show(app: &App, views: &Views, name: &str) -> Answered {
     let status = views.status(name).ok_or(OperationError::Unknown)?;
-    rendered(&OfNode::new(app, Status::new(views, status)))
+    rendered(&OfNode::new(app, Status::new(app, views, status)))
 }
 
 /// A projection's status, and whether its view has caught up on this node.
@@ -292,13 +259,16 @@ fn show(app: &App, views: &Views, name: &str) -> Answered {
 struct Status {
     #[serde(flatten)]
     status: Value,
+    store: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    moving_to: Option<&'static str>,
     whole: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     kept_rows: bool,
 }
 
 impl Status {
-    fn new(views: &Views, status: ProjectionStatus) -> Self {
+    fn new(app: &App, views: &Views, status: ProjectionStatus) -> Self {
         let whole = views.coverage(status.name) == Some(Coverage::Whole);
         let kept_rows = views.has_kept_rows(status.name);
         let (name, mut status) = (status.name, json!(status));
@@ -311,7 +281,11 @@ impl Status {
                 fields["node"] = node.into();
             }
         }
+        let directory = app.views.directory();
+        let route = directory.routes.get(name);
         Self {
+            store: route.map_or(DEFAULT_STORE, |it| &it.store).to_owned(),
+            moving_to: route.and_then(|it| it.moving_to),
             status,
             whole,
             kept_rows,

@@ -79,7 +79,7 @@ async fn answer(
     {
         return Ok(stream);
     }
-    if let Some(whom) = query_proxy::any_other(&app) {
+    if let Some(whom) = query_proxy::any_other(&app, &name) {
         return relay::answer(&app, &connection, &parts, &options, whom).await;
     }
     let source = match Source::open(&app, &parts, &options, &view).await? {
@@ -174,7 +174,7 @@ fn follow(
     from: Option<&LastEventId>,
 ) -> Result<Result<ChangeSubscription, ViewError>, Box<Problem>> {
     let view = super::name(app, view)?;
-    let known = app.views.get().ok_or(ViewError::Unknown)?;
+    let known = app.views.of(&view)?;
     let parameters = options.other_parameters();
     let mut pairs = query::pairs(Some(&parameters))?;
     let from = from.map(|id| parse_id(app, id)).transpose()?;
@@ -210,8 +210,8 @@ impl Source {
         options: &Options<'_>,
         view: &str,
     ) -> Result<Result<Self, ViewError>, Box<Problem>> {
-        let views = super::running(app).await?.ok_or(ViewError::Unknown)?;
         let name = super::name(app, view)?;
+        let views = app.views.of(&name)?;
         let until = Instant::now() + super::DEFAULT_WAIT;
         views.await_coverage(&name, until).await;
         let sent = options.last_event_id.as_ref();

@@ -13,7 +13,6 @@ use serde::Deserialize;
 
 use crate::api::app::App;
 use crate::api::query_proxy::{self, ask_until, reply_of};
-use crate::api::segments::decode;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, Reply};
@@ -46,25 +45,24 @@ struct Lag {
 
 /// The view that a path, or a path with its query, is about.
 pub(crate) fn view_of(target: &str) -> Option<Cow<'_, str>> {
-    let name = target
-        .strip_prefix("/v1/views/")?
-        .split(['/', '?', query_proxy::FILTER_SEPARATOR])
-        .next()?;
-    decode(name)
+    target
+        .starts_with("/v1/views/")
+        .then(|| query_proxy::subject(target))
 }
 
 /// Whether this node's own rows of a view are stale.
 pub(crate) fn is_stale(app: &App, view: &str) -> bool {
-    let views = app.views.get();
-    views.is_some_and(|views| views.coverage(view) == Some(Coverage::Stale))
+    let views = app.views.of(view);
+    views.is_ok_and(|views| views.coverage(view) == Some(Coverage::Stale))
 }
 
 /// Whether a member with whole rows is to be looked for. Nodes that share a database have the same rows.
 pub(crate) fn needs_member(app: &App, view: &str) -> bool {
-    match app.views.get() {
-        Some(views) if views.is_shared() => false,
-        Some(views) => views.coverage(view).is_some_and(|it| it != Coverage::Whole),
-        None => query_proxy::any_other(app).is_some(),
+    match app.views.of(view) {
+        Ok(views) if views.is_shared() => false,
+        Ok(views) => views.coverage(view).is_some_and(|it| it != Coverage::Whole),
+        Err(ViewError::Unknown) => query_proxy::any_other(app, view).is_some(),
+        Err(_) => true,
     }
 }
 

@@ -67,6 +67,8 @@ fn add_projections(components: &mut Components) {
         "version": count,
         "build": count,
         "state": one_of(&["running", "paused", "failing", "outdated", "checking", "repairing"]),
+        "store": {"type": "string", "description": "The store that answers: `default`, or a named one."},
+        "moving_to": {"type": "string", "description": "The store that will answer once it has caught up."},
         "whole": {"type": "boolean", "description": "Whether the view has caught up on this node."},
         "kept_rows": {"type": "boolean", "description": "Present while it has rows that a deployment with `keep_rows` did not rebuild."},
         "aggregate_types": array(string()),

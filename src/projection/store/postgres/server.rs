@@ -227,7 +227,7 @@ impl Store {
         // A standby has advisory locks of its own.
         if self.truth("SELECT pg_is_in_recovery()", &[]).await? {
             return Err(StoreError::Away(
-                "the server is a read-only standby; `projections.store` must lead to the primary"
+                "the server is a read-only standby; the store's URL must lead to the primary"
                     .to_owned(),
             ));
         }

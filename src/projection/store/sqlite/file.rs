@@ -322,7 +322,7 @@ fn is_open(file: &std::fs::Metadata) -> bool {
 }
 
 /// Removes the file and what belongs to it.
-pub(crate) fn remove(path: &Path) -> std::io::Result<()> {
+pub fn remove(path: &Path) -> std::io::Result<()> {
     // What SQLite would take for a part of the next file goes before the file. The note goes last: as
     // long as anything is left, the file is to be thrown away.
     for suffix in [ROLLBACK, LOG, LOG_INDEX, "", NOTE] {

@@ -100,7 +100,7 @@ async fn examine(app: &App) -> Option<MemberReport> {
         findings.push(finding::PATTERNS_OVERLAP.found(overlap));
     }
     findings.extend(of_backup(app).await);
-    findings.extend(of_views(app));
+    findings.extend(of_views(app).await);
     Some(MemberReport {
         findings,
         auth: auth_digest(&doctor.settings.auth),
@@ -165,9 +165,14 @@ async fn of_backup(app: &App) -> Option<Finding> {
     is_unread.then(|| unchecked("the backup", "a leader has not read the store yet"))
 }
 
-fn of_views(app: &App) -> Vec<Finding> {
+async fn of_views(app: &App) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for views in app.views.get().iter() {
+    let listed = crate::api::admin::projections::listing(app).await;
+    for view in listed["unavailable"].as_array().into_iter().flatten() {
+        let [name, reason] = ["name", "reason"].map(|key| view[key].as_str().unwrap_or_default());
+        findings.push(unchecked(format!("the view `{name}`"), reason));
+    }
+    for views in app.views.directory().stores.values() {
         let store = views.standing();
         if matches!(store.state, StoreRole::Starting | StoreRole::Away) {
             let reason = store

@@ -51,8 +51,11 @@ function* ofCluster({ readiness, cluster, shards }) {
 
 /** @param {Status} status @returns {Generator<Reason>} */
 function* ofViews({ projections }) {
-  const standing = projections?.store?.standing;
-  if (standing?.state === "away") yield { tone: "warn", text: `The views' database is unavailable: ${standing.reason ?? "no connection"}` };
+  for (const store of projections?.stores ?? [projections?.store]) {
+    if (store?.standing.state !== "away") continue;
+    yield { tone: "warn", text: `The views' database is unavailable (store ${store.name ?? "default"}): ${store.standing.reason ?? "no connection"}` };
+  }
+  for (const { name, reason } of projections?.unavailable ?? []) yield { tone: "warn", text: `View ${name} is unavailable: ${reason}` };
   for (const { name, state, whole, lag, dead_letters: letters, rebuild } of projections?.projections ?? []) {
     const link = href(["views", name]);
     if (state !== "running") yield { tone: "warn", text: `View ${name} is ${state}.`, link };

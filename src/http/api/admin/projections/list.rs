@@ -1,0 +1,121 @@
+//! `GET /v1/projections`: this node's stores, and every projection. A member that keeps it is asked about each
+//! projection in another store.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use futures_util::future::join_all;
+use http::StatusCode;
+use phalanx_actors::projection::DEFAULT_STORE;
+use phalanx_cluster::remote::queries::{Query, QueryTarget};
+use phalanx_projection::{ViewLocation, Views};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{OfNode, Status};
+use crate::api::app::App;
+use crate::api::extract::{AppState, NoQuery};
+use crate::api::query_proxy;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{array, integer, object, reference, string};
+
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) fn schema() -> Value {
+    let standing = json!({
+        "state": {"type": "string", "enum": ["starting", "writing", "following", "away"]},
+        "writer": string(),
+        "reason": string(),
+    });
+    let store = json!({
+        "name": string(),
+        "kind": {"type": "string", "enum": ["sqlite", "postgres"]},
+        "standing": object(&["state"], standing),
+    });
+    let unavailable = json!({"name": string(), "store": string(), "reason": string()});
+    let fields = json!({
+        "node": integer(),
+        "store": {"type": ["object", "null"], "required": ["kind", "standing"], "properties": store},
+        "stores": array(object(&["name", "kind", "standing"], store.clone())),
+        "projections": array(reference("Projection")),
+        "unavailable": array(object(&["name", "store", "reason"], unavailable)),
+    });
+    object(&["node", "store", "projections"], fields)
+}
+
+pub(super) async fn all(State(app): AppState, _: NoQuery) -> Answered {
+    rendered(&listing(&app).await)
+}
+
+pub(crate) async fn listing(app: &App) -> Value {
+    let directory = app.views.directory();
+    let (mut projections, mut unavailable, mut asked) = (Vec::new(), Vec::new(), Vec::new());
+    for (store, views) in &directory.stores {
+        views.look();
+        for status in views.statuses() {
+            // A view that moves is in two stores.
+            if directory
+                .routes
+                .get(status.name)
+                .is_none_or(|it| it.store == *store)
+            {
+                projections.push(json!(OfNode::new(app, Status::new(app, views, status))));
+            }
+        }
+    }
+    let mut lacks = |name: &str, reason: &str| {
+        unavailable
+            .push(json!({"name": name, "store": app.views.store_of(name), "reason": reason}));
+    };
+    for (&name, route) in &directory.routes {
+        match &route.location {
+            ViewLocation::Here(_) => {}
+            ViewLocation::Pending(reason) => lacks(name, reason),
+            ViewLocation::Elsewhere => {
+                asked.push(async move { (name, ask_member(app, name).await) })
+            }
+        }
+    }
+    for (name, answer) in join_all(asked).await {
+        match answer {
+            Ok(status) => projections.extend(status),
+            Err(problem) => lacks(name, problem.detail()),
+        }
+    }
+    projections.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
+    let describe = |(name, views): (&String, &Views)| {
+        let kind = if views.is_shared() {
+            "postgres"
+        } else {
+            "sqlite"
+        };
+        json!({"name": name, "kind": kind, "standing": views.standing()})
+    };
+    json!({
+        "node": app.node_id,
+        "store": directory.stores.get_key_value(DEFAULT_STORE).map(describe),
+        "stores": Vec::from_iter(directory.stores.iter().map(describe)),
+        "projections": projections,
+        "unavailable": unavailable,
+    })
+}
+
+/// `None` for a view without a projection, such as one that is computed on demand.
+async fn ask_member(app: &App, name: &str) -> Result<Option<Value>, Box<Problem>> {
+    let since = Instant::now();
+    let query = Query {
+        posts: false,
+        target: format!("/v1/projections/{name}"),
+        headers: Vec::new(),
+        is_large: false,
+        since,
+        deadline: since + MEMBER_TIMEOUT,
+    };
+    let (_, answer) = query_proxy::ask(app, &query, QueryTarget::Any).await?;
+    match StatusCode::from_u16(answer.status) {
+        Ok(StatusCode::OK) => Ok(serde_json::from_slice(&answer.body).ok()),
+        Ok(StatusCode::NOT_FOUND) => Ok(None),
+        _ => Err(Box::new(Problem::parse(&answer.body))),
+    }
+}

@@ -1,0 +1,88 @@
+//! What the settings say of each store.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use phalanx_actors::projection::DEFAULT_STORE;
+use phalanx_base::settings::values::roles::Role;
+use phalanx_base::settings::{Settings, StoreSettings};
+use phalanx_journal::Journal;
+use phalanx_projection::{ProjectionOptions, StartError, StoreAddress};
+
+use super::files;
+
+const SQLITE: &str = "sqlite";
+
+#[derive(Debug)]
+pub(crate) struct StoreConfig {
+    pub(crate) settings: Settings,
+    pub(crate) named: BTreeMap<String, StoreSettings>,
+}
+
+impl StoreConfig {
+    /// It may hold a password.
+    pub(super) fn url(&self, store: &str) -> &str {
+        match store {
+            DEFAULT_STORE => &self.settings.projections.store.0,
+            store => self.named.get(store).map_or(SQLITE, |it| &it.url.0),
+        }
+    }
+
+    pub(super) fn is_file(&self, store: &str) -> bool {
+        self.url(store) == SQLITE
+    }
+
+    /// Whether this node keeps a store.
+    pub(super) fn keeps(&self, store: &str) -> bool {
+        let Settings {
+            node, projections, ..
+        } = &self.settings;
+        let is_listed = |it: &StoreSettings| it.nodes.is_empty() || it.nodes.contains(&node.id);
+        projections.enabled && node.has(Role::Query) && self.named.get(store).is_none_or(is_listed)
+    }
+
+    /// The stores in PostgreSQL.
+    pub(super) fn databases(&self) -> impl Iterator<Item = &str> {
+        let all = self.named.keys().map(String::as_str).chain([DEFAULT_STORE]);
+        all.filter(|store| !self.is_file(store))
+    }
+
+    pub(super) fn options(
+        &self,
+        store: &str,
+        journal: &Journal,
+        missing_shards: Arc<AtomicUsize>,
+    ) -> Result<ProjectionOptions, StartError> {
+        let Settings {
+            node,
+            cluster,
+            projections,
+            ..
+        } = &self.settings;
+        let address = StoreAddress::parse(self.url(store));
+        Ok(ProjectionOptions {
+            // Loaded settings have passed this; a program that built its own hears of it here.
+            address: address.map_err(|reason| StartError::Address { reason })?,
+            // A database has one owner, so it refuses a second store under any URL.
+            cluster: match store {
+                DEFAULT_STORE => cluster.name.clone(),
+                store => format!("{}/stores.{store}", cluster.name),
+            },
+            node: node.id.to_string(),
+            follow_interval: Duration::from_millis(projections.follow_interval_ms),
+            path: files::sqlite_path(&node.data_dir, store),
+            journal: journal.incarnation().to_string(),
+            shards: cluster.shards,
+            missing_shards,
+            batch_bytes: projections.batch_bytes,
+            commit_interval: Duration::from_millis(projections.commit_interval_ms),
+            unread_interval: Duration::from_millis(projections.unread_interval_ms),
+            cache_rows: projections.cache_rows,
+            read_connections: projections.read_connections,
+            check_at_start: projections.check_at_start,
+            check_interval: Duration::from_secs(projections.check_interval_s),
+        })
+    }
+}

@@ -1,0 +1,61 @@
+//! The files of the stores in the data directory.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `views.sqlite`, `views-STORE.sqlite` | rows |
+//! | `views-STORE.DATABASE.postgres` | the URL, without its password, of a database that has been given rows |
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use phalanx_actors::projection::{DEFAULT_STORE, is_store_name};
+
+const PREFIX: &str = "views-";
+const MARKER_SUFFIX: &str = ".postgres";
+
+pub(super) fn sqlite_path(data_dir: &Path, store: &str) -> PathBuf {
+    data_dir.join(match store {
+        DEFAULT_STORE => "views.sqlite".to_owned(),
+        store => format!("{PREFIX}{store}.sqlite"),
+    })
+}
+
+/// The stores of which there is an SQLite file, or a part of one.
+pub(super) fn sqlite_stores(data_dir: &Path) -> io::Result<BTreeSet<String>> {
+    let store_of = |name: &String| {
+        let store = match name.split_once(".sqlite")?.0 {
+            "views" => DEFAULT_STORE,
+            stem => stem.strip_prefix(PREFIX)?,
+        };
+        is_store_name(store).then(|| store.to_owned())
+    };
+    Ok(names(data_dir)?.iter().filter_map(store_of).collect())
+}
+
+/// Deletes the SQLite files of all stores but these.
+pub(super) fn remove_sqlite(data_dir: &Path, kept: &BTreeSet<String>) -> io::Result<()> {
+    for store in sqlite_stores(data_dir)?.difference(kept) {
+        phalanx_projection::remove_sqlite_file(&sqlite_path(data_dir, store))?;
+    }
+    Ok(())
+}
+
+/// The name of a database's marker file. It leaves the host out, which a failover or a pooler changes.
+pub(super) fn marker(store: &str, database: &str) -> String {
+    let database = database.replace('/', "%2F");
+    format!("{PREFIX}{store}.{database}{MARKER_SUFFIX}")
+}
+
+pub(super) fn markers(data_dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = names(data_dir)?;
+    names.retain(|name| name.starts_with(PREFIX) && name.ends_with(MARKER_SUFFIX));
+    Ok(names)
+}
+
+fn names(data_dir: &Path) -> io::Result<Vec<String>> {
+    let entries = std::fs::read_dir(data_dir)?;
+    entries
+        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+        .collect()
+}

@@ -1,0 +1,127 @@
+//! Which store answers for each view.
+//!
+//! A view's *home* is the store that has answered so far. While the view declares another one, it is *moving*: both
+//! are filled, and the home answers. Homes are saved, because a view in Rust changes its store across a restart.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
+use phalanx_base::util::blocking;
+use phalanx_base::util::files::replace_synced;
+use phalanx_projection::StoreReport;
+use tokio::time::Instant;
+
+use super::config::StoreConfig;
+
+/// A JSON object of views and their homes. Without it, each view starts in the store that it declares.
+const FILE: &str = "views-homes.json";
+
+/// How long a former home is still filled, for running queries and for members that switch a moment later.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Placement {
+    path: PathBuf,
+    homes: BTreeMap<String, String>,
+    /// By view: its former home, and when it left.
+    left: BTreeMap<&'static str, (String, Instant)>,
+}
+
+impl Placement {
+    pub(super) fn load(data_dir: &Path) -> Self {
+        let path = data_dir.join(FILE);
+        let bytes = std::fs::read(&path).unwrap_or_default();
+        Self {
+            path,
+            homes: serde_json::from_slice(&bytes).unwrap_or_default(),
+            left: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn home(&self, view: &ProjectionDefinition) -> &str {
+        self.homes
+            .get(view.name)
+            .map_or(view.store(), String::as_str)
+    }
+
+    pub(super) fn is_moving(&self, view: &ProjectionDefinition) -> bool {
+        self.home(view) != view.store()
+    }
+
+    /// The stores that fill a view; some may be the same.
+    pub(super) fn stores(&self, view: &ProjectionDefinition) -> [&str; 3] {
+        let left = self.left.get(view.name);
+        let left = left.filter(|(_, since)| since.elapsed() < GRACE_PERIOD);
+        let former = left.map_or(view.store(), |(store, _)| store);
+        [view.store(), self.home(view), former]
+    }
+
+    /// Takes on new views, forgets removed ones, and ends the moves that are complete. `members` is `None` if they
+    /// have not been asked.
+    pub(super) async fn update(
+        &mut self,
+        registry: &ProjectionRegistry,
+        config: &StoreConfig,
+        own: &StoreReport,
+        members: Option<&[StoreReport]>,
+    ) {
+        let can_switch = |view: &ProjectionDefinition| {
+            if config.keeps(self.home(view)) {
+                // Other members may still read the rows that this node fills.
+                members.is_some_and(|members| has_arrived(view, members.iter().chain([own])))
+            } else {
+                !config.keeps(view.store()) || has_arrived(view, [own])
+            }
+        };
+        // The views that move to one store switch together, for the sake of links and joins.
+        let waiting = registry
+            .iter()
+            .filter(|it| self.is_moving(it) && !can_switch(it));
+        let unready: Vec<&str> = waiting.map(|it| it.store()).collect();
+        let mut homes = BTreeMap::new();
+        for view in registry.iter() {
+            let mut home = self.home(view).to_owned();
+            if self.is_moving(view) && !unready.contains(&view.store()) {
+                let from = std::mem::replace(&mut home, view.store().to_owned());
+                tracing::info!(
+                    projection = view.name,
+                    from,
+                    to = home,
+                    "the view has moved"
+                );
+                self.left.insert(view.name, (from, Instant::now()));
+            }
+            homes.insert(view.name.to_owned(), home);
+        }
+        if homes != self.homes {
+            self.homes = homes;
+            self.save().await;
+        }
+    }
+
+    /// A full disk must not hold up a deployment.
+    async fn save(&self) {
+        let (path, homes) = (self.path.clone(), self.homes.clone());
+        let saved = blocking::run(move || replace_synced(&path, &serde_json::to_vec(&homes)?));
+        if let Err(error) = saved.await {
+            tracing::warn!(%error, "failed to save which store answers for each view");
+        }
+    }
+}
+
+/// Whether the nodes agree on a view's store, and it is whole on all that keep that store, and on at least one.
+fn has_arrived<'r>(
+    view: &ProjectionDefinition,
+    reports: impl IntoIterator<Item = &'r StoreReport>,
+) -> bool {
+    let mut is_kept = false;
+    for report in reports.into_iter().filter_map(|it| it.views.get(view.name)) {
+        if report.store != view.store() || report.is_whole == Some(false) {
+            return false;
+        }
+        is_kept |= report.is_whole.is_some();
+    }
+    is_kept
+}

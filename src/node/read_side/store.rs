@@ -1,0 +1,248 @@
+//! Opens one store and changes its views.
+//!
+//! Each change runs as a task, one at a time, so that the caller can stop waiting for a store that hangs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::projection::{DEFAULT_STORE, ProjectionRegistry};
+use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::util::blocking;
+use phalanx_base::util::files::replace_synced;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_projection::{
+    Coverage, NodeOptions, Projections, StartError, StoreAddress, StoreRole, ViewLocation, Views,
+};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+
+use super::{ReadSideDeps, catch_up, files};
+
+/// How long a start or a deployment waits for a change. It then goes on in the background.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(super) struct Store {
+    name: String,
+    deps: Arc<ReadSideDeps>,
+    /// The name of its marker file, if it is in PostgreSQL.
+    pub(super) marker: Option<String>,
+    is_marked: bool,
+    projections: Option<Projections>,
+    catch_up: Option<JoinHandle<()>>,
+    /// The views that it serves.
+    served: ProjectionRegistry,
+    /// Whether it is open and fills all of them.
+    is_settled: bool,
+    change: Option<Change>,
+    failure: Option<String>,
+    log: LogThrottle,
+}
+
+/// The store, if the change has opened it.
+type Changed = Result<Option<Projections>, StartError>;
+
+#[derive(Debug)]
+struct Change {
+    task: JoinHandle<Changed>,
+    /// What the store serves afterwards; `None` for a withdrawal.
+    next: Option<ProjectionRegistry>,
+    /// `None` if the node cannot go on without the change.
+    deadline: Option<Instant>,
+}
+
+impl Store {
+    pub(super) fn new(name: &str, deps: Arc<ReadSideDeps>) -> Self {
+        let address = StoreAddress::parse(deps.config.url(name)).ok();
+        Self {
+            name: name.to_owned(),
+            deps,
+            marker: address.and_then(|it| Some(files::marker(name, it.database()?))),
+            is_marked: false,
+            projections: None,
+            catch_up: None,
+            served: ProjectionRegistry::default(),
+            is_settled: false,
+            change: None,
+            failure: None,
+            log: LogThrottle::default(),
+        }
+    }
+
+    pub(super) fn views(&self) -> Option<&Views> {
+        self.projections.as_ref().map(Projections::views)
+    }
+
+    /// Whether it has failed to open, and is not trying again at the moment.
+    pub(super) fn is_closed(&self) -> bool {
+        self.projections.is_none() && self.change.is_none()
+    }
+
+    pub(super) fn location(&self, view: &str) -> ViewLocation {
+        match (
+            self.views().filter(|_| self.served.get(view).is_some()),
+            &self.failure,
+        ) {
+            (Some(views), _) => ViewLocation::Here(views.clone()),
+            (None, Some(failure)) => ViewLocation::Pending(failure.clone()),
+            (None, None) => ViewLocation::Pending("it is slow to answer".to_owned()),
+        }
+    }
+
+    fn is_up(&self) -> bool {
+        let state = self.views().map(|it| it.standing().state);
+        matches!(state, Some(StoreRole::Writing | StoreRole::Following))
+    }
+
+    pub(super) fn is_whole(&self, view: &str) -> bool {
+        let coverage = self.views().and_then(|it| it.coverage(view));
+        self.is_settled && self.is_up() && coverage == Some(Coverage::Whole)
+    }
+
+    /// Stops filling the views that `next` changes or lacks.
+    pub(super) async fn withdraw(&mut self, next: ProjectionRegistry) {
+        if let Some(views) = self.views().filter(|_| self.change.is_none()).cloned() {
+            self.begin(None, async move {
+                views.withdraw(&next).await;
+                Ok(None)
+            });
+            let _cannot_fail = self.finish().await;
+        }
+    }
+
+    /// Serves these views. Call it again until it does: the store may be slow, or fail.
+    pub(super) async fn serve(&mut self, next: ProjectionRegistry) -> Result<(), StartError> {
+        self.finish().await?;
+        let is_same = (self.served.iter().map(Arc::as_ptr)).eq(next.iter().map(Arc::as_ptr));
+        if self.change.is_none() && !(self.is_settled && is_same) {
+            let (deps, name) = (Arc::clone(&self.deps), self.name.clone());
+            self.begin(
+                Some(next.clone()),
+                change(deps, name, self.views().cloned(), next),
+            );
+            self.finish().await?;
+        }
+        self.mark().await;
+        Ok(())
+    }
+
+    fn begin(
+        &mut self,
+        next: Option<ProjectionRegistry>,
+        work: impl Future<Output = Changed> + Send + 'static,
+    ) {
+        let is_required = match self.marker {
+            // Opening makes no connection, so only a wrong definition fails it.
+            Some(_) => self.projections.is_none(),
+            None => self.name == DEFAULT_STORE,
+        };
+        self.is_settled = false;
+        self.change = Some(Change {
+            task: Tasks::current().spawn("view-store", Box::pin(work)),
+            next,
+            deadline: (!is_required).then(|| Instant::now() + CHANGE_TIMEOUT),
+        });
+    }
+
+    /// Waits for the change until its deadline. Only one without a deadline returns its error.
+    async fn finish(&mut self) -> Result<(), StartError> {
+        let Some(change) = &mut self.change else {
+            return Ok(());
+        };
+        let joined = match change.deadline {
+            Some(deadline) => timeout_at(deadline, &mut change.task).await,
+            None => Ok((&mut change.task).await),
+        };
+        let Ok(joined) = joined else {
+            return Ok(());
+        };
+        let (next, is_required) = (change.next.take(), change.deadline.is_none());
+        self.change = None;
+        let changed = joined.unwrap_or_else(|error| Err(StartError::Actor(error.to_string())));
+        self.failure = changed.as_ref().err().map(ToString::to_string);
+        match changed {
+            Ok(opened) => self.adopt(opened, next),
+            Err(error) if is_required => return Err(error),
+            Err(error) if self.log.is_news("failed") => {
+                tracing::error!(store = self.name, %error, "a store of views fails; trying again");
+            }
+            Err(_) => {}
+        }
+        if self.projections.is_none() {
+            phalanx_projection::show_store(&self.name, StoreRole::Away);
+        }
+        Ok(())
+    }
+
+    fn adopt(&mut self, opened: Option<Projections>, next: Option<ProjectionRegistry>) {
+        if let Some(projections) = opened {
+            let feed = Arc::clone(&self.deps.projections.feed);
+            let task = catch_up::begin(projections.views().clone(), self.deps.router.clone(), feed);
+            self.catch_up = Some(Tasks::current().spawn("view-catch-up", task));
+            self.projections = Some(projections);
+        }
+        if let Some(next) = next {
+            (self.served, self.is_settled) = (next, true);
+        }
+    }
+
+    /// Notes that the database has rows, so that a purge knows of them under any later settings.
+    async fn mark(&mut self) {
+        let is_due = !self.is_marked && !self.served.is_empty() && self.is_up();
+        let Some(marker) = self.marker.as_ref().filter(|_| is_due) else {
+            return;
+        };
+        let path = self.deps.config.settings.node.data_dir.join(marker);
+        let url = StoreAddress::shown(self.deps.config.url(&self.name)) + "\n";
+        let written = blocking::run(move || replace_synced(&path, url.as_bytes())).await;
+        self.is_marked = written.is_ok();
+    }
+
+    /// Ends the background task. The views still answer.
+    pub(super) fn close(&self) {
+        self.catch_up.iter().for_each(JoinHandle::abort);
+    }
+
+    pub(super) async fn stop(mut self) {
+        let _stopping = self.finish().await;
+        self.mark().await;
+        self.close();
+        if let Some(change) = &self.change {
+            change.task.abort();
+        }
+        if let Some(projections) = self.projections.take() {
+            projections.stop().await;
+        }
+    }
+}
+
+/// Gives an open store these views, or opens it with them.
+async fn change(
+    deps: Arc<ReadSideDeps>,
+    store: String,
+    open: Option<Views>,
+    next: ProjectionRegistry,
+) -> Changed {
+    let missing_shards = Arc::clone(&deps.missing_shards);
+    let options = deps.config.options(&store, &deps.journal, missing_shards)?;
+    if let Some(views) = open {
+        let path = options.path.display().to_string();
+        let redefined = Box::pin(views.redefine(&next)).await;
+        redefined.map_err(|source| StartError::Open { path, source })?;
+        return Ok(None);
+    }
+    let url = deps.config.url(&store);
+    for warning in StoreAddress::warnings(url) {
+        match store.as_str() {
+            DEFAULT_STORE => tracing::warn!("projections.store: {warning}"),
+            store => tracing::warn!("stores.{store}.url: {warning}"),
+        }
+    }
+    let node = NodeOptions {
+        password_file: StoreAddress::password_file(url),
+        store,
+        ..deps.node.clone()
+    };
+    let opened = Projections::start_on(node, &next, options, deps.projections.clone());
+    Ok(Some(opened.await?))
+}

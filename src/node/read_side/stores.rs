@@ -1,0 +1,125 @@
+//! The stores that a node keeps, and which views each of them has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
+use phalanx_projection::{
+    StartError, StoreDirectory, StoreReport, ViewLocation, ViewReport, ViewRoute,
+};
+
+use super::ReadSideDeps;
+use super::placement::Placement;
+use super::store::Store;
+
+#[derive(Debug)]
+pub(super) struct Stores {
+    deps: Arc<ReadSideDeps>,
+    /// All views, whichever member keeps them.
+    pub(super) registry: ProjectionRegistry,
+    placement: Placement,
+    /// A store that has lost its last view stays open, so that purges reach its old rows.
+    pub(super) by_name: BTreeMap<String, Store>,
+}
+
+impl Stores {
+    pub(super) fn new(deps: Arc<ReadSideDeps>) -> Self {
+        Self {
+            registry: ProjectionRegistry::default(),
+            placement: Placement::load(&deps.config.settings.node.data_dir),
+            by_name: BTreeMap::new(),
+            deps,
+        }
+    }
+
+    pub(super) async fn withdraw(&mut self, next: &ProjectionRegistry) {
+        let mut changes = Vec::new();
+        for (name, store) in &mut self.by_name {
+            changes.push(store.withdraw(views_in(name, next, &self.placement)));
+        }
+        join_all(changes).await;
+    }
+
+    /// Gives every store its views, and ends the moves that these reports show to be complete. The directory is
+    /// valid after an error too.
+    pub(super) async fn reconcile(
+        &mut self,
+        members: Option<&[StoreReport]>,
+    ) -> (StoreDirectory, Result<(), StartError>) {
+        self.add_stores();
+        let mut changes = Vec::new();
+        for (name, store) in &mut self.by_name {
+            changes.push(store.serve(views_in(name, &self.registry, &self.placement)));
+        }
+        let served = join_all(changes).await.into_iter().collect();
+        // Members must not hear that a view is whole here before this node answers for it.
+        let report = self.report();
+        self.placement
+            .update(&self.registry, &self.deps.config, &report, members)
+            .await;
+        let stores = self.by_name.iter();
+        let open = stores.filter_map(|(name, it)| Some((name.clone(), it.views()?.clone())));
+        let directory = StoreDirectory {
+            stores: open.collect(),
+            routes: self
+                .registry
+                .iter()
+                .map(|it| (it.name, self.route(it)))
+                .collect(),
+            report,
+        };
+        (directory, served)
+    }
+
+    /// A database is opened even without a view, since it may hold the rows of former ones.
+    fn add_stores(&mut self) {
+        let config = &self.deps.config;
+        let of_views = self
+            .registry
+            .iter()
+            .flat_map(|it| self.placement.stores(it));
+        let wanted: BTreeSet<&str> = of_views.chain(config.databases()).collect();
+        self.by_name
+            .retain(|name, it| wanted.contains(name.as_str()) || !it.is_closed());
+        for name in wanted.into_iter().filter(|name| config.keeps(name)) {
+            let new = || Store::new(name, Arc::clone(&self.deps));
+            self.by_name.entry(name.to_owned()).or_insert_with(new);
+        }
+    }
+
+    fn report(&self) -> StoreReport {
+        let views = self.registry.iter().map(|view| {
+            let report = ViewReport {
+                store: view.store().to_owned(),
+                is_whole: self
+                    .by_name
+                    .get(view.store())
+                    .map(|it| it.is_whole(view.name)),
+            };
+            (view.name.to_owned(), report)
+        });
+        StoreReport {
+            views: views.collect(),
+            databases: self
+                .by_name
+                .values()
+                .filter_map(|it| it.marker.clone())
+                .collect(),
+        }
+    }
+
+    fn route(&self, view: &ProjectionDefinition) -> ViewRoute {
+        let home = self.placement.home(view);
+        let store = self.by_name.get(home);
+        ViewRoute {
+            store: home.to_owned(),
+            moving_to: self.placement.is_moving(view).then(|| view.store()),
+            location: store.map_or(ViewLocation::Elsewhere, |it| it.location(view.name)),
+        }
+    }
+}
+
+fn views_in(store: &str, all: &ProjectionRegistry, placement: &Placement) -> ProjectionRegistry {
+    all.filtered(|view| placement.stores(view).contains(&store))
+}
