@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::extract::ConnectInfo;
 use axum::extract::DefaultBodyLimit;
 use axum::middleware::from_fn_with_state;
 use http::header::ALLOW;
@@ -21,6 +22,7 @@ use tower_service::Service as _;
 
 use self::gate::Gate;
 use crate::api::app::App;
+use crate::request::connection_state::ConnectionState;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::Permission;
@@ -114,7 +116,11 @@ impl Mounts {
 }
 
 impl Mount {
-    pub(super) async fn answer(&self, request: Request<Body>) -> Response<Body> {
+    pub(super) async fn answer(&self, mut request: Request<Body>) -> Response<Body> {
+        let connection = request.extensions().get::<Arc<ConnectionState>>();
+        if let Some(&peer) = connection.and_then(|it| it.peer.get()) {
+            request.extensions_mut().insert(ConnectInfo(peer));
+        }
         let is_options = request.method() == Method::OPTIONS;
         let Ok(mut response) = self.router.clone().call(request).await;
         if is_options {

@@ -1,7 +1,10 @@
 //! Own routes get the node's errors, limits, CORS, traces and metrics.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use harness::http::{Connection, Request};
+use phalanx::axum::extract::ConnectInfo;
 use phalanx::axum::routing::any;
 
 use super::*;
@@ -29,6 +32,17 @@ fn every_member_sends_commands_and_answers_with_the_nodes_problems() {
         let problem = assert_problem(&own, stock.status, &code);
         assert_eq!(problem["instance"], "/bank/accounts/a-1");
     }
+}
+
+#[test]
+fn a_handler_gets_the_address_of_its_client() {
+    let peer = |_: Client| -> Router {
+        let handler =
+            |ConnectInfo(peer): ConnectInfo<SocketAddr>| async move { peer.ip().to_string() };
+        Router::new().route("/peer", any(handler))
+    };
+    let node = TestNode::start(program().routes("/own", peer));
+    assert_eq!(node.get("/own/peer").send().body, "127.0.0.1");
 }
 
 #[test]
