@@ -4,6 +4,7 @@
 //! It speaks `http` and `https`, follows no redirect and takes no proxy from the environment. Only the
 //! TCP connection has a timeout here; callers put a deadline on the whole request, the TLS handshake included.
 
+mod ca_file;
 mod connector;
 mod trust;
 
@@ -17,8 +18,10 @@ use hyper::body::Body;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::{self, ClientConfig};
 
+use self::ca_file::CaFile;
 use self::connector::Connector;
 pub use self::connector::Proxy;
 
@@ -74,8 +77,8 @@ where
 
 /// The TLS configuration of [`build`], without ALPN, for clients of other protocols.
 pub fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, HttpClientError> {
-    let trust = match ca_file {
-        Some(file) => Arc::new(trust::of_file(file)?),
+    let trust: Arc<dyn ServerCertVerifier> = match ca_file {
+        Some(file) => Arc::new(CaFile::open(file)?),
         None => trust::of_system(),
     };
     let provider = Arc::new(rustls::crypto::ring::default_provider());

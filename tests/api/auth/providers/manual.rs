@@ -212,6 +212,25 @@ fn kubernetes_gets_a_token_that_can_be_rotated() {
     assert!(!secured.node.log().contains("pod-token"));
 }
 
+#[test]
+fn a_replaced_ca_file_is_used_without_a_restart() {
+    let (signer, directory) = (Signer::new("first"), temp_dir());
+    let (site, other) = (Site::start("https"), Site::start("https"));
+    let file = directory.path().join("ca.crt");
+    fs::copy(&other.ca, &file).unwrap();
+    let (url, keys) = (site.url("realm"), site.url("keys"));
+    site.serve(&keys, &signer.key_set());
+    let settings = format!("jwks_url = {keys:?}\nca_file = {file:?}");
+    let secured = trusting(&[issuer(&url, &settings)]);
+    wait_for_log(&secured, "is not trusted");
+
+    fs::copy(&site.ca, &file).unwrap();
+    let jwt = signer.sign(&json!({"iss": url, "aud": "phalanx", "sub": "ada"}));
+    wait::until("the keys are fetched", SOON, || {
+        (whoami(&secured, &jwt).status == 200).then_some(())
+    });
+}
+
 fn tinyproxy_config(address: SocketAddr, connect_port: u16) -> String {
     let port = address.port();
     format!(
