@@ -8,6 +8,7 @@
 mod blocked_lane;
 mod cold_log;
 mod failover;
+mod lease;
 mod origin;
 mod pauses;
 mod read_models;

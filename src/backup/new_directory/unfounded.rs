@@ -14,13 +14,14 @@ use phalanx_journal::Journal;
 use super::{DirectoryError, FORMAT, LOCK, io_error};
 
 /// What a node writes before it has a log, without the endings of spares, drafts and SQLite's logs.
-const OWN_FILES: [&str; 13] = [
+const OWN_FILES: [&str; 14] = [
     "ballast",
     "builds",
     "db",
     "fingerprint",
     FORMAT,
     "issuer-keys",
+    "lease",
     "mark",
     "members",
     "peers",

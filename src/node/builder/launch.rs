@@ -38,7 +38,7 @@ use super::application::RunningApplication;
 use crate::client::Client;
 use crate::node::access::Access;
 use crate::node::care::scrub::Scrubber;
-use crate::node::care::{ballast, reclaim, restart};
+use crate::node::care::{ballast, lease, reclaim, restart};
 use crate::node::core::{Core, CoreDeps};
 use crate::node::members::other_clusters::{self, Outsiders};
 use crate::node::members::{Members, founding};
@@ -204,6 +204,9 @@ impl<'a> Launch<'a> {
         let is_alone = members::is_alone(settings, &member_cache);
         let shapes = ShapeCheck::begin(settings, types.shapes(), &journal, is_alone)?;
         let timeline = members::timeline(settings, &journal)?;
+        if !is_alone {
+            lease::await_earlier_grants(settings).await;
+        }
         let members = members::connect(settings, &journal, &member_cache, &timeline)?;
         let outsiders = Outsiders::ask(settings, &journal, &member_cache, members.transport());
         let outsiders = outsiders.await?;

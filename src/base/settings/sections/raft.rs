@@ -24,7 +24,7 @@ pub struct RaftSettings {
     pub election_timeout_min_ms: u64,
     /// Maximum of that extra wait, in milliseconds; it must exceed `election_timeout_min_ms`. It is also the
     /// leader's lease: how long it answers fresh reads from memory after hearing from a quorum. Use the same
-    /// value on every member; `docs/operations/cluster.md` explains how to lower it in a running cluster.
+    /// value on every member. The first start after lowering it waits for the difference.
     ///
     /// Default 600, range 20 to 120000. A wider gap to the minimum makes split votes rarer; a narrower one
     /// limits the time without a leader.

@@ -1,0 +1,30 @@
+//! Keeps the lease grants of the previous process when `raft.election_timeout_max_ms` is lowered.
+//!
+//! A restarted group grants no vote for one lease. The file `lease` holds the previous process's lease in
+//! milliseconds, and the start waits for the difference.
+
+use std::time::Duration;
+
+use phalanx_base::settings::Settings;
+use phalanx_base::util::files::replace_synced;
+
+const FILE: &str = "lease";
+
+/// Returns when groups may start with the configured lease.
+pub(crate) async fn await_earlier_grants(settings: &Settings) {
+    let path = settings.node.data_dir.join(FILE);
+    let lease_ms = settings.raft.election_timeout_max_ms;
+    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    let earlier_ms: u64 = text.trim().parse().unwrap_or(0);
+    if earlier_ms == lease_ms {
+        return;
+    }
+    if let Some(wait_ms) = earlier_ms.checked_sub(lease_ms) {
+        tracing::info!(wait_ms, "waiting for the previous, longer lease to end");
+        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+    }
+    // A node must start on a full disk too.
+    if let Err(error) = replace_synced(&path, format!("{lease_ms}\n").as_bytes()) {
+        tracing::warn!(%error, "failed to record the lease; restart once more before you lower it");
+    }
+}
