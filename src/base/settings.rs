@@ -38,7 +38,7 @@ pub use self::sections::actors::ActorSettings;
 pub use self::sections::auth::{AuthSettings, IssuerSettings};
 pub use self::sections::backup::BackupSettings;
 pub use self::sections::calls::CallSettings;
-pub use self::sections::cluster::{ClusterSettings, Peer, ReadMode};
+pub use self::sections::cluster::{ClusterSettings, ExtraClusterSettings, Peer, ReadMode};
 pub use self::sections::effects::EffectSettings;
 pub use self::sections::erasure::ErasureSettings;
 pub use self::sections::http::{ExtraHttpSettings, HttpSettings, HttpTlsSettings};

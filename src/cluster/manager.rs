@@ -15,6 +15,7 @@ mod drain;
 mod leader_balancer;
 mod leader_discovery;
 mod leader_transfer;
+mod leader_zones;
 mod local_node;
 mod membership_change;
 mod membership_sync;
@@ -47,6 +48,7 @@ pub use self::drain::UndrainError;
 use self::leader_balancer::LeaderBalancer;
 use self::leader_discovery::LeaderDiscovery;
 use self::leader_transfer::{LeaderTransfer, Need, as_asked};
+use self::leader_zones::LeaderZones;
 use self::local_node::LocalNode;
 pub use self::membership_change::ChangeError;
 use phalanx_base::settings::values::roles::Role;
@@ -382,7 +384,22 @@ impl ClusterManager {
 
     /// Looks every `interval` whether this node leads too many shards, until it is dropped.
     pub async fn balance(self: Arc<Self>, interval: Duration) {
-        self.balancer.balance(interval).await;
+        self.balancer.balance(interval, None).await;
+    }
+
+    /// As [`Self::balance`], with `cluster.leader_zones`. With an interval of zero, it only tells others the zones.
+    #[doc(hidden)]
+    pub async fn balance_in_zones(
+        self: Arc<Self>,
+        interval: Duration,
+        router: Router,
+        zones: Vec<String>,
+    ) {
+        let zones = LeaderZones::serve(&router, zones);
+        if interval.is_zero() {
+            std::future::pending::<()>().await;
+        }
+        self.balancer.balance(interval, Some(&zones)).await;
     }
 
     /// Looks every `interval` whether this node has space, until it is dropped.

@@ -212,7 +212,7 @@ impl Core {
         }
         if routing.router.has_peers() {
             background.push(tasks.spawn("format-gate", format_gate));
-            background.extend(keep_house(settings, &routing));
+            background.extend(keep_house(settings, extra, &routing));
             let repair = Repair::new(
                 deps.journal.clone(),
                 starter,
@@ -292,7 +292,11 @@ impl Core {
 }
 
 /// What a member does for the others, until the tasks are aborted.
-fn keep_house(settings: &Settings, routing: &Routing) -> Vec<JoinHandle<()>> {
+fn keep_house(
+    settings: &Settings,
+    extra: &ExtraSettings,
+    routing: &Routing,
+) -> Vec<JoinHandle<()>> {
     let manager = || Arc::clone(&routing.manager);
     let follow = manager().sync_membership(routing.router.clone(), MEMBERSHIP_SYNC_INTERVAL);
     let lease = Duration::from_millis(settings.raft.election_timeout_max_ms);
@@ -301,7 +305,12 @@ fn keep_house(settings: &Settings, routing: &Routing) -> Vec<JoinHandle<()>> {
     let patience = lease * 2;
     let key_lifetime = Duration::from_secs(settings.journal.idempotency_retention_s);
     let tasks = Tasks::current();
-    let mut handles = vec![
+    let balance = manager().balance_in_zones(
+        Duration::from_millis(settings.cluster.balance_interval_ms),
+        routing.router.clone(),
+        extra.cluster.leader_zones.clone(),
+    );
+    vec![
         // Both write the members down: as two tasks, they could keep two threads waiting for the disk.
         tasks.spawn(
             "membership",
@@ -312,12 +321,8 @@ fn keep_house(settings: &Settings, routing: &Routing) -> Vec<JoinHandle<()>> {
             manager().monitor_disk_space(DISK_CHECK_INTERVAL),
         ),
         tasks.spawn("standby", manager().stand_by(patience)),
-    ];
-    let balance_interval = Duration::from_millis(settings.cluster.balance_interval_ms);
-    if !balance_interval.is_zero() {
-        handles.push(tasks.spawn("leader-balancer", manager().balance(balance_interval)));
-    }
-    handles
+        tasks.spawn("leader-balancer", balance),
+    ]
 }
 
 fn query_limits(settings: &Settings) -> QueryLimits {

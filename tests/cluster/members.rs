@@ -13,6 +13,7 @@ mod leave;
 mod mischief;
 mod mistakes;
 mod space;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -8,8 +8,8 @@ use figment::value::{Dict, Value};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AppSettings, CallSettings, ErasureSettings, ExtraHttpSettings, ExtraProjectionSettings,
-    InboxSettings, ModuleSettings, Settings, StoreSettings,
+    AppSettings, CallSettings, ErasureSettings, ExtraClusterSettings, ExtraHttpSettings,
+    ExtraProjectionSettings, InboxSettings, ModuleSettings, Settings, StoreSettings,
 };
 
 /// The settings that [`Settings`] has no field for.
@@ -26,6 +26,8 @@ pub struct ExtraSettings {
     /// `[app]`: the application's own settings. They are not serialized, since any may be a secret.
     #[serde(skip)]
     pub app: AppSettings,
+    /// Further keys of `[cluster]`.
+    pub cluster: ExtraClusterSettings,
     /// Further keys of `[http]`.
     pub http: ExtraHttpSettings,
     /// Further keys of `[projections]`.

@@ -184,6 +184,9 @@ pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
             }
         }
     }
+    for zone in &extra.cluster.leader_zones {
+        zone_name("cluster.leader_zones", zone, &mut found);
+    }
     for (name, inbox) in &extra.inboxes {
         if inbox.secret_files.is_empty() {
             let key = format!("inboxes.{name}.secret_files");
@@ -240,15 +243,17 @@ fn texts(settings: &Settings, found: &mut Vec<Violation>) {
             format!("`projections.store` cannot be used: {reason}"),
         ));
     }
-    let zone = &settings.node.zone;
+    zone_name("node.zone", &settings.node.zone, found);
+    level::check(&settings.log.level, found);
+}
+
+fn zone_name(key: &str, zone: &str, found: &mut Vec<Violation>) {
     if !is_name(zone, |letter| {
         letter.is_ascii_alphanumeric() || "._-".contains(letter)
     }) {
-        let rule =
-            format!("`node.zone` = {zone:?} must be 1 to 64 characters of A-Z a-z 0-9 . _ -");
-        found.push(Violation::new(&["node.zone"], rule));
+        let rule = format!("`{key}` = {zone:?} must be 1 to 64 characters of A-Z a-z 0-9 . _ -");
+        found.push(Violation::new(&[key], rule));
     }
-    level::check(&settings.log.level, found);
 }
 
 /// Each role once, at least one, and nobody founds a cluster who may hold nothing of it.

@@ -54,6 +54,7 @@ impl Schema {
             .insert(ANY_NAME.to_owned(), SinkSettings::example());
         let extra = ExtraSettings::default();
         let mut extra_example = extra.clone();
+        extra_example.cluster.leader_zones.push(String::new());
         let secret_files = vec!["x".into()];
         let inbox = InboxSettings { secret_files };
         extra_example.inboxes.insert(ANY_NAME.to_owned(), inbox);

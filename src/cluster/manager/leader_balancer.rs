@@ -2,8 +2,8 @@
 //!
 //! Each node moves only its own leaderships. It ignores a difference of one, and skips nodes that
 //! have just come back, are slow, or recently failed a transfer. The shard it has led longest goes
-//! first, so that a leader moved by an operator stays. Invariant: every transfer narrows the load
-//! difference between two nodes, so balancing terminates.
+//! first, so that a leader moved by an operator stays. Invariant: every transfer goes to a better
+//! zone or narrows the load difference between two nodes of equal zones, so balancing terminates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use phalanx_net::NodeId;
 use phalanx_net::status::MoveError;
 
 use super::leader_transfer::{LeaderTransfer, Need, as_asked};
+use super::leader_zones::{LeaderZones, Ranks};
 use super::local_node::LocalNode;
 
 /// A node with this many more leaders than another one gives it some.
@@ -50,7 +51,7 @@ impl Backoffs {
 }
 
 /// The next leader to move away from `me`, and where to: the first shard that can go, to its voter
-/// among `candidates` that leads least. `led` says how many each node leads,
+/// among `candidates` that leads least in the best zone. `led` says how many each node leads,
 /// `mine` which shards this node leads, with their voters.
 #[must_use]
 fn next_move(
@@ -58,14 +59,16 @@ fn next_move(
     led: &BTreeMap<NodeId, usize>,
     mine: &[(ShardId, Vec<NodeId>)],
     candidates: &BTreeSet<NodeId>,
+    rank: impl Fn(NodeId) -> usize,
 ) -> Option<(ShardId, NodeId)> {
     let count = |node: &NodeId| led.get(node).copied().unwrap_or_default();
     mine.iter().find_map(|(shard, voters)| {
         let others = voters
             .iter()
             .filter(|to| **to != me && candidates.contains(to));
-        let to = others.min_by_key(|to| (count(to), **to))?;
-        (mine.len() >= count(to) + IMBALANCE).then_some((*shard, *to))
+        let to = others.min_by_key(|to| (rank(**to), count(to), **to))?;
+        let evens_out = rank(*to) == rank(me) && mine.len() >= count(to) + IMBALANCE;
+        (rank(*to) < rank(me) || evens_out).then_some((*shard, *to))
     })
 }
 
@@ -84,7 +87,7 @@ impl LeaderBalancer {
     }
 
     /// See [`super::ClusterManager::balance`].
-    pub(super) async fn balance(&self, interval: Duration) {
+    pub(super) async fn balance(&self, interval: Duration, zones: Option<&LeaderZones>) {
         let mut rounds = tokio::time::interval(interval);
         // Whoever was connected a round ago as well is back for good.
         let mut settled = BTreeSet::new();
@@ -100,8 +103,15 @@ impl LeaderBalancer {
                 .collect();
             let candidates: BTreeSet<NodeId> = connected.intersection(&settled).copied().collect();
             settled = connected;
-            if !self.node.is_draining() {
-                self.move_some(candidates, &mut backoffs).await;
+            if self.node.is_draining() {
+                continue;
+            }
+            let ranks = match zones {
+                Some(zones) => zones.ranks(&self.node).await,
+                None => Some(Ranks::default()),
+            };
+            if let Some(ranks) = ranks {
+                self.move_some(candidates, &ranks, &mut backoffs).await;
             }
         }
     }
@@ -109,11 +119,13 @@ impl LeaderBalancer {
     pub(super) async fn move_some(
         &self,
         mut candidates: BTreeSet<NodeId>,
+        ranks: &Ranks,
         backoffs: &mut Backoffs,
     ) {
         let me = self.node.membership.me;
         backoffs.pass_over(&mut candidates);
-        for _ in 0..self.transfers.moves_at_once() {
+        let mut attempts = 0;
+        while attempts < self.transfers.moves_at_once() {
             let members = self.node.membership.roster.members().into_iter();
             let led: BTreeMap<NodeId, usize> = members
                 .map(|(node, _)| node)
@@ -126,7 +138,8 @@ impl LeaderBalancer {
                 .into_iter()
                 .map(|shard| (shard, self.node.leaders.voters(shard).to_vec()))
                 .collect();
-            let Some((shard, to)) = next_move(me, &led, &mine, &candidates) else {
+            let Some((shard, to)) = next_move(me, &led, &mine, &candidates, |id| ranks.of(id))
+            else {
                 return;
             };
             if self.transfers.slow_followers().await.contains(&to) {
@@ -135,6 +148,11 @@ impl LeaderBalancer {
             }
             // The cached leaders of shards without a replica here may be seconds old.
             let target = self.node.ask_view(to, Bytes::new()).await;
+            if target.as_ref().is_some_and(|view| view.draining) {
+                candidates.remove(&to);
+                continue;
+            }
+            attempts += 1;
             if target.is_some_and(|view| self.node.hear_leaderships(&view)) {
                 continue;
             }
@@ -188,7 +206,7 @@ mod tests {
             .map(|(shard, _)| (shard, all.clone()))
             .collect();
         let candidates = all.iter().copied().filter(|node| *node != me).collect();
-        next_move(me, &counts(leaders, nodes), &mine, &candidates)
+        next_move(me, &counts(leaders, nodes), &mine, &candidates, |_| 0)
     }
 
     proptest! {
@@ -216,7 +234,7 @@ mod tests {
         let mine = [(0, vec![1, 2]), (1, vec![1, 3])];
         let led = BTreeMap::from([(1, 2), (2, 1), (3, 0)]);
         let next = |candidates: &[NodeId]| {
-            next_move(1, &led, &mine, &candidates.iter().copied().collect())
+            next_move(1, &led, &mine, &candidates.iter().copied().collect(), |_| 0)
         };
         assert_eq!(next(&[2, 3]), Some((1, 3)));
         assert_eq!(next(&[2]), None);

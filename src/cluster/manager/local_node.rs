@@ -219,6 +219,21 @@ impl LocalNode {
         }
     }
 
+    /// The zones of the members that have announced one.
+    pub(super) fn zones(&self) -> BTreeMap<NodeId, String> {
+        let heard = self.membership.roster.heard();
+        let announced = |id| {
+            let zone = &heard.as_ref()?.members.nodes.get(&id)?.zone;
+            (!zone.is_empty()).then(|| (id, zone.clone()))
+        };
+        let own = (self.me(), self.membership.zone.clone());
+        self.member_ids()
+            .into_iter()
+            .filter_map(announced)
+            .chain([own])
+            .collect()
+    }
+
     pub(super) fn roles_of(&self, node: NodeId) -> BTreeSet<Role> {
         if node == self.membership.me {
             return self.membership.roles.clone();

@@ -308,15 +308,15 @@ impl Survey {
 }
 
 /// The number that comes most often; the largest of those that come as often.
-fn most_common(numbers: impl Iterator<Item = usize>) -> Option<usize> {
+pub(super) fn most_common<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     let mut counts = BTreeMap::new();
-    for number in numbers {
-        *counts.entry(number).or_insert(0) += 1;
+    for value in values {
+        *counts.entry(value).or_insert(0) += 1;
     }
     let most = counts
         .into_iter()
-        .max_by_key(|(number, count)| (*count, *number));
-    most.map(|(number, _)| number)
+        .max_by_key(|(value, count)| (*count, *value));
+    most.map(|(value, _)| value)
 }
 
 /// A shard as its leader sees it.

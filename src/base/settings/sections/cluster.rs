@@ -100,6 +100,17 @@ impl Default for ClusterSettings {
     }
 }
 
+/// Further keys of `[cluster]`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ExtraClusterSettings {
+    /// The values of `node.zone` in which leaders should be, the best first. The value of most members applies.
+    ///
+    /// Default none: all zones are equal.
+    pub leader_zones: Vec<String>,
+}
+
 /// Another member of the cluster; both keys must be given.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,6 +1,7 @@
 //! Leaders that go to a chosen voter, and copies that go from their leader.
 
 use super::*;
+use crate::manager::leader_zones::Ranks;
 
 #[tokio::test]
 async fn a_shard_goes_where_it_is_sent() {
@@ -168,7 +169,7 @@ async fn a_follower_that_lacks_little_for_long_is_the_last_to_get_a_shard() {
     balanced
         .manager
         .balancer
-        .move_some([2, 3].into(), &mut Backoffs::default())
+        .move_some([2, 3].into(), &Ranks::default(), &mut Backoffs::default())
         .await;
     assert_eq!(*balanced.groups.handed.lock(), [(0, 3), (1, 3)]);
     for (away, heir) in [(vec![], 3), (vec![3], 2)] {
@@ -189,7 +190,7 @@ async fn a_shard_that_was_just_moved_here_stays_when_leaders_are_spread() {
     house
         .manager
         .balancer
-        .move_some([2, 3].into(), &mut Backoffs::default())
+        .move_some([2, 3].into(), &Ranks::default(), &mut Backoffs::default())
         .await;
     assert_eq!(*house.groups.handed.lock(), [(1, 2), (2, 3)]);
 }
@@ -203,7 +204,7 @@ async fn a_node_that_could_not_be_elected_gets_no_shard() {
     house
         .manager
         .balancer
-        .move_some([2, 3].into(), &mut Backoffs::default())
+        .move_some([2, 3].into(), &Ranks::default(), &mut Backoffs::default())
         .await;
     house.manager.drain_this().await;
     let handed = house.groups.handed.lock().clone();
@@ -224,7 +225,7 @@ async fn a_node_that_is_never_elected_is_tried_less_and_less() {
         house
             .manager
             .balancer
-            .move_some([2].into(), &mut backoffs)
+            .move_some([2].into(), &Ranks::default(), &mut backoffs)
             .await;
         tried.extend(house.groups.handed.lock().pop().map(|_| round));
     }
