@@ -24,6 +24,10 @@ data:
     [transport.tls]
     ca_file = "/etc/phalanx/secrets/ca.crt"
 
+    [modules]
+    # The default is one for each core of the machine, and each may use modules.heap_bytes for every module.
+    engines = 2
+
     # [backup]
     # url = "s3://company-backups/phalanx"
     # credentials_file = "/etc/phalanx/secrets/s3-keys"
@@ -41,6 +45,9 @@ data:
   # phalanx-2.id: "102"
   # phalanx-3.id: "103"
 
+  # Kubernetes tells a pod its zone since 1.35. Before that, name the zone of each pod's volume:
+  # phalanx-1.zone: eu-central-1a
+
   # Runs a command of phalanx with this pod's settings.
   run: |
     set -e
@@ -53,6 +60,10 @@ data:
       export PHALANX__CLUSTER__BOOTSTRAP=false
       [ "$(cat /etc/phalanx/settings/founder)" != "$POD_NAME" ] || PHALANX__CLUSTER__BOOTSTRAP=true
     fi
+    if [ -e "/etc/phalanx/settings/$POD_NAME.zone" ]; then
+      POD_ZONE=$(cat "/etc/phalanx/settings/$POD_NAME.zone")
+    fi
+    export PHALANX__NODE__ZONE="${POD_ZONE:-default}"
     export PHALANX__NODE__ID="$id"
     export PHALANX__CLUSTER__ADVERTISE="$POD_NAME.phalanx-members:7080"
     export PHALANX__TRANSPORT__TLS__CERTIFICATE_FILE="/etc/phalanx/secrets/node-$id.crt"
@@ -131,6 +142,13 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
+        # DoNotSchedule is stricter, but leaves the pods pending where machines have no zone.
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: phalanx
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
@@ -148,6 +166,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            - name: POD_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             # For `kubectl exec phalanx-1 -- phalanx ...`.
             - name: PHALANX_CA
               value: /etc/phalanx/secrets/ca.crt

@@ -187,7 +187,7 @@ class Kubernetes(Deployment):
                 source = directory(self.sandbox.work / f"{mount['name']}-{pod}", f"0:{self.group}", 0o2775)
                 (source / "lost+found").mkdir()
             mounts[mount["mountPath"]] = source, mount.get("readOnly", False)
-        fields = {"metadata.name": pod}
+        fields = {"metadata.name": pod, "metadata.labels['topology.kubernetes.io/zone']": f"zone-of-{pod}"}
         environment = {
             each["name"]: each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
             for each in self.spec["env"]
@@ -206,6 +206,8 @@ class Kubernetes(Deployment):
 
     def check(self) -> None:
         super().check()
+        members = json.loads(self.client.send(self.first + "/v1/cluster")[1])["members"]
+        assert members[0]["zone"] == "zone-of-phalanx-1"
         # The steps of docs/deploy.md for a pod that lost its volume.
         lost = self.containers[1]
         self.sandbox.stop(lost)

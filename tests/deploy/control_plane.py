@@ -201,7 +201,7 @@ def project(folder: Path, files: dict[str, bytes], mode: int) -> None:
 
 
 def container(pod: dict, spec: dict, volumes: dict[str, Path]) -> Container:
-    fields = {"metadata.name": pod["hostname"]}
+    fields = {"metadata.name": pod["hostname"], "metadata.labels['topology.kubernetes.io/zone']": ""}
     environment = {
         each["name"]: each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]] for each in spec["env"]
     }
