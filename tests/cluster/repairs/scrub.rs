@@ -13,6 +13,8 @@ fn damage_on_a_follower_is_repaired_as_soon_as_the_others_can_stand_in() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 3, 1);
     cluster.set_up(|setup| setup.set("JOURNAL__SCRUB_INTERVAL_S", 1));
+    // A view that catches up after the restart could read the damage before the scrub does.
+    cluster.set_up(|setup| setup.set("PROJECTIONS__ENABLED", false));
     cluster.start_ready();
     store_old_events(&mut cluster.anywhere());
     cluster.nodes[2].take().expect("it runs").stop();
