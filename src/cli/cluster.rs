@@ -16,6 +16,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use phalanx_base::settings::NodeSettings;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_cluster::membership::advice::ClusterStatus;
 use phalanx_net::NodeId;
@@ -118,11 +119,35 @@ fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_js
     }
     let ClusterStatus { view, advice } = serde_json::from_slice(cluster)?;
     let Shards { shards } = serde_json::from_slice(shards)?;
-    let mut text = format!("{}\n{}", members(&view), shard_table(&shards, view.node));
+    let zones = zones(&serde_json::from_slice(cluster)?);
+    let mut text = format!(
+        "{}{zones}\n{}",
+        members(&view),
+        shard_table(&shards, view.node)
+    );
     for advice in &advice {
         writeln!(text, "\nadvice: {}", output::printable(advice)).ok();
     }
     Ok(text)
+}
+
+/// A line for each member that has set its zone.
+fn zones(cluster: &Value) -> String {
+    let unset = NodeSettings::default().zone;
+    let line = |member: &Value| {
+        let zone = member["zone"].as_str().filter(|zone| *zone != unset)?;
+        Some(format!(
+            "node {} is in zone {}\n",
+            member["id"],
+            output::printable(zone)
+        ))
+    };
+    cluster["members"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(line)
+        .collect()
 }
 
 fn members(cluster: &ClusterView) -> String {

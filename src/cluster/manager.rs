@@ -26,7 +26,7 @@ mod relay;
 mod status;
 mod step_down;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -470,6 +470,12 @@ impl ClusterManager {
     /// The shards as this node sees them; how far the copies are comes from each shard's leader.
     pub async fn shards(&self) -> Vec<ShardView> {
         self.status.shards().await
+    }
+
+    /// The zones of the members that have announced one.
+    #[doc(hidden)]
+    pub fn zones(&self) -> BTreeMap<NodeId, String> {
+        self.node.zones()
     }
 
     /// One line for each zone that holds a quorum; none while no member sets its zone.

@@ -1,6 +1,6 @@
 //! Builds the status of the members, shards and replicas as this node sees them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use phalanx_base::settings::NodeSettings;
@@ -139,9 +139,7 @@ impl StatusReporter {
 
     /// See [`super::ClusterManager::zone_advice`].
     pub(super) async fn zone_advice(&self) -> Vec<String> {
-        let members = self.rebalancer.survey(&[]).members.into_iter();
-        let announced = members.filter(|it| !it.zone.is_empty());
-        let zones: BTreeMap<NodeId, String> = announced.map(|it| (it.id, it.zone)).collect();
+        let zones = self.node.zones();
         let unset = NodeSettings::default().zone;
         if zones.values().all(|zone| *zone == unset) {
             return Vec::new();

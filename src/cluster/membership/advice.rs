@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_net::NodeId;
 use phalanx_net::status::{ClusterView, MemberRole, MemberState, MemberView};
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 /// `GET /v1/cluster`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Cluster")]
+#[schemars(rename = "Cluster", transform = describe_zone)]
 pub struct ClusterStatus {
     #[serde(flatten)]
     pub view: ClusterView,
@@ -23,6 +24,22 @@ impl ClusterStatus {
     pub fn new(view: ClusterView, replication_factor: usize) -> Self {
         let advice = Vec::from_iter(too_few_shards(&view, replication_factor));
         Self { view, advice }
+    }
+
+    /// The answer, with each member's `zone`. The released [`MemberView`] cannot gain that field.
+    pub fn with_zones(&self, zones: &BTreeMap<NodeId, String>) -> Value {
+        let mut answer = json!(self);
+        for (at, member) in self.view.members.iter().enumerate() {
+            answer["members"][at]["zone"] = json!(zones.get(&member.id));
+        }
+        answer
+    }
+}
+
+fn describe_zone(schema: &mut Schema) {
+    if let Some(member) = schema.pointer_mut("/properties/members/items/properties") {
+        let description = "Its `node.zone`; unknown until it has announced it.";
+        member["zone"] = json!({"description": description, "type": ["string", "null"]});
     }
 }
 

@@ -26,7 +26,7 @@
  * @typedef {{id: string, type: string, subject: string, time: string, sequence: string, position: string, data: Json,
  *   command?: string, causationid?: string, correlationid?: string, authid?: string, occurredat?: string}} CloudEvent
  *
- * @typedef {{id: number, address: string, state: string, reason: string | null, role: string, leads: number,
+ * @typedef {{id: number, address: string, zone?: string | null, state: string, reason: string | null, role: string, leads: number,
  *   follows: number, disk_full: boolean}} Member
  * @typedef {{name: string, node: number, shards: number, pending_moves: number, members: Member[], advice?: string[]}} Cluster
  * @typedef {{shard: number, voters: number[], learners: number[], leader: number | null, term: number,

@@ -59,7 +59,8 @@ export function topology({ members }, shards) {
       h("div", { class: "actions" }, h("strong", {}, `Node ${member.id}`),
         isUp(member) ? badge(member.role === "serving" ? "good" : "warn", member.role) : badge("bad", member.state),
         member.disk_full && badge("bad", "disk full")),
-      h("small", {}, member.address, isUp(member) && ` · leads ${member.leads}`)),
+      h("small", {}, member.address, (member.zone ?? "default") !== "default" && ` · zone ${member.zone}`,
+        isUp(member) && ` · leads ${member.leads}`)),
     h("div", { class: "shards" }, shards.map((shard) => cell(member, shard, isLed(shard, members)))),
     h("div", {}, members.length > 1 && isUp(member) && drainButton(member))));
   const legend = Object.entries({
