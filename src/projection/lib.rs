@@ -339,6 +339,8 @@ impl Projections {
                 writer_election(shared, server, &options, owner, deps.journal).run(),
             ));
         }
+        // An alert sees a counter's first increase only if the first scrape has it at zero.
+        show_gauges(&views, &node.store);
         let gauges = tasks.spawn("view-gauges", gauges(views.clone(), node.store));
         Ok(Self {
             views,
@@ -547,16 +549,20 @@ async fn gauges(views: Views, store: String) {
             let rate = since as f64 / seconds;
             entry.rate.store(rate.to_bits(), Ordering::Relaxed);
         }
-        for status in views.statuses() {
-            // A view that moves is in two stores, and the new one reports it.
-            let entry = views.0.entries.get(status.name);
-            if entry.is_none_or(|it| it.definition().store() != store) {
-                continue;
-            }
-            control::gauges::show(&status);
-            let is_whole = views.coverage(status.name) == Some(Coverage::Whole);
-            metrics::show_whole(status.name, is_whole);
-        }
-        show_store(&store, views.standing().state);
+        show_gauges(&views, &store);
     }
+}
+
+fn show_gauges(views: &Views, store: &str) {
+    for status in views.statuses() {
+        // A view that moves is in two stores, and the new one reports it.
+        let entry = views.0.entries.get(status.name);
+        if entry.is_none_or(|it| it.definition().store() != store) {
+            continue;
+        }
+        control::gauges::show(&status);
+        let is_whole = views.coverage(status.name) == Some(Coverage::Whole);
+        metrics::show_whole(status.name, is_whole);
+    }
+    show_store(store, views.standing().state);
 }
