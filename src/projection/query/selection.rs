@@ -317,7 +317,7 @@ impl Selection {
     /// The statement that counts the rows of all pages, and the values that it binds before the limit.
     pub(super) fn count_statement(&self, table: &Table, build: BuildId) -> (String, Vec<&Value>) {
         let (matching, bound) = self.matching(table, build);
-        let text = format!("SELECT count(*) FROM (SELECT 1 {matching} LIMIT ?) AS counted");
+        let text = format!("SELECT count(*) FROM (SELECT 1 {matching} LIMIT ? + 0) AS counted");
         (text, bound)
     }
 }

@@ -343,7 +343,7 @@ impl TableSql {
             (column, _) => format!("{} = ?", name(column)),
         };
         values.push(number(scan.limit as u64));
-        let text = format!("{} WHERE {condition} LIMIT ?", self.select_all);
+        let text = format!("{} WHERE {condition} LIMIT ? + 0", self.select_all);
         let has_sums = matches!(connection, Connection::Sqlite(_));
         let rows = connection.rows(text, &values, &self.read_types).await?;
         let mut loaded = Vec::with_capacity(rows.len());

@@ -48,7 +48,8 @@ impl Selection {
             };
             text.push_str(&format!("{comma}{}{order}", name(*column)));
         }
-        text.push_str(" LIMIT ?");
+        // SQLite plans by the value of a bare parameter here, and so compiles the statement at each use.
+        text.push_str(" LIMIT ? + 0");
         (text, bound)
     }
 
