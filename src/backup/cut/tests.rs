@@ -234,7 +234,7 @@ async fn write(settings: &Settings, records: &[Record]) -> Result<(), DirectoryE
     for record in records {
         directory.push(0, record.clone()).await?;
     }
-    Box::pin(directory.finish(0)).await
+    Box::pin(directory.finish(0.into())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
