@@ -30,7 +30,7 @@ pub struct Leftovers {
     /// Erased aggregates that hold a claim, and have no effect left that could release it.
     pub claim_holders: BTreeSet<StreamName>,
     /// The types of which an aggregate has been erased.
-    pub erased_types: BTreeSet<String>,
+    erased_types: BTreeSet<String>,
 }
 
 /// One node's search for [`Leftovers`].

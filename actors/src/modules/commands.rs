@@ -207,10 +207,6 @@ impl Scripted {
 }
 
 impl Decider for Scripted {
-    fn declares_erasure(&self) -> bool {
-        self.manifest().is_erasable
-    }
-
     fn log_refusal(&self, failure: &Failure) {
         if failure.is_of_module() {
             self.0.code.script.log_refusal(&failure.detail);

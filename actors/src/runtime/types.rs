@@ -22,7 +22,7 @@ pub(crate) use self::transactions::{Prepared, is_reordered};
 pub(crate) use self::validation::CommandSchemas;
 pub use self::validation::SchemaError;
 use super::shapes::Shapes;
-use crate::api::aggregate::{Aggregate, Justification};
+use crate::api::aggregate::{Aggregate, Context, Justification};
 use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::{self, UpcasterError};
 use crate::api::names::{ShardId, StreamName};
@@ -236,11 +236,18 @@ impl TypeRegistry {
         }
     }
 
-    /// Whether the type is a module's, and has an `erase` function.
+    /// Whether the type has an `erase` function.
     #[doc(hidden)]
     #[must_use]
-    pub fn declares_erasure(&self, aggregate_type: &str) -> bool {
-        (self.erased(aggregate_type)).is_some_and(|known| known.rules.declares_erasure())
+    pub fn is_erasable(&self, aggregate_type: &str) -> bool {
+        let context = Context {
+            aggregate_id: "any",
+            sequence_number: 0,
+            now: jiff::Timestamp::UNIX_EPOCH,
+            principal: None,
+            occurred_at: None,
+        };
+        (self.erased(aggregate_type)).is_some_and(|known| known.rules.is_erasable(&context))
     }
 
     /// The text of an error of this type's code, as the node's log may have it.

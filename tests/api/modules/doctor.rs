@@ -80,12 +80,8 @@ fn views_that_keep_erased_rows_and_whatever_is_stuck_are_found() {
         site.deploy(name, &fixture(name));
     }
     let found = finds(&site, &["view-keeps-erased-rows"]);
-    assert_eq!(found.len(), 1, "{found:?}");
-    assert_says(&found[0], "`things` keeps the rows of an erased `script`");
-    site.ok(&harness::client::open("gone"));
-    site.run("account/gone", "CloseAccount", json!({}));
-    site.ok(&erase_request("account/gone"));
-    let found = finds(&site, &["view-keeps-erased-rows"]);
+    assert_eq!(found.len(), 2, "{found:?}");
+    assert_says(&found[1], "`things` keeps the rows of an erased `script`");
     assert_says(
         &found[0],
         "`deposits` keeps the rows of an erased `account`",

@@ -47,11 +47,6 @@ pub(crate) trait Decider: Rules {
         self.revision().is_some()
     }
 
-    /// Whether it is known to have an `erase` function. A type in Rust shows that only when it is called.
-    fn declares_erasure(&self) -> bool {
-        false
-    }
-
     /// Adds a result that the node has refused to a module's own log.
     fn log_refusal(&self, _failure: &Failure) {}
 

@@ -69,13 +69,11 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
         findings.extend(found.unwrap_or_else(|_| vec![unchecked(what, "the time was up")]));
     }
     match &search {
-        Ok(Some(_)) => {}
+        Ok(Some(leftovers)) => findings.extend(of_erasures(leftovers)),
         Ok(None) => findings.push(unchecked("the erasures", "the search is not at its end")),
         Err(failure) => findings.push(unchecked("the erasures", failure)),
     }
     let searching = matches!(search, Ok(None));
-    let leftovers = search.ok().flatten().unwrap_or_default();
-    findings.extend(of_erasures(&app, &members, &leftovers));
     if let Some(groups) = differences(&members, |it| Some(it.auth)) {
         let detail = format!("`[auth]` differs between the nodes {groups}");
         findings.push(finding::AUTH_DIFFERS.found(detail));
@@ -126,7 +124,7 @@ fn differences(members: &Members, digest: fn(&MemberReport) -> Option<Digest>) -
     (groups.len() > 1).then(|| groups.join(" and "))
 }
 
-fn of_erasures(app: &App, members: &Members, leftovers: &Leftovers) -> Vec<Finding> {
+fn of_erasures(leftovers: &Leftovers) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(names) = named(&leftovers.refused) {
         let detail = format!("aggregates have refused their erasure, among them {names}");
@@ -135,14 +133,6 @@ fn of_erasures(app: &App, members: &Members, leftovers: &Leftovers) -> Vec<Findi
     if let Some(names) = named(&leftovers.claim_holders) {
         let detail = format!("erased aggregates hold unique values, among them {names}");
         findings.push(finding::CLAIM_OF_ERASED.found(detail));
-    }
-    let types = app.router.current_types();
-    for (view, kind) in members.values().flat_map(|it| &it.ignored_erasures) {
-        if types.declares_erasure(kind) || leftovers.erased_types.contains(kind) {
-            let detail =
-                format!("the view `{view}` keeps the rows of an erased `{kind}` until the purge");
-            findings.push(finding::VIEW_KEEPS_ERASED_ROWS.found(detail));
-        }
     }
     findings
 }

@@ -61,8 +61,6 @@ pub(super) struct MemberReport {
     pub(super) findings: Vec<Finding>,
     pub(super) auth: Digest,
     pub(super) policy: Option<Digest>,
-    /// Views, each with a type whose erasures it does not handle.
-    pub(super) ignored_erasures: Vec<(String, String)>,
 }
 
 pub(super) async fn ask(app: &App, node: NodeId) -> Option<MemberReport> {
@@ -101,11 +99,11 @@ async fn examine(app: &App) -> Option<MemberReport> {
     }
     findings.extend(of_backup(app).await);
     findings.extend(of_views(app).await);
+    findings.extend(of_view_definitions(app));
     Some(MemberReport {
         findings,
         auth: auth_digest(&doctor.settings.auth),
         policy: review.map(|it| it.digest),
-        ignored_erasures: ignored_erasures(app),
     })
 }
 
@@ -202,16 +200,20 @@ async fn of_views(app: &App) -> Vec<Finding> {
     findings
 }
 
-fn ignored_erasures(app: &App) -> Vec<(String, String)> {
-    let (_, _, views) = app.current();
-    let mut ignored = Vec::new();
+fn of_view_definitions(app: &App) -> Vec<Finding> {
+    let (_, types, views) = app.current();
+    let mut findings = Vec::new();
     for view in &views {
-        let kinds = view
-            .aggregate_types()
-            .filter(|kind| view.ignores_erasures_of(kind));
-        ignored.extend(kinds.map(|kind| (view.name.to_owned(), kind.to_owned())));
+        for kind in view.aggregate_types() {
+            if view.ignores_erasures_of(kind) && types.is_erasable(kind) {
+                findings.push(finding::VIEW_KEEPS_ERASED_ROWS.found(format!(
+                    "the view `{}` keeps the rows of an erased `{kind}` until the purge",
+                    view.name
+                )));
+            }
+        }
     }
-    ignored
+    findings
 }
 
 #[cfg(test)]
