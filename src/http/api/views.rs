@@ -16,7 +16,7 @@ use axum::extract::State;
 use http::{HeaderMap, HeaderValue, StatusCode, request};
 use phalanx_actors::names::Position;
 use phalanx_projection::{
-    Access, Freshness, Lag, MAX_DEPTH, MAX_OFFSET, MAX_TOTAL, ReportKind, ViewError,
+    Access, Freshness, Lag, MAX_DEPTH, MAX_OFFSET, MAX_TOTAL, ReportKind, ViewError, Views,
 };
 use serde_json::Value;
 use serde_json::json;
@@ -169,11 +169,10 @@ async fn list(
     Segments([view]): Segments<1>,
     parts: request::Parts,
 ) -> Answered {
-    let view = name(&app, &view)?;
+    let (view, views) = find(&app, &view)?;
     let (fresh, rest, applied) = freshness(&app, &parts)?;
     check_positions(&app, &fresh).await?;
     let limit = app.limits.request_timeout();
-    let views = app.views.of(&view)?;
     let access = Access {
         rows: row_filter(&parts).map(|filter| &**filter),
         links: link_grants(&parts),
@@ -196,7 +195,7 @@ async fn row(
     Segments([view, key]): Segments<2>,
     parts: request::Parts,
 ) -> Answered {
-    let view = name(&app, &view)?;
+    let (view, views) = find(&app, &view)?;
     let (fresh, rest, applied) = freshness(&app, &parts)?;
     check_positions(&app, &fresh).await?;
     if let Some((name, _)) = rest.first() {
@@ -206,7 +205,6 @@ async fn row(
     let no_text = || Problem::new(Code::RowNotFound, "the key is not UTF-8");
     let key = decode(&key).ok_or_else(no_text)?;
     let limit = app.limits.request_timeout();
-    let views = app.views.of(&view)?;
     let found = tokio::time::timeout(limit, views.look_up(&view, &key, &fresh)).await;
     let found = found.map_err(|_| crate::response::answers::timed_out(false, limit))?;
     let letters = views.count_letters(&view);
@@ -220,11 +218,11 @@ async fn row(
     Ok(rendered(body, applied))
 }
 
-/// The name of a view, on a node that may have it.
-fn name<'v>(app: &App, view: &'v str) -> Result<Cow<'v, str>, Problem> {
+/// The name of a view, and its store on this node. A request keeps to that store if the view moves meanwhile.
+fn find<'v>(app: &App, view: &'v str) -> Result<(Cow<'v, str>, Views), Problem> {
     let name = decode(view).ok_or(ViewError::Unknown)?;
-    app.views.of(&name)?;
-    Ok(name)
+    let views = app.views.of(&name)?;
+    Ok((name, views))
 }
 
 /// What must be in the rows, what else the query says, and how long a preference let it wait.

@@ -173,8 +173,7 @@ fn follow(
     view: &str,
     from: Option<&LastEventId>,
 ) -> Result<Result<ChangeSubscription, ViewError>, Box<Problem>> {
-    let view = super::name(app, view)?;
-    let known = app.views.of(&view)?;
+    let (view, known) = super::find(app, view)?;
     let parameters = options.other_parameters();
     let mut pairs = query::pairs(Some(&parameters))?;
     let from = from.map(|id| parse_id(app, id)).transpose()?;
@@ -210,8 +209,7 @@ impl Source {
         options: &Options<'_>,
         view: &str,
     ) -> Result<Result<Self, ViewError>, Box<Problem>> {
-        let name = super::name(app, view)?;
-        let views = app.views.of(&name)?;
+        let (name, views) = super::find(app, view)?;
         let until = Instant::now() + super::DEFAULT_WAIT;
         views.await_coverage(&name, until).await;
         let sent = options.last_event_id.as_ref();

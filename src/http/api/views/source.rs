@@ -101,7 +101,11 @@ pub(crate) async fn choose(
     // During a deployment, only some members have a new view.
     let is_usable =
         |answer: &QueryResponse| has_view(answer) || !app.served().view_keys.contains_key(view);
-    let (_, answer) = ask_until(app, &query, whom, &is_usable).await?;
+    let (_, answer) = match ask_until(app, &query, whom, &is_usable).await {
+        // The view has moved to this node meanwhile.
+        Err(_) if app.views.of(view).is_ok() => return Ok(Source::Local),
+        asked => asked?,
+    };
     let is_stale = !is_whole(&answer);
     let reply = reply_of(answer);
     Ok(Source::Member { reply, is_stale })
