@@ -81,12 +81,10 @@ fn a_view_answers_from_its_old_store_until_the_new_one_is_whole() {
         each(&site.get("/v1/projections")["unavailable"], "name"),
         json!(["added"])
     );
-    let up = |labels: &str| {
-        site.node
-            .metric(&format!("phalanx_projection_store_up{labels}"))
-    };
     wait::until("each store has its gauge", SOON, || {
-        ([up(""), up("{store=\"reports\"}")] == [Some(1.0), Some(0.0)]).then_some(())
+        let metrics = site.node.send(&Request::get("/metrics")).text();
+        let has = |rest: &str| metrics.contains(&format!("phalanx_projection_store_up{rest}"));
+        (has(" 1") && has("{store=\"reports\"} 0")).then_some(())
     });
 
     fs::remove_dir(&file).unwrap();
