@@ -8,8 +8,6 @@ mod measure;
 mod tally;
 mod walk;
 
-use std::sync::atomic::Ordering;
-
 use phalanx_actors::projection::Table;
 
 use self::group::Grouping;
@@ -22,6 +20,7 @@ use super::selection::{DEFAULT_LIMIT, Selection, parse_limit, refused};
 use super::views::{Freshness, Pairs, Views, view_table};
 use crate::state::coverage::Coverage;
 use crate::state::error::ViewError;
+use crate::store::dead_letters;
 
 /// No filter has one of these operators, so a column may be named `group` or `walk`.
 const GROUP: [&str; 3] = ["group[by]", "group[select]", "group[zone]"];
@@ -169,7 +168,6 @@ impl Views {
             return Err(ViewError::Away { reason });
         }
         let (reader, build) = (&mut session.reader, session.builds.get(view)?);
-        let letters = build.letters.load(Ordering::Relaxed);
         let Report {
             shape,
             mut selection,
@@ -182,6 +180,9 @@ impl Views {
         if !self.is_shared() {
             Box::pin(self.run(reader.connection(), "PRAGMA temp_store = FILE; BEGIN")).await?;
         }
+        // This node's own count may be older than the rows that another node has written.
+        let letters = Box::pin(dead_letters::count(reader.connection(), build.id)).await;
+        let letters = letters.map_err(|error| self.failed(error))?;
         Box::pin(self.find_spellings(reader.connection(), build, &mut selection)).await?;
         let mut items = Items {
             json: Vec::new(),
@@ -214,7 +215,6 @@ impl Views {
             );
             return Err(refused("limit", reason));
         }
-        let letters = letters.max(build.letters.load(Ordering::Relaxed));
         let lag = session.builds.lag(self).to_json(letters);
         let tail = format!(r#"],"next_cursor":null,"truncated":{truncated},"lag":{lag}}}"#);
         Ok([head.as_bytes(), &items.json, tail.as_bytes()].concat())

@@ -116,12 +116,13 @@ impl StoredDeadLetter {
     }
 }
 
+const COUNT: &str = "SELECT count(*) FROM phalanx_dead_letters WHERE build = ?";
+
 impl Store {
     /// How many letters a build has.
     pub(crate) async fn count_letters(&mut self, build: BuildId) -> Result<u64, StoreError> {
-        let text = "SELECT count(*) FROM phalanx_dead_letters WHERE build = ?";
         let rows = self
-            .rows(text, &[build.into()], &[ColumnType::Integer])
+            .rows(COUNT, &[build.into()], &[ColumnType::Integer])
             .await?;
         Ok(Fields::of(rows.into_iter().next().unwrap_or_default()).number()?)
     }
@@ -258,6 +259,17 @@ pub(crate) async fn since(
         .await?;
     let since = rows.into_iter().next().map(|row| Fields::of(row).number());
     Ok(since.transpose()?)
+}
+
+/// How many letters a build has in a reader's snapshot.
+pub(crate) async fn count(
+    mut connection: Connection<'_>,
+    build: BuildId,
+) -> Result<u64, StoreError> {
+    let rows = connection
+        .rows(COUNT, &[build.into()], &[ColumnType::Integer])
+        .await?;
+    Ok(Fields::of(rows.into_iter().next().unwrap_or_default()).number()?)
 }
 
 /// The highest number among the letters of a build, or 0.
