@@ -42,7 +42,7 @@ export interface Scheduled extends Accepted {
   schedule_id: string;
   due: string;
   /** Set if the schedule under this key is cancelled. The command will not run; schedule it under another key. */
-  status?: "cancelled";
+  cancelled?: true;
 }
 
 export interface AggregateState<S> {
@@ -89,7 +89,10 @@ export class Aggregate<Api, T extends string> {
     if (at === undefined && delayMs === undefined) throw new TypeError("a schedule needs at or delayMs");
     checkAtLeast(0, { delayMs });
     const request = this.#command(command, body, options.ifMatch, { at: timestamp(at), delay: duration(delayMs) });
-    const result = await write(this.#transport, { ...request, expects: "schedule_id" }, options, (reply) => reply.body as Scheduled);
+    const result = await write(this.#transport, { ...request, expects: "schedule_id" }, options, (reply) => {
+      const scheduled = reply.body as Pick<Scheduled, "schedule_id" | "due"> & { status?: string };
+      return scheduled.status === "cancelled" ? { ...scheduled, cancelled: true as const } : scheduled;
+    });
     if (result.ok) return result;
     throw new PhalanxError("unexpected-response", "the node decided a command that it was to schedule", { problem: result.problem });
   }

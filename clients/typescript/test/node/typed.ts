@@ -82,6 +82,11 @@ export async function run(urls: string): Promise<void> {
     break;
   }
 
+  const schedule = () => a.schedule("Deposit", { amount_cents: 1 }, { delayMs: 3_600_000, key: "later" });
+  const scheduled = await schedule();
+  await fetch(`${urls}/v1/scheduled/${encodeURIComponent(scheduled.schedule_id)}`, { method: "DELETE" });
+  same([scheduled.cancelled, (await schedule()).cancelled], [undefined, true]);
+
   const exact = connect<WithBigInt<Api>>({ urls, bigint: true, positions: db.exportPositions() });
   await exact.aggregate("account", "acme!b").send("Deposit", { amount_cents: 2n ** 53n });
   same<number | bigint | undefined>((await exact.view("accounts").get("acme!b"))?.balance_cents, 2n ** 53n + 21n);
