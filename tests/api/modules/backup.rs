@@ -24,7 +24,7 @@ fn setup(directory: &Path, name: &str) -> NodeSetup {
     NodeSetup::new(&home).set("CLUSTER__SHARDS", 2)
 }
 
-fn phalanx(arguments: &[&str]) -> Ran {
+pub(super) fn phalanx(arguments: &[&str]) -> Ran {
     let mut command = Command::new(binary());
     command.args(arguments);
     Ran::of(command)

@@ -9,6 +9,7 @@ use harness::node::{Node, NodeSetup};
 use harness::{client, temp_dir};
 use serde_json::{Value, json};
 
+use super::backup::phalanx;
 use super::effects::with_replies;
 use super::{Modules as _, each, fixture};
 
@@ -161,7 +162,7 @@ fn the_pending_cascade_of_a_later_erasure_runs() {
     );
     point(&mut node.client(), "cascaded");
     node.stop();
-    Ran::of(setup.subcommand(&["verify", "--data-dir", setup.data_dir.to_str().unwrap()])).ok();
+    phalanx(&["verify", "--data-dir", setup.data_dir.to_str().unwrap()]).ok();
 
     // The tombstone that the restore has added is final.
     let arguments = ["--point", "cascaded", "--undo-erasures", "--shards", "2"];
