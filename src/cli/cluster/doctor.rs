@@ -58,8 +58,14 @@ impl Arguments {
 
     fn ask(&self) -> Result<DoctorReport, ExitCode> {
         let url = &self.node.url;
-        let body = client::get(url, "/v1/doctor", REQUEST_TIMEOUT)
-            .map_err(|error| refusal::show(&error, refusal::Asked::Node(url), self.json))?;
+        let body = client::get(url, "/v1/doctor", REQUEST_TIMEOUT).map_err(|error| {
+            if !self.json && refusal::problem(&error).is_some_and(|it| it["code"] == "not-found") {
+                return output::failed(&format_args!(
+                    "{url} has no /v1/doctor; ask a node of release 0.4.0 or later"
+                ));
+            }
+            refusal::show(&error, refusal::Asked::Node(url), self.json)
+        })?;
         serde_json::from_slice(&body).map_err(|error| {
             output::failed(&format_args!("failed to read the answer of {url}: {error}"))
         })

@@ -12,6 +12,7 @@ use std::time::Duration;
 use axum::extract::State;
 use futures_util::future::join_all;
 use phalanx_actors::names::StreamName;
+use phalanx_actors::request::FailureKind;
 use phalanx_cluster::effects::client::EffectsClient;
 use phalanx_cluster::membership::advice::too_few_shards;
 use phalanx_erasure::Leftovers;
@@ -71,6 +72,12 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
     match &search {
         Ok(Some(leftovers)) => findings.extend(of_erasures(leftovers)),
         Ok(None) => findings.push(unchecked("the erasures", "the search is not at its end")),
+        Err(failure)
+            if failure.kind == FailureKind::Internal && !app.router.accepts_format(4).await =>
+        {
+            let why = "a leader runs release 0.3.0 or earlier";
+            findings.push(unchecked("the erasures", why));
+        }
         Err(failure) => findings.push(unchecked("the erasures", failure)),
     }
     let searching = matches!(search, Ok(None));

@@ -239,6 +239,8 @@ mod tests {
         assert_eq!(codes(&settings, true), ["no-https", "no-member-tls"]);
         settings.http.tls.certificate_file = "https.crt".into();
         settings.transport.tls.certificate_file = "node.crt".into();
+        settings.transport.tls.private_key_file = "node.key".into();
+        settings.transport.tls.ca_file = "ca.crt".into();
         assert_eq!(codes(&settings, true), [""; 0]);
     }
 }
