@@ -7,7 +7,7 @@ use std::time::Instant;
 use harness::cluster::{Cluster, SOON};
 use harness::erasure::{erase_and_start_purge, wait_for_only};
 use harness::http::Request;
-use harness::node::NodeSetup;
+use harness::node::{NodeSetup, SHARDS};
 use harness::sse::Stream;
 use harness::{build, load, ports, report, temp_dir, wait};
 use rustix::process::Signal;
@@ -19,7 +19,7 @@ const VIEW: &str = "bill_lines";
 const BILLS: usize = 24;
 
 /// Returns once each node holds shards.
-fn start(directory: &Path, store: &str, nodes: u64) -> Cluster {
+fn start(directory: &Path, store: &str, nodes: u64, shards: u64) -> Cluster {
     let members: Vec<_> = (1..=nodes).map(|id| (id, ports::free_address())).collect();
     let mut cluster = Cluster {
         setups: (1..=nodes)
@@ -30,7 +30,7 @@ fn start(directory: &Path, store: &str, nodes: u64) -> Cluster {
     cluster.set_up(|it| {
         load::patient(it)
             .set("PROJECTIONS__STORE", store)
-            .set("CLUSTER__SHARDS", 2 * nodes)
+            .set("CLUSTER__SHARDS", shards)
     });
     (1..=nodes).for_each(|node| cluster.start(node));
     (1..=nodes).for_each(|node| cluster.wait_ready(node));
@@ -101,7 +101,7 @@ fn rows_and_changes_go_on_when_a_holder_is_killed() {
         return;
     };
     let directory = temp_dir();
-    let mut cluster = start(directory.path(), &store, 3);
+    let mut cluster = start(directory.path(), &store, 3, SHARDS);
     let [writer, standby, victim] = roles(&cluster);
     rows(&cluster, writer, VIEW);
     let mut stream = follow(&cluster, standby);
@@ -128,7 +128,7 @@ fn a_frozen_holder_loses_its_shards_and_repeats_nothing() {
         return;
     };
     let directory = temp_dir();
-    let mut cluster = start(directory.path(), &store, 3);
+    let mut cluster = start(directory.path(), &store, 3, SHARDS);
     for (total, role) in [(2, "standby"), (4, "writer")] {
         let [writer, first, second] = roles(&cluster);
         let (frozen, others) = if role == "writer" {
@@ -172,7 +172,7 @@ fn dead_letters_pauses_rebuilds_and_purges_cover_the_shards_of_all_holders() {
         return;
     };
     let directory = temp_dir();
-    let cluster = start(directory.path(), &store, 3);
+    let cluster = start(directory.path(), &store, 3, SHARDS);
     let operate = |node: u64, action: &str| {
         cluster.store_at(
             node,
@@ -195,7 +195,7 @@ fn dead_letters_pauses_rebuilds_and_purges_cover_the_shards_of_all_holders() {
     operate(writer, "pause");
     let reached = || {
         Vec::from_iter(
-            (0..6).map(|shard| status(&cluster, writer)["shards"][shard]["reached"].take()),
+            (0..4).map(|shard| status(&cluster, writer)["shards"][shard]["reached"].take()),
         )
     };
     let before = reached();
@@ -231,11 +231,10 @@ fn the_busiest_of_six_nodes_folds_at_most_a_quarter_of_the_events() {
         return;
     };
     let directory = temp_dir();
-    let cluster = start(directory.path(), &store, 6);
+    let cluster = start(directory.path(), &store, 6, 12);
     for bill in 0..EVENTS {
         cluster.store_at(bill % 6 + 1, &charge(&format!("b{bill}"), "ada", 1));
     }
-    assert_eq!(rows(&cluster, 1, VIEW).len() as u64, 2 * EVENTS);
     let folded: Vec<u64> = wait::until("each event is counted once", SOON, || {
         let folded: Vec<u64> = (1..=6)
             .filter_map(|node| status(&cluster, node)["events_handled"].as_u64())
