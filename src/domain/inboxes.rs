@@ -5,7 +5,7 @@ use phalanx_actors::inbox::{Attributes, Commands, Inbox};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Account, AccountCommand, AccountRejection};
+use super::{Account, AccountCommand};
 
 /// Payments that another system has received.
 #[derive(Debug)]
@@ -41,7 +41,6 @@ impl Inbox for PaymentInbox {
             amount_cents,
             reference: None,
         };
-        // A payment may overtake the opening of its account.
-        commands.send_retryable::<Account>(&account, deposit, &[AccountRejection::AccountNotOpen]);
+        commands.send::<Account>(&account, deposit);
     }
 }

@@ -6,7 +6,7 @@ use harness::cases::assert_problem;
 use harness::client;
 use harness::http::{Client, Request, Response};
 use harness::inbox::{amounts, event, outcomes};
-use phalanx::domain::{Account, AccountCommand, Transfer, TransferCommand};
+use phalanx::domain::{Account, AccountCommand, AccountRejection, Transfer, TransferCommand};
 use phalanx::prelude::*;
 use serde_json::{Value, json};
 
@@ -96,7 +96,8 @@ impl Inbox for Tests {
         match event {
             TestEvent::Pay { payments } => {
                 for (account, amount) in payments {
-                    commands.send::<Account>(&account, deposit(amount));
+                    let early = [AccountRejection::AccountNotOpen];
+                    commands.send_retryable::<Account>(&account, deposit(amount), &early);
                 }
             }
             TestEvent::Take { number } => {
@@ -145,6 +146,15 @@ fn send(http: &mut Client, events: Value) -> Response {
 
 fn pay(id: &str, payments: Value) -> Value {
     event(id, "pay", json!({"payments": payments}))
+}
+
+#[test]
+fn a_retryable_rejection_leaves_no_receipt() {
+    let (_node, mut http) = start();
+    let early = pay("1", json!([["late", 5]]));
+    assert_problem(&send(&mut http, early.clone()), 503, "retryable-rejection");
+    client::store(&mut http, &client::open("late"));
+    assert_eq!(outcomes(&send(&mut http, early)), ["accepted"]);
 }
 
 #[test]

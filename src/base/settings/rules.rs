@@ -188,7 +188,13 @@ pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
         zone_name("cluster.leader_zones", zone, &mut found);
     }
     for (name, inbox) in &extra.inboxes {
-        if inbox.secret_files.is_empty() {
+        let is_code = |code: &str| is_name(code, |it| !it.is_uppercase() && !it.is_whitespace());
+        if let Some(code) = inbox.retryable.iter().find(|code| !is_code(code)) {
+            let key = format!("inboxes.{name}.retryable");
+            let rule = format!("`{key}` takes codes such as \"account-not-open\", not {code:?}");
+            found.push(Violation::new(&[&key], rule));
+        }
+        if inbox.secret_files.is_empty() && inbox.retryable.is_empty() {
             let key = format!("inboxes.{name}.secret_files");
             let rule = format!("`{key}` must list at least one file");
             found.push(Violation::new(&[&key], rule));

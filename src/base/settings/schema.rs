@@ -56,7 +56,10 @@ impl Schema {
         let mut extra_example = extra.clone();
         extra_example.cluster.leader_zones.push(String::new());
         let secret_files = vec!["x".into()];
-        let inbox = InboxSettings { secret_files };
+        let inbox = InboxSettings {
+            secret_files,
+            retryable: vec![String::new()],
+        };
         extra_example.inboxes.insert(ANY_NAME.to_owned(), inbox);
         let store = StoreSettings {
             nodes: vec![1],

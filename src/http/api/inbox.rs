@@ -149,7 +149,7 @@ async fn receive(
     let body = axum::body::to_bytes(body, usize::MAX).await;
     let body = body.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
     let signed = authenticate(&app, inbox, &parts, &body)?;
-    let inbox = &*inbox.definition;
+    let (retryable, inbox) = (&inbox.retryable, &*inbox.definition);
     let principal = match signed {
         Some(_) => Some(format!("inbox:{}", inbox.name)),
         None => app.callers.principal(&parts)?,
@@ -161,7 +161,10 @@ async fn receive(
     {
         run.claim_signature(signed, event).await?;
     }
-    let commands = map_all(&app, inbox, &events)?;
+    let mut commands = map_all(&app, inbox, &events)?;
+    for (_, command) in &mut commands {
+        command.retryable.extend_from_slice(retryable);
+    }
     let mut outcomes = run.all(&events, &commands).await?.into_iter();
     let mut results = Vec::with_capacity(events.len());
     for (place, event) in events.into_iter().enumerate() {

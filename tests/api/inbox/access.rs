@@ -235,6 +235,10 @@ fn mistakes_in_the_settings_are_named() {
             "at least 16 bytes",
         ),
         ("[inboxes.payments]\n", "at least one file"),
+        (
+            "[inboxes.payments]\nretryable = [\"NotOpen\"]\n",
+            "takes codes",
+        ),
     ] {
         check(text).fails(2, words);
     }

@@ -24,19 +24,18 @@ fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
     let mut node = original.start();
     let mut http = node.client();
     client::store(&mut http, &client::open("a"));
-    client::store(&mut http, &client::open("b"));
-    let batch = structured(&json!([payment("1", "a", 5), payment("2", "b", 0)]));
+    let batch = structured(&json!([payment("1", "a", 5), payment("2", "late", 7)]));
     assert_eq!(
         outcomes(&http.send(&batch)),
-        ["accepted", "amount-not-positive"]
+        ["accepted", "account-not-open"]
     );
     assert_eq!(counted(&mut http, "commands", "rejected"), 1);
     let log = node.log();
     assert!(
         (log.lines()).any(|line| {
             let named = [
-                "account/b",
-                "amount-not-positive",
+                "account/late",
+                "account-not-open",
                 r#""source":"/bank""#,
                 r#""id":"2""#,
             ];
@@ -44,13 +43,17 @@ fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
         }),
         "{log}"
     );
+    client::store(&mut http, &client::open("late"));
     let assert_repeat = |http: &mut Client| {
         let reply = http.send_until_answered(&batch);
         assert_eq!(
             outcomes(&reply),
-            ["accepted again", "amount-not-positive again"]
+            ["accepted again", "account-not-open again"]
         );
-        assert_eq!((amounts(http, "a"), amounts(http, "b")), (vec![5], vec![]));
+        assert_eq!(
+            (amounts(http, "a"), amounts(http, "late")),
+            (vec![5], vec![])
+        );
     };
 
     let ordinary = client::open("clock");

@@ -59,6 +59,11 @@ fn an_early_payment_is_applied_by_its_repeat_during_and_after_an_upgrade() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| load::patient(setup).set("CLUSTER__SHARDS", 1));
+    cluster.setups[..2].iter_mut().for_each(|setup| {
+        *setup = setup
+            .clone()
+            .with_config("[inboxes.payments]\nretryable = [\"account-not-open\"]\n");
+    });
     let upgraded = cluster.setups[2].clone();
     cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_3") {
         Some(binary) => upgraded.clone().built_as(&binary),

@@ -1,4 +1,4 @@
-//! Sections `[inboxes.NAME]`: the secrets with which senders sign their requests.
+//! Sections `[inboxes.NAME]`: the secrets with which senders sign their requests, and retryable rejections.
 
 use std::path::PathBuf;
 
@@ -11,4 +11,6 @@ use serde::{Deserialize, Serialize};
 pub struct InboxSettings {
     /// Files that each hold a `whsec_` secret. A request that is signed with one of them needs no token.
     pub secret_files: Vec<PathBuf>,
+    /// The codes of rejections that are not final: nothing is stored, and the sender gets 503.
+    pub retryable: Vec<String>,
 }

@@ -34,6 +34,7 @@ impl InboxSetupError {
 pub(super) struct ServedInbox {
     pub(super) definition: Arc<InboxDefinition>,
     pub(super) secrets: Option<WebhookSecrets>,
+    pub(super) retryable: Vec<String>,
 }
 
 /// The inboxes of a node, by name.
@@ -52,6 +53,7 @@ impl Inboxes {
             let inbox = ServedInbox {
                 definition: Arc::clone(definition),
                 secrets: None,
+                retryable: Vec::new(),
             };
             inboxes.insert(definition.name, inbox);
         }
@@ -60,7 +62,8 @@ impl Inboxes {
                 let (name, known) = (name.clone(), inboxes.into_keys().collect());
                 return Err(InboxSetupError::Unknown { name, known });
             };
-            inbox.secrets = Some(Self::read_secrets(name, section)?);
+            inbox.secrets = Self::read_secrets(name, section)?;
+            inbox.retryable.clone_from(&section.retryable);
         }
         Ok(Self(inboxes))
     }
@@ -68,11 +71,15 @@ impl Inboxes {
     pub fn read_secrets(
         name: &str,
         section: &InboxSettings,
-    ) -> Result<WebhookSecrets, InboxSetupError> {
-        WebhookSecrets::read(&section.secret_files).map_err(|source| InboxSetupError::Secret {
-            name: name.to_owned(),
-            source,
-        })
+    ) -> Result<Option<WebhookSecrets>, InboxSetupError> {
+        let files = &section.secret_files;
+        let secrets = (!files.is_empty()).then(|| WebhookSecrets::read(files));
+        secrets
+            .transpose()
+            .map_err(|source| InboxSetupError::Secret {
+                name: name.to_owned(),
+                source,
+            })
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&ServedInbox> {
