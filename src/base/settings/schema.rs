@@ -103,12 +103,13 @@ impl Schema {
         collect_names(&self.example, "", &mut names);
         names
             .into_iter()
-            .filter(|(known, sort)| admits(known, *sort))
-            .filter_map(|(known, _)| match named {
+            .filter_map(|(known, sort)| match named {
                 Some((kind, name)) => (known.starts_with(kind) && known.contains(ANY_NAME))
-                    .then(|| known.replace(ANY_NAME, name)),
-                None => (!known.contains(ANY_NAME)).then_some(known),
+                    .then(|| (known.replace(ANY_NAME, name), sort)),
+                None => (!known.contains(ANY_NAME)).then_some((known, sort)),
             })
+            .filter(|(known, sort)| admits(known, *sort))
+            .map(|(known, _)| known)
             .min_by_key(|known| {
                 let (known_section, known_name) = split(known);
                 let section_distance = strsim::osa_distance(section, known_section);
