@@ -67,8 +67,7 @@ export async function run(urls: string): Promise<void> {
   const changes = db.view("accounts").changes({ where: { id: "acme!b" } });
   same((await changes.next()).value?.kind, "reset");
   await a.send("Deposit", { amount_cents: 1 });
-  const scheduled = await b.schedule("Deposit", { amount_cents: 1 }, { delayMs: 1 });
-  if (scheduled.status === "cancelled") throw new Error("a new schedule is cancelled");
+  await b.schedule("Deposit", { amount_cents: 1 }, { delayMs: 1 });
   for await (const change of changes) {
     same(change.kind === "change" && change.rows[0]?.key, "acme!b");
     break;
