@@ -378,16 +378,18 @@ mod tests {
     }
 
     /// Starts 40 calls that always fail, each with the attempt of this number.
-    fn spawn_failing(provider: &Arc<Provider>, first: u32) {
+    fn spawn_failing(provider: &Arc<Provider>, first: u32) -> tokio::task::JoinSet<()> {
+        let mut calls = tokio::task::JoinSet::new();
         for _ in 0..40 {
             let provider = Arc::clone(provider);
-            tokio::spawn(async move {
+            calls.spawn(async move {
                 for number in first..u32::MAX {
                     let _slot = provider.admit(number).await;
                     provider.failed(Lane::of(number), "bad input");
                 }
             });
         }
+        calls
     }
 
     #[tokio::test(start_paused = true)]
@@ -395,7 +397,7 @@ mod tests {
         for (number, probe_ms) in [(1, 250), (2, 10_000)] {
             let provider = provider(8);
             let _pending = provider.enter();
-            spawn_failing(&provider, number);
+            let _calls = spawn_failing(&provider, number);
             tokio::time::sleep(Duration::from_millis(1100)).await;
             let waited_ms = wait_for_attempt(&provider, number).await;
             assert!((1..=2 * probe_ms).contains(&waited_ms), "{waited_ms}");
@@ -407,7 +409,7 @@ mod tests {
         let provider = provider(8);
         let _pending = provider.enter();
         (0..FAILURES_TO_OPEN).for_each(|_| provider.failed(Lane::First, "down"));
-        spawn_failing(&provider, 2);
+        let _calls = spawn_failing(&provider, 2);
         assert!(wait_for_attempt(&provider, 30).await.abs_diff(1500) <= 4);
     }
 
