@@ -276,9 +276,13 @@ impl Kafka {
 
     /// Runs a command of `Administer.java`.
     pub(super) fn administer(&self, command: &str) {
+        self.administer_at(self.plaintext, command);
+    }
+
+    pub(super) fn administer_at(&self, broker: SocketAddr, command: &str) {
         let mut program = java(&self.class_path);
         program.arg(repository().join(KAFKA_PROGRAMS).join("Administer.java"));
-        program.arg(self.plaintext.to_string());
+        program.arg(broker.to_string());
         tools::run(program.args(command.split(' ')));
     }
 

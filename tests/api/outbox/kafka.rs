@@ -93,14 +93,18 @@ fn a_partition_that_is_offline_holds_back_only_its_own_accounts() {
 fn a_cut_off_broker_that_names_itself_leader_is_passed_over() {
     const TEST: &str = "a_cut_off_broker_that_names_itself_leader_is_passed_over";
     // Broker 1 answers later than broker 2, which reaches the controller through the last relay.
-    let mut relays = Vec::new();
+    let mut relays: Vec<Relay> = Vec::new();
     let started = Kafka::configured(TEST, 2, |id, address, controller| {
-        let (property, server, latency_ms) = match id {
-            1 => ("advertised.listeners=PLAINTEXT://", address, 50),
-            _ => ("controller.quorum.voters=1@", controller, 0),
-        };
-        relays.push(Relay::start(server, Duration::from_millis(latency_ms)));
-        format!("{property}{}\n", relays[id - 1].address)
+        if id == 1 {
+            relays.push(Relay::start(address, Duration::from_millis(50)));
+            relays.push(Relay::start(controller, Duration::ZERO));
+        }
+        let (slow, cut) = (relays[0].address, relays[1].address);
+        // A broker sends heartbeats to the configured address, and fetches metadata from the advertised one.
+        match id {
+            1 => format!("advertised.listeners=PLAINTEXT://{slow},CONTROLLER://{cut}\n"),
+            _ => format!("controller.quorum.voters=1@{cut}\n"),
+        }
     });
     let Some((kafka, others)) = started else {
         return;
@@ -115,6 +119,7 @@ fn a_cut_off_broker_that_names_itself_leader_is_passed_over() {
 
     drop(relays.pop());
     kafka.administer("await payments 1");
+    kafka.administer_at(others[0].address, "await payments 2");
     site.deposit("a", [2, 3]);
     assert_eq!(site.wait_status(is_caught_up)["parked"], 0);
     let event = |record: &Value| record["body"].as_str().unwrap().parse().unwrap();
