@@ -181,9 +181,11 @@ fn dead_letters_pauses_rebuilds_and_purges_cover_the_shards_of_all_holders() {
     };
     let assert_everywhere = |total: i64, letters: usize| {
         for node in 1..=3 {
-            wait::until("the dead letters are counted", SOON, || {
-                (status(&cluster, node)["dead_letters"] == letters).then_some(())
-            });
+            wait::until(
+                &format!("node {node} counts {letters} dead letters"),
+                SOON,
+                || (status(&cluster, node)["dead_letters"] == letters).then_some(()),
+            );
             assert_totals(&cluster, node, total);
         }
     };
@@ -191,8 +193,9 @@ fn dead_letters_pauses_rebuilds_and_purges_cover_the_shards_of_all_holders() {
         charge_all(&cluster, 1, amount);
     }
     assert_everywhere(1, BILLS);
-    let [writer, ..] = roles(&cluster);
-    operate(writer, "pause");
+    let [writer, standby, _] = roles(&cluster);
+    operate(standby, "pause");
+    wait_for_holders(&cluster, VIEW, &[writer]);
     let reached = || {
         Vec::from_iter(
             (0..4).map(|shard| status(&cluster, writer)["shards"][shard]["reached"].take()),
@@ -202,7 +205,17 @@ fn dead_letters_pauses_rebuilds_and_purges_cover_the_shards_of_all_holders() {
     charge_all(&cluster, 1, 1);
     assert_eq!(reached(), before);
     operate(writer, "resume");
-    operate(roles(&cluster)[0], "dead-letters/skip");
+    let writer = roles(&cluster)[0];
+    // One call ends after ten seconds, or at a letter whose shard is changing its leader.
+    wait::until("no dead letter is listed", SOON, || {
+        operate(writer, "dead-letters/skip");
+        let list = Request::get(&format!("/v1/projections/{VIEW}/dead-letters"));
+        let left = cluster.store_at(writer, &list).json()["dead_letters"]
+            .as_array()?
+            .len();
+        report(&format!("a skip of all dead letters left {left}"));
+        (left == 0).then_some(())
+    });
     assert_everywhere(3, 0);
 
     let build = status(&cluster, writer)["build"].take();
