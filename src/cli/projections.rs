@@ -141,6 +141,7 @@ struct Projection {
     whole: Option<bool>,
     #[serde(default)]
     kept_rows: bool,
+    store: Option<String>,
     moving_to: Option<String>,
     lag: Lag,
     events_per_second: f64,
@@ -435,6 +436,7 @@ fn listed(all: &Projections) -> String {
         "EVENTS/S",
         "SET ASIDE",
         "REBUILD",
+        "STORE",
     ];
     let row = |projection: &Projection| {
         let rebuild = projection.rebuild.as_ref();
@@ -447,6 +449,7 @@ fn listed(all: &Projections) -> String {
             format!("{:.0}", projection.events_per_second),
             projection.dead_letters.to_string(),
             rebuild.map_or("-".to_owned(), rebuild::words),
+            projection.store.as_deref().unwrap_or("default").to_owned(),
         ]
     };
     let mut text = String::new();

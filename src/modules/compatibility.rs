@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, Source, Variant};
+use phalanx_actors::projection::DEFAULT_STORE;
 use phalanx_actors::runtime::types::TypeRegistry;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -263,7 +264,8 @@ fn command<'a>(modules: &'a Installed, kind: &str, name: &str) -> Option<&'a Var
 
 /// What a deployer may not expect.
 pub(super) fn warnings(active: &Installed, next: &Installed) -> Vec<String> {
-    let (mut warnings, mut removed) = (lost_values(active, next), Vec::new());
+    let (mut warnings, mut removed) = (moves(active, next), Vec::new());
+    warnings.extend(lost_values(active, next));
     for (kind, old) in active.manifests().flat_map(|(_, it)| it.readers()) {
         let (name, mut readers) = (&old.name, next.manifests().flat_map(|(_, it)| it.readers()));
         match readers.find(|(it, new)| *it == kind && new.name == *name) {
@@ -292,6 +294,17 @@ Some(_) => {}
         );
     }
     warnings
+}
+
+/// The views that change their store. Any name is a store, also a mistyped one.
+fn moves(active: &Installed, next: &Installed) -> Vec<String> {
+    let warnings = active.views().filter_map(|(_, old)| {
+        let name = &old.reader.name;
+        let (_, new) = next.views().find(|(_, it)| it.reader.name == *name)?;
+        let [from, to] = [old, new].map(|it| it.store.as_deref().unwrap_or(DEFAULT_STORE));
+        (from != to).then(|| format!("the view `{name}` moves from the store `{from}` to `{to}`"))
+    });
+    warnings.collect()
 }
 
 /// The modules outside this deployment whose source quotes both names. Effects are not declared, so this is a guess.

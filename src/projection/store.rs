@@ -370,6 +370,25 @@ impl Store {
 
     /// Lets SQL tools see the rows of a build under the projection's name.
     async fn show(&mut self, build: &Build) -> Result<(), StoreError> {
+        if !self.is_shared() {
+            self.hide(&build.name).await?;
+        }
+        self.ensure_shown(build).await
+    }
+
+    /// Drops a projection's view for SQL tools.
+    pub(crate) async fn hide(&mut self, name: &str) -> Result<(), StoreError> {
+        if self.is_shared() {
+            self.hide_later(name);
+        } else {
+            let text = format!("DROP VIEW IF EXISTS {}", quoted(name));
+            self.run(&text, &[]).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates the view for SQL tools of a live build. It writes nothing if that exists.
+    pub(crate) async fn ensure_shown(&mut self, build: &Build) -> Result<(), StoreError> {
         if self.is_shared() {
             self.show_later(build);
             return Ok(());
@@ -378,10 +397,8 @@ impl Store {
             return Ok(());
         };
         let (view, stored) = (quoted(&build.name), quoted(&build.stored_as(&table.name)));
-        self.run(&format!("DROP VIEW IF EXISTS {view}"), &[])
-            .await?;
         let columns = shown_columns(table);
-        let text = format!("CREATE VIEW {view} AS SELECT {columns} FROM {stored}");
+        let text = format!("CREATE VIEW IF NOT EXISTS {view} AS SELECT {columns} FROM {stored}");
         self.run(&text, &[]).await?;
         Ok(())
     }

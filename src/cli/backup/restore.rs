@@ -236,6 +236,16 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
             writeln!(text, "- {advice} ({key})").ok();
         }
     }
+    for (name, store) in &extra.stores {
+        let (id, nodes) = (settings.node.id, &store.nodes);
+        if !nodes.is_empty() && !nodes.contains(&id) {
+            writeln!(
+                text,
+                "- add {id} to stores.{name}.nodes, or that store's views get 503 until one of {nodes:?} joins"
+            )
+            .ok();
+        }
+    }
     if restored.drill {
         return text
             + "- start it. It is a drill, so it never writes a backup\n\

@@ -12,7 +12,6 @@ use std::time::Duration;
 use axum::body::Body;
 use http::uri::{PathAndQuery, Uri};
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, request};
-use phalanx_actors::projection::DEFAULT_STORE;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_cluster::protocol::{Header, QueryRequest, QueryResponse};
 use phalanx_cluster::remote::queries::{self, Query, QueryTarget, Unanswered};
@@ -270,8 +269,13 @@ pub(crate) async fn ask_until(
     };
     asked.map_err(|error| {
         let mut detail = error.to_string();
-        if matches!(error, Unanswered::Nobody(_)) && store != DEFAULT_STORE {
-            detail = format!("no member in `stores.{store}.nodes` answers: {detail}");
+        if matches!(error, Unanswered::Nobody(_)) && !matches!(whom, QueryTarget::Only(_))
+            && let Some(nodes) = app.views.directory().elsewhere.get(&store)
+            && !nodes.is_empty() {
+            detail = format!(
+                "no node of the store `{store}` answers for the view (`stores.{store}.nodes` = {nodes:?}); \
+                 GET /v1/cluster lists the members and their roles"
+            );
         }
         if matches!(error, Unanswered::Nobody(_)) && query.target.contains(FILTER_SEPARATOR) {
             detail.push_str("; the caller's row filter needs a member of release 0.3.0 or later");

@@ -8,6 +8,8 @@ use std::time::Duration;
 use phalanx_actors::projection::DEFAULT_STORE;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{Settings, StoreSettings};
+use phalanx_base::util::blocking;
+use phalanx_base::util::files::replace_synced;
 use phalanx_journal::Journal;
 use phalanx_projection::{ProjectionOptions, StartError, StoreAddress};
 
@@ -47,6 +49,24 @@ impl StoreConfig {
     pub(super) fn databases(&self) -> impl Iterator<Item = &str> {
         let all = self.named.keys().map(String::as_str).chain([DEFAULT_STORE]);
         all.filter(|store| !self.is_file(store))
+    }
+
+    /// The name of a store's marker file, if it is in PostgreSQL.
+    pub(super) fn marker(&self, store: &str) -> Option<String> {
+        let address = StoreAddress::parse(self.url(store)).ok()?;
+        Some(files::marker(store, address.database()?))
+    }
+
+    /// Notes that a database has rows, so that a purge knows of them under any later settings. Returns whether
+    /// that is done.
+    pub(super) async fn mark(&self, store: &str) -> bool {
+        let Some(marker) = self.marker(store) else {
+            return true;
+        };
+        let path = self.settings.node.data_dir.join(marker);
+        let url = StoreAddress::shown(self.url(store)) + "\n";
+        let written = blocking::run(move || replace_synced(&path, url.as_bytes())).await;
+        written.is_ok()
     }
 
     pub(super) fn options(

@@ -202,13 +202,27 @@ impl ReadSide {
             .collect();
         let data_dir = config.settings.node.data_dir.clone();
         blocking::run(move || files::remove_sqlite(&data_dir, &kept)).await?;
+        for (store, _) in stores.iter().filter(|(_, it)| !it.is_up()) {
+            if self.log.is_news(&format!("down {store}")) {
+                tracing::warn!(store, "the purge waits for a store of views that is down");
+            }
+        }
         Ok(stores.values().map(|it| it.views().cloned()).collect())
     }
 
-    /// The marker of a database that has been given rows, and that no member purges.
+    /// The marker of a database that is in the settings or has been given rows, and that no member purges.
     async fn abandoned_database(&self) -> io::Result<Option<String>> {
         let data_dir = self.deps.config.settings.node.data_dir.clone();
         let mut markers = blocking::run(move || files::markers(&data_dir)).await?;
+        let config = &self.deps.config;
+        markers.extend(config.named.keys().filter_map(|it| config.marker(it)));
+        // A member on 0.3.0 purges the default store without reporting it.
+        if let Some(marker) = config.marker(DEFAULT_STORE)
+            && !config.keeps(DEFAULT_STORE)
+            && self.deps.router.accepts_format(4).await
+        {
+            markers.push(marker);
+        }
         markers.retain(|it| !self.handle.directory().report.databases.contains(it));
         if !markers.is_empty() {
             for member in self.member_reports().await {
@@ -226,8 +240,9 @@ impl ReadSide {
             if self.log.is_news(&file) {
                 tracing::warn!(
                     file,
-                    "the purge waits for a database of views that no reachable member uses; configure it again, \
-                     or drop its schema `phalanx` and delete this file from the data directory"
+                    "the purge waits for a database of views that no reachable member uses; give its store a \
+                     `url` and a member in `nodes`, or drop its schema `phalanx`, take it out of the settings and \
+                     delete this file, if it exists, from the data directory"
                 );
             }
             return Ok(false);

@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use phalanx_actors::projection::{DEFAULT_STORE, ProjectionRegistry};
 use phalanx_actors::runtime::tasks::Tasks;
-use phalanx_base::util::blocking;
-use phalanx_base::util::files::replace_synced;
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_projection::{
     Coverage, NodeOptions, Projections, StartError, StoreAddress, StoreRole, ViewLocation, Views,
@@ -16,7 +14,7 @@ use phalanx_projection::{
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use super::{ReadSideDeps, catch_up, files};
+use super::{ReadSideDeps, catch_up};
 
 /// How long a start or a deployment waits for a change. It then goes on in the background.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,11 +51,11 @@ struct Change {
 
 impl Store {
     pub(super) fn new(name: &str, deps: Arc<ReadSideDeps>) -> Self {
-        let address = StoreAddress::parse(deps.config.url(name)).ok();
+        let marker = deps.config.marker(name);
         Self {
             name: name.to_owned(),
             deps,
-            marker: address.and_then(|it| Some(files::marker(name, it.database()?))),
+            marker,
             is_marked: false,
             projections: None,
             catch_up: None,
@@ -89,7 +87,7 @@ impl Store {
         }
     }
 
-    fn is_up(&self) -> bool {
+    pub(super) fn is_up(&self) -> bool {
         let state = self.views().map(|it| it.standing().state);
         matches!(state, Some(StoreRole::Writing | StoreRole::Following))
     }
@@ -186,16 +184,10 @@ impl Store {
         }
     }
 
-    /// Notes that the database has rows, so that a purge knows of them under any later settings.
     async fn mark(&mut self) {
-        let is_due = !self.is_marked && !self.served.is_empty() && self.is_up();
-        let Some(marker) = self.marker.as_ref().filter(|_| is_due) else {
-            return;
-        };
-        let path = self.deps.config.settings.node.data_dir.join(marker);
-        let url = StoreAddress::shown(self.deps.config.url(&self.name)) + "\n";
-        let written = blocking::run(move || replace_synced(&path, url.as_bytes())).await;
-        self.is_marked = written.is_ok();
+        if !self.is_marked && !self.served.is_empty() && self.is_up() {
+            self.is_marked = self.deps.config.mark(&self.name).await;
+        }
     }
 
     /// Ends the background task. The views still answer.

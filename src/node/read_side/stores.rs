@@ -21,6 +21,8 @@ pub(super) struct Stores {
     placement: Placement,
     /// A store that has lost its last view stays open, so that purges reach its old rows.
     pub(super) by_name: BTreeMap<String, Store>,
+    /// The stores of other members for which this node has written a marker.
+    marked: BTreeSet<String>,
 }
 
 impl Stores {
@@ -29,6 +31,7 @@ impl Stores {
             registry: ProjectionRegistry::default(),
             placement: Placement::load(&deps.config.settings.node.data_dir),
             by_name: BTreeMap::new(),
+            marked: BTreeSet::new(),
             deps,
         }
     }
@@ -47,7 +50,8 @@ impl Stores {
         &mut self,
         members: Option<&[StoreReport]>,
     ) -> (StoreDirectory, Result<(), StartError>) {
-        self.add_stores();
+        let elsewhere = self.add_stores();
+        self.mark_others().await;
         let mut changes = Vec::new();
         for (name, store) in &mut self.by_name {
             changes.push(store.serve(views_in(name, &self.registry, &self.placement)));
@@ -67,13 +71,15 @@ impl Stores {
                 .iter()
                 .map(|it| (it.name, self.route(it)))
                 .collect(),
+            elsewhere,
             report,
         };
         (directory, served)
     }
 
-    /// A database is opened even without a view, since it may hold the rows of former ones.
-    fn add_stores(&mut self) {
+    /// A database is opened even without a view, since it may hold the rows of former ones. Returns the stores
+    /// that are left to other members, with their `nodes`.
+    fn add_stores(&mut self) -> BTreeMap<String, Vec<u64>> {
         let config = &self.deps.config;
         let of_views = self
             .registry
@@ -82,9 +88,28 @@ impl Stores {
         let wanted: BTreeSet<&str> = of_views.chain(config.databases()).collect();
         self.by_name
             .retain(|name, it| wanted.contains(name.as_str()) || !it.is_closed());
-        for name in wanted.into_iter().filter(|name| config.keeps(name)) {
+        let mut elsewhere = BTreeMap::new();
+        for name in wanted {
+            if !config.keeps(name) {
+                let nodes = config.named.get(name).map(|it| it.nodes.clone());
+                elsewhere.insert(name.to_owned(), nodes.unwrap_or_default());
+                continue;
+            }
             let new = || Store::new(name, Arc::clone(&self.deps));
             self.by_name.entry(name.to_owned()).or_insert_with(new);
+        }
+        elsewhere
+    }
+
+    /// The nodes of a store may leave, and take their markers with them.
+    async fn mark_others(&mut self) {
+        let config = &self.deps.config;
+        for store in config.named.keys() {
+            let is_due = !config.keeps(store) && !self.marked.contains(store);
+            let has_views = self.registry.iter().any(|it| it.store() == store.as_str());
+            if is_due && has_views && config.mark(store).await {
+                self.marked.insert(store.clone());
+            }
         }
     }
 

@@ -39,6 +39,12 @@ pub(crate) async fn plan_some(
     served: &[String],
 ) -> Result<Vec<Planned>, StoreError> {
     store.may_write()?;
+    for name in served {
+        // SQL tools must not take rows that stand still for current ones.
+        if !definitions.iter().any(|it| it.name == name.as_str()) {
+            store.hide(name).await?;
+        }
+    }
     let mut stored = store.builds().await?;
     stored.retain(|build| definitions.iter().any(|it| it.name == build.name));
     for definition in definitions
@@ -84,8 +90,8 @@ async fn plan_builds<'d>(
             Some(build) => store.load(build, definition).await?,
             None => store.create(definition, BuildState::Live).await?,
         };
-        // Whoever wrote before may have put that off.
-        store.show_later(&live);
+        // The last writer may have put that off, or the view has come back.
+        store.ensure_shown(&live).await?;
         // One that only lacks a search or a link is still filled, until the next one takes over.
         let outdated = live.is_outdated() || live.tables != definition.tables;
         let (mut next, mut was_rebuilding) = (None, false);

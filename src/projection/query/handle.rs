@@ -17,6 +17,8 @@ pub struct StoreDirectory {
     pub stores: BTreeMap<String, Views>,
     /// By view, whichever member keeps it.
     pub routes: BTreeMap<&'static str, ViewRoute>,
+    /// The stores in use that this node does not keep, with their `nodes` setting.
+    pub elsewhere: BTreeMap<String, Vec<u64>>,
     pub report: StoreReport,
 }
 

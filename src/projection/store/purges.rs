@@ -4,7 +4,7 @@
 
 use std::sync::Weak;
 
-use phalanx_actors::projection::{ColumnType, quoted};
+use phalanx_actors::projection::ColumnType;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -127,11 +127,8 @@ impl Store {
     ) -> Result<(), StoreError> {
         self.may_write()?;
         self.begin().await?;
-        if with_view && self.is_shared() {
-            self.hide_later(&build.name);
-        } else if with_view {
-            let text = format!("DROP VIEW IF EXISTS {}", quoted(&build.name));
-            self.run(&text, &[]).await?;
+        if with_view {
+            self.hide(&build.name).await?;
         }
         self.drop_build(build.id, &build.tables).await?;
         self.commit().await

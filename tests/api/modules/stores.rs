@@ -220,3 +220,88 @@ fn a_database_refuses_a_second_store_under_another_url() {
     });
     assert_eq!(next_total(&site), 2);
 }
+
+#[test]
+fn a_purge_waits_for_a_database_whose_nodes_are_no_members() {
+    let Some(server) = or_skip(Postgres::shared()) else {
+        return;
+    };
+    let database = server.database();
+    let url = server.url(&database);
+    let mut site = Fixture::with(|setup| two_shards(setup).set("STORES__REPORTS__URL", &url));
+    site.deploy("bills", &bills(IN_REPORTS));
+    plant(&site);
+    site.setup = site.setup.clone().set("STORES__REPORTS__NODES", 3);
+    site.stop_and_restart();
+    // As after a restore, only the settings tell of the database.
+    let file = format!("views-reports.{database}.postgres");
+    fs::remove_file(site.setup.data_dir.join(&file)).unwrap();
+    erase_and_start_purge(&mut site.node.client(), &["bill/secret"]);
+    wait::until("the purge names the database", SOON, || {
+        let erasure = site.get("/v1/aggregates/bill/secret/erasure");
+        assert_eq!(erasure["state"], "erased");
+        site.node.log().contains(&file).then_some(())
+    });
+    assert!(holds_marker(server, &database));
+    site.setup = site.setup.clone().set("STORES__REPORTS__NODES", 1);
+    site.stop_and_restart();
+    wait_for_only(&mut site.node.client(), &["bill/secret"], &[]);
+    assert!(!holds_marker(server, &database));
+}
+
+#[test]
+fn a_store_that_no_member_keeps_is_named() {
+    let site = Fixture::with(|setup| {
+        two_shards(setup)
+            .set("STORES__REPORTS__URL", "postgres://u@127.0.0.1:1/unused")
+            .set("STORES__REPORTS__NODES", 3)
+    });
+    site.deploy("bills", &bills(IN_REPORTS));
+    let refusal = site
+        .node
+        .send(&Request::get("/v1/views/person_totals"))
+        .text();
+    assert!(
+        refusal.contains("`stores.reports.nodes` = [3]"),
+        "{refusal}"
+    );
+    let findings = site.get("/v1/doctor").to_string();
+    assert!(
+        findings.contains("has the store `reports` open"),
+        "{findings}"
+    );
+    assert!(
+        site.setup
+            .data_dir
+            .join("views-reports.unused.postgres")
+            .exists()
+    );
+}
+
+#[test]
+fn a_move_is_announced_and_takes_the_sql_view_along() {
+    let Some(server) = or_skip(Postgres::shared()) else {
+        return;
+    };
+    let database = server.database();
+    let site = Fixture::with(|setup| in_store(two_shards(setup), &server.url(&database)));
+    let wait_for_sql_views = |count: &str| {
+        let query = "SELECT count(*) FROM pg_views WHERE viewname = 'person_totals'";
+        wait::until("the SQL view follows", SOON, || {
+            (server.sql(&database, query).trim() == count).then_some(())
+        });
+    };
+    site.deploy("bills", &bills(""));
+    wait_for_sql_views("1");
+    let plan = site
+        .answer(&put("bills?dry_run=true", bills(IN_REPORTS)))
+        .text();
+    assert!(
+        plan.contains("`person_totals` moves from the store `default` to `reports`"),
+        "{plan}"
+    );
+    site.deploy("bills", &bills(IN_REPORTS));
+    wait_for_sql_views("0");
+    site.deploy("bills", &bills(""));
+    wait_for_sql_views("1");
+}

@@ -59,7 +59,7 @@ fn a_view_moves_between_the_stores_of_two_members_while_every_node_answers() {
     cluster.kill(3);
     wait::until("the store is reported as down", SOON, || {
         let answer = Client::new(cluster.address(1)).send(&row);
-        (answer.status == 503 && answer.text().contains("stores.far.nodes")).then_some(())
+        (answer.status == 503 && answer.text().contains("`stores.far.nodes` = [3]")).then_some(())
     });
     assert_eq!(
         get(&cluster, 1, "/v1/projections")["unavailable"][0]["name"],

@@ -89,6 +89,15 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
         let detail = format!("the policy differs between the nodes {groups}");
         findings.push(finding::POLICY_DIFFERS.found(detail));
     }
+    for (store, nodes) in &app.views.directory().elsewhere {
+        if !members.values().any(|it| it.stores.contains(store)) {
+            let detail = format!("no member that answers has the store `{store}` open");
+            findings.push(Finding {
+                nodes: nodes.clone(),
+                ..finding::STORE_NOT_KEPT.found(detail)
+            });
+        }
+    }
     let findings = Finding::merged(findings);
     rendered(&DoctorReport {
         findings,

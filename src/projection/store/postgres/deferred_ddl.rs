@@ -51,7 +51,7 @@ enum Task {
         table: String,
         columns: String,
     },
-    /// A view is to go, with the last build of its projection.
+    /// A view is to go, since its projection has left the store.
     Hide { view: String },
     /// Tables of a build are to go, and then what is noted of it.
     Remove { build: BuildId, tables: Vec<String> },
@@ -145,9 +145,11 @@ impl Store {
 
     /// Removes the view for SQL tools of a projection that is not registered. Nothing for a file.
     pub(crate) fn hide_later(&mut self, name: &str) {
+        let hides = |ddl: &DeferredDdl| matches!(&ddl.task, Task::Hide { view } if view == name);
         if let Place::Server(server) = &mut self.place
-            && !server.deferred.iter().any(|ddl| ddl.changes_view(name))
+            && !server.deferred.iter().any(hides)
         {
+            server.deferred.retain(|ddl| !ddl.changes_view(name));
             let view = name.to_owned();
             server.deferred.push(DeferredDdl::new(Task::Hide { view }));
         }

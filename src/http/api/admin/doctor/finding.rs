@@ -40,7 +40,9 @@ impl Finding {
         for mut finding in findings {
             let nodes = std::mem::take(&mut finding.nodes);
             let key = (finding.code.clone(), finding.detail.clone());
-            merged.entry(key).or_insert(finding).nodes.extend(nodes);
+            let all = &mut merged.entry(key).or_insert(finding).nodes;
+            all.extend(nodes);
+            all.dedup();
         }
         merged.into_values().collect()
     }
@@ -119,6 +121,10 @@ pub(super) const CLAIM_OF_ERASED: Kind = Kind(
     "claim-of-erased",
     "Release claims in the type's `erase`, for later erasures. These values stay taken; accept that with \
      `--ignore claim-of-erased`.",
+);
+pub(super) const STORE_NOT_KEPT: Kind = Kind(
+    "store-not-kept",
+    "Start one of its nodes, or list a member with the role `query` in its `nodes`.",
 );
 pub(super) const VIEW_STOPPED: Kind = Kind(
     "view-stopped",

@@ -61,6 +61,9 @@ pub(super) struct MemberReport {
     pub(super) findings: Vec<Finding>,
     pub(super) auth: Digest,
     pub(super) policy: Option<Digest>,
+    /// The stores that are open on it.
+    #[serde(default)]
+    pub(super) stores: Vec<String>,
 }
 
 pub(super) async fn ask(app: &App, node: NodeId) -> Option<MemberReport> {
@@ -104,6 +107,7 @@ async fn examine(app: &App) -> Option<MemberReport> {
         findings,
         auth: auth_digest(&doctor.settings.auth),
         policy: review.map(|it| it.digest),
+        stores: app.views.directory().stores.keys().cloned().collect(),
     })
 }
 
@@ -170,14 +174,14 @@ async fn of_views(app: &App) -> Vec<Finding> {
         let [name, reason] = ["name", "reason"].map(|key| view[key].as_str().unwrap_or_default());
         findings.push(unchecked(format!("the view `{name}`"), reason));
     }
-    for views in app.views.directory().stores.values() {
+    for (name, views) in &app.views.directory().stores {
         let store = views.standing();
         if matches!(store.state, StoreRole::Starting | StoreRole::Away) {
-            let reason = store
-                .reason
-                .as_deref()
-                .unwrap_or("their store has not answered yet");
-            findings.push(unchecked("the views", reason));
+            let reason = store.reason.as_deref().unwrap_or("it has not answered yet");
+            findings.push(unchecked(
+                format!("the views of the store `{name}`"),
+                reason,
+            ));
             continue;
         }
         views.look();
