@@ -6,8 +6,8 @@
 //! exceptions listed in `postgres.rs`.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
@@ -59,11 +59,17 @@ impl Database {
     }
 }
 
+/// Connections that have ended a list, each with the flag that interrupts it. Going through the pool would cost
+/// two round trips to the connection's thread: one to set a flag up, and the pool's ping.
+type Spares = Mutex<Vec<(PoolConnection<Sqlite>, Arc<AtomicBool>)>>;
+
 /// The connections that read.
 #[derive(Debug)]
 pub(crate) enum Readers {
     Sqlite {
         pool: Mutex<SqlitePool>,
+        /// Replaced together with the pool, which gives these connections back to it.
+        spares: Mutex<Arc<Spares>>,
         /// Read by each reader, so that the file can be replaced while there is none.
         gate: Arc<RwLock<()>>,
     },
@@ -88,6 +94,7 @@ impl Readers {
     pub(crate) fn of_file(pool: SqlitePool) -> Self {
         Self::Sqlite {
             pool: Mutex::new(pool),
+            spares: Mutex::default(),
             gate: Arc::default(),
         }
     }
@@ -100,10 +107,25 @@ impl Readers {
     /// The same, or without a build one for the store's own tables.
     pub(crate) async fn acquire_for(&self, build: Option<&Build>) -> Result<Reader, StoreError> {
         Ok(match self {
-            Self::Sqlite { pool, gate } => {
+            Self::Sqlite { pool, spares, gate } => {
                 let open = Arc::clone(gate).read_owned().await;
-                let acquiring = pool.lock().acquire();
-                Reader::Sqlite(acquiring.await?, open)
+                let spares = Arc::downgrade(&spares.lock());
+                let spare = spares.upgrade().and_then(|it| it.lock().pop());
+                let (connection, abandoned) = match spare {
+                    Some((connection, abandoned)) => (connection, Some(abandoned)),
+                    None => {
+                        let acquiring = pool.lock().acquire();
+                        (acquiring.await?, None)
+                    }
+                };
+                Reader::Sqlite(
+                    connection,
+                    Checkout {
+                        abandoned,
+                        spares,
+                        _open: open,
+                    },
+                )
             }
             Self::Postgres(pool) => Reader::Postgres(Box::pin(pool.snapshot(build)).await?),
         })
@@ -111,10 +133,11 @@ impl Readers {
 
     /// Allows at least so many connections to a file. The former ones close when their queries have ended.
     pub(crate) fn grow(&self, size: u32) {
-        if let Self::Sqlite { pool, .. } = self {
+        if let Self::Sqlite { pool, spares, .. } = self {
             let mut pool = pool.lock();
             if pool.options().get_max_connections() < size {
                 *pool = resized(&pool, size);
+                *spares.lock() = Arc::default();
             }
         }
     }
@@ -132,21 +155,25 @@ impl Readers {
     /// Waits for those who read a file, closes their connections and lets nobody else begin. Those
     /// who read afterwards open what lies at its path by then. Nothing for a database.
     pub(crate) async fn replace(&self) -> Option<Closed> {
-        let Self::Sqlite { pool, gate } = self else {
+        let Self::Sqlite { pool, spares, gate } = self else {
             return None;
         };
         let closed = Closed(Arc::clone(gate).write_owned().await);
         let old = pool.lock().clone();
         *pool.lock() = resized(&old, old.options().get_max_connections());
+        *spares.lock() = Arc::default();
         old.close().await;
         Some(closed)
     }
 
     pub(crate) async fn close(&self) {
         match self {
-            Self::Sqlite { pool, .. } => {
+            Self::Sqlite { pool, spares, .. } => {
                 let pool = pool.lock().clone();
-                pool.close().await;
+                // This marks the pool as closed at once, so no later reader becomes a spare.
+                let closing = pool.close();
+                *spares.lock() = Arc::default();
+                closing.await;
             }
             Self::Postgres(pool) => pool.close().await,
         }
@@ -156,11 +183,17 @@ impl Readers {
 /// A connection that goes back to those that read.
 #[derive(Debug)]
 pub(crate) enum Reader {
-    Sqlite(
-        PoolConnection<Sqlite>,
-        #[expect(dead_code, reason = "it is held")] OwnedRwLockReadGuard<()>,
-    ),
+    Sqlite(PoolConnection<Sqlite>, Checkout),
     Postgres(Snapshot),
+}
+
+/// What goes with a connection to a file while it is in use.
+#[derive(Debug)]
+pub(crate) struct Checkout {
+    /// The flag that interrupts it, once it has one.
+    abandoned: Option<Arc<AtomicBool>>,
+    spares: Weak<Spares>,
+    _open: OwnedRwLockReadGuard<()>,
 }
 
 impl Reader {
@@ -181,43 +214,45 @@ impl Reader {
 
     /// Prepares for a statement that may run for long.
     pub(crate) async fn interruptible(mut self) -> Result<Interruptible, sqlx::Error> {
-        let abandoned = Arc::new(AtomicBool::new(false));
-        if let Self::Sqlite(connection, _) = &mut self {
-            let abandoned = Arc::clone(&abandoned);
+        if let Self::Sqlite(connection, checkout) = &mut self
+            && checkout.abandoned.is_none()
+        {
+            let abandoned = Arc::clone(checkout.abandoned.insert(Arc::default()));
             let is_wanted = move || !abandoned.load(Ordering::Relaxed);
             let mut handle = connection.lock_handle().await?;
             handle.set_progress_handler(INTERRUPT_STEPS, is_wanted);
         }
-        Ok(Interruptible {
-            reader: self,
-            abandoned: Some(abandoned),
-        })
+        Ok(Interruptible(Some(self)))
     }
 }
 
 /// A reader whose SQLite statement is interrupted if it is dropped before [`Interruptible::finish`]. sqlx
 /// alone would let the statement run on until its next row.
 #[derive(Debug)]
-pub(crate) struct Interruptible {
-    reader: Reader,
-    abandoned: Option<Arc<AtomicBool>>,
-}
+pub(crate) struct Interruptible(Option<Reader>);
 
 impl Interruptible {
     pub(crate) fn connection(&mut self) -> Connection<'_> {
-        self.reader.connection()
+        self.0
+            .as_mut()
+            .expect("only `finish` takes it")
+            .connection()
     }
 
     /// Gives the connection back after its statement has ended.
     pub(crate) fn finish(mut self) {
-        self.abandoned = None;
+        if let Some(Reader::Sqlite(connection, checkout)) = self.0.take()
+            && let (Some(abandoned), Some(spares)) = (checkout.abandoned, checkout.spares.upgrade())
+        {
+            spares.lock().push((connection, abandoned));
+        }
     }
 }
 
 impl Drop for Interruptible {
     fn drop(&mut self) {
-        if let (Some(abandoned), Reader::Sqlite(connection, _)) =
-            (&self.abandoned, &mut self.reader)
+        if let Some(Reader::Sqlite(connection, checkout)) = &mut self.0
+            && let Some(abandoned) = &checkout.abandoned
         {
             abandoned.store(true, Ordering::Relaxed);
             // The handler stays with the connection and would interrupt its next user as well.
