@@ -131,14 +131,22 @@ def measure_groups(node: Node, store: str, directory: Path, zone: str, rounds: i
     print(f"{rows} rows by day in {zone}: {served:.1f} ms, {served / direct:.2f} times SQL ({direct:.1f} ms)")
 
 
-def measure_pages(node: Node, rows: int, requests: int) -> None:
+def measure_pages(node: Node, rows: int, requests: int, clients: int) -> None:
     costs: list[float] = []
+    connections = [http.client.HTTPConnection("127.0.0.1", node.connection.port) for _ in range(clients)]
     for name, query in [("a row", "/"), ("a page of 1", "?limit=1&id[gte]="), ("a page of 20", "?limit=20&id[gte]=")]:
         before = node.processor_us()
-        for n in range(requests):
-            node.ask(f"/v1/views/sales{query}{n * 7919 % (rows - 20):09}")
+        for first in range(0, requests, clients):
+            batch = connections[: requests - first]
+            for n, connection in enumerate(batch, first):
+                connection.request("GET", f"/v1/views/sales{query}{n * 7919 % (rows - 20):09}")
+            for connection in batch:
+                response = connection.getresponse()
+                content = response.read()
+                if response.status != 200:
+                    raise SystemExit(f"{name}: {content.decode()}")
         costs.append((node.processor_us() - before) / requests)
-        print(f"{name}: {costs[-1]:.0f} µs of the node's processor time, {costs[-1] / costs[0]:.2f} rows by key")
+        print(f"{name}, {clients} at a time: {costs[-1]:.0f} µs in the node, {costs[-1] / costs[0]:.2f} rows by key")
 
 
 def main() -> None:
@@ -147,7 +155,7 @@ def main() -> None:
     parser.add_argument("--store", default="sqlite", help="or the URL of an empty PostgreSQL database; needs psql")
     parser.add_argument("--rows", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=15, help="of each grouping; 0 for none")
-    parser.add_argument("--requests", type=int, default=20_000, help="of each kind of page, one at a time; 0 for none")
+    parser.add_argument("--requests", type=int, default=20_000, help="of each kind of page; 0 for none")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, running(options.binary, options.store, Path(name)) as node:
         fill(node, options.rows)
@@ -155,7 +163,8 @@ def main() -> None:
             for zone in ["UTC", "Europe/Berlin", "Asia/Kolkata"]:
                 measure_groups(node, options.store, Path(name), zone, options.rounds)
         if options.requests:
-            measure_pages(node, options.rows, options.requests)
+            for clients in [1, 16]:
+                measure_pages(node, options.rows, options.requests, clients)
 
 
 if __name__ == "__main__":
