@@ -129,6 +129,8 @@ pub async fn restore(
     if options.undo_erasures {
         let undone = Box::pin(erased.undo(store, &cut.manifest)).await?;
         cut.undo_erasures(undone);
+    } else {
+        Box::pin(erased.find_final(store, &cut.manifest)).await?;
     }
     let mut log = NewLog::new(NewDirectory::create(settings, shards)?, shards)?;
     if shards != stored {

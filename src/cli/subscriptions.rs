@@ -165,13 +165,23 @@ impl Arguments {
             Command::Retry(letters) | Command::Skip(letters) if letters.all => {
                 match list("dead_letters").len() {
                     0 => "no dead letter is waiting\n".to_owned(),
+                    count if matches!(self.command, Command::Skip(_)) => format!(
+                        "failed messages skipped: {count}; each dead letter goes away once its \
+                         aggregate's later messages are delivered\n"
+                    ),
+                    1 => "delivering 1 aggregate again; its dead letter goes away once it has caught up\n".to_owned(),
                     count => format!(
                         "delivering {count} aggregates again; each dead letter goes away once its \
                          aggregate has caught up\n"
                     ),
                 }
             }
-            Command::Retry(_) | Command::Skip(_) => format!(
+            Command::Skip(_) => format!(
+                "skipped the failed message of {}; its dead letter goes away once the later ones are \
+                 delivered\n",
+                output::printable(&aggregate(answer))
+            ),
+            Command::Retry(_) => format!(
                 "delivering {} again; its dead letter goes away once it has caught up\n",
                 output::printable(&aggregate(answer))
             ),

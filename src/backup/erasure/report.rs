@@ -44,6 +44,9 @@ pub struct Withheld {
     pub aggregate: String,
     /// Where it was erased, unless that is the restored timeline.
     pub other_timeline: Option<u64>,
+    /// A purge has begun, so the erasure cannot be undone.
+    #[serde(skip)]
+    pub is_final: bool,
 }
 
 /// A pending command or call that a restore has parked.

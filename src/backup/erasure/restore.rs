@@ -41,6 +41,7 @@ struct Erased {
     time_us: i64,
     sequence: u64,
     has_tombstone: bool,
+    is_final: bool,
     /// The effects of its `erase` hook are pending or settled, so its claims are as that hook meant them.
     has_hook_effects: bool,
     /// What its new tombstone takes over from the original.
@@ -53,6 +54,7 @@ impl Erased {
             time_us,
             sequence: 0,
             has_tombstone: false,
+            is_final: false,
             has_hook_effects: false,
             carried: Vec::new(),
         }
@@ -106,13 +108,15 @@ impl ErasedAggregates {
         }
     }
 
-    /// Undoes the erasures that no purge record of the timeline lists. The cut must drop the tombstones of the
-    /// streams that this returns.
-    pub(crate) async fn undo(
+    /// Marks the erasures that a purge record of the timeline lists.
+    pub(crate) async fn find_final(
         &mut self,
         store: &Store,
         manifest: &Manifest,
-    ) -> Result<HashSet<StreamName>, BackupError> {
+    ) -> Result<(), BackupError> {
+        if self.streams.is_empty() {
+            return Ok(());
+        }
         let mut purges = Vec::new();
         for shard in 0..manifest.shards {
             let folder = ShardFolder {
@@ -122,9 +126,23 @@ impl ErasedAggregates {
             };
             purges.push(Purges::read(&folder, u64::MAX).await?);
         }
-        for (stream, erased) in std::mem::take(&mut self.streams) {
+        for (stream, erased) in &mut self.streams {
             let of_shard = purges.get(stream.shard(manifest.shards) as usize);
-            if of_shard.is_some_and(|purges| purges.lists(&stream)) {
+            erased.is_final = of_shard.is_some_and(|purges| purges.lists(stream));
+        }
+        Ok(())
+    }
+
+    /// Undoes the erasures that no purge record of the timeline lists. The cut must drop the tombstones of the
+    /// streams that this returns.
+    pub(crate) async fn undo(
+        &mut self,
+        store: &Store,
+        manifest: &Manifest,
+    ) -> Result<HashSet<StreamName>, BackupError> {
+        self.find_final(store, manifest).await?;
+        for (stream, erased) in std::mem::take(&mut self.streams) {
+            if erased.is_final {
                 self.streams.insert(stream, erased);
             } else {
                 self.undone_until_us = self.undone_until_us.max(Some(erased.time_us));
@@ -309,7 +327,8 @@ impl ErasedAggregates {
         let later = self.without_tombstone().map(|(stream, _)| stream);
         let withheld = (self.without_tombstone())
             .filter(|(stream, erased)| erased.sequence > 0 && is_visible(stream))
-            .map(|(stream, _)| Withheld {
+            .map(|(stream, erased)| Withheld {
+                is_final: erased.is_final,
                 aggregate: stream.to_string(),
                 other_timeline: (self.places.get(stream).map(|place| place.0))
                     .filter(|timeline| *timeline != self.timeline),

@@ -110,7 +110,7 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
             report.erased
         ));
     }
-    warn_of_withheld(report);
+    warn_of_withheld(report, was_undo_asked);
     warn_of_effects(report);
     for damage in &report.damaged_notes {
         cli::settings::warn(&format!(
@@ -120,18 +120,26 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
     }
 }
 
-fn warn_of_withheld(report: &ErasureReport) {
-    let mut by_timeline: BTreeMap<Option<u64>, Vec<String>> = BTreeMap::new();
+fn warn_of_withheld(report: &ErasureReport, was_undo_asked: bool) {
+    let mut groups: BTreeMap<(Option<u64>, bool), Vec<String>> = BTreeMap::new();
     for withheld in &report.withheld {
-        let names = by_timeline.entry(withheld.other_timeline).or_default();
+        let is_final = withheld.is_final || was_undo_asked;
+        let names = groups
+            .entry((withheld.other_timeline, is_final))
+            .or_default();
         names.push(withheld.aggregate.clone());
     }
-    for (timeline, names) in by_timeline {
+    for ((timeline, is_final), names) in groups {
+        let undo = if is_final {
+            "Their erasure is final"
+        } else {
+            "Until their purge, `restore --undo-erasures` keeps them"
+        };
         let list = list(&names);
         cli::settings::warn(&match timeline {
             None => format!(
                 "these aggregates exist in the restored state, but were erased later, so what they held then \
-                 (a balance, say) is missing: {list}. Until their purge, `restore --undo-erasures` keeps them"
+                 (a balance, say) is missing: {list}. {undo}"
             ),
             Some(timeline) => format!(
                 "these aggregates are missing because timeline {timeline} has erased them: {list}. If that was \

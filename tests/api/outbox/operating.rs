@@ -78,7 +78,7 @@ fn all_dead_letters_are_skipped_from_the_command_line() {
     cli(&site, &["skip", "s"]).fails(2, "required");
     cli(&site, &["skip", "t", "--all"]).fails(1, "unknown-subscription");
     let said = cli(&site, &["skip", "s", "--all"]).ok();
-    assert!(said.starts_with("delivering 6 aggregates"), "{said}");
+    assert!(said.starts_with("failed messages skipped: 6"), "{said}");
     assert_eq!(finish(&mut site), [[2]; 6]);
     let said = cli(&site, &["retry", "s", "--all"]).ok();
     assert_eq!(said, "no dead letter is waiting\n");
