@@ -211,3 +211,17 @@ fn more_members_than_shards_are_a_finding() {
     );
     assert_eq!(found[0]["nodes"], json!([1, 2, 3]));
 }
+
+#[test]
+fn a_leader_zone_of_no_member_is_a_finding() {
+    let directory = temp_dir();
+    let node = NodeSetup::new(directory.path())
+        .set("NODE__ZONE", "a")
+        .set("CLUSTER__LEADER_ZONES", r#"["a","typo"]"#)
+        .start();
+    let ignored = "--ignore=no-auth,no-allowed-hosts,no-backup";
+    let run = || Ran::asking(node.address, &["doctor", "--json", ignored]);
+    let found = wait_findings(run, &["leader-zone-unknown"]);
+    assert_eq!(found.len(), 1);
+    assert_says(&found[0], "`typo`");
+}

@@ -119,7 +119,8 @@ impl NodeBuilder {
             let types = model.current_types();
             Catalog::new(&types, &views, &declared_inboxes, routes.clone())
         };
-        let doctor = Doctor::new(&settings, settings_warnings, catalog.clone());
+        let leader_zones = extra.cluster.leader_zones.clone();
+        let doctor = Doctor::new(&settings, leader_zones, settings_warnings, catalog.clone());
         launch.keep(access.start(&mut app.callers, catalog));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);

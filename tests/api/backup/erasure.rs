@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::backup::{point, restore, resume_effects, state, status_when};
+use harness::backup::{Ran, point, restore, resume_effects, state, status_when};
+use harness::doctor::wait_findings;
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::store::{Fault, TestStore};
@@ -185,6 +186,12 @@ fn a_purged_backup_goes_on_and_restores_everything_else() {
     drop(node);
 
     let setup = small(site.plain("b"));
+    restore(
+        &small(site.plain("final")),
+        &site.url,
+        &["--point", "before"],
+    )
+    .fails(3, "erasure is final");
     let ran = restore(&setup, &site.url, &["--point", "before", "--undo-erasures"]);
     ran.fails(3, "cannot be brought back");
     let node = setup.start();
@@ -253,6 +260,8 @@ fn a_drill_leaves_the_backup_alone_across_restarts() {
     restore(&drill, &site.url, &["--drill"]).ok();
     for _ in 0..2 {
         let mut node = drill.start();
+        let doctor = || Ran::asking(node.address, &["doctor", "--json"]);
+        wait_findings(doctor, &["drill", "no-allowed-hosts", "no-auth"]);
         let mut http = node.client();
         resume_effects(&mut http);
         client::store(&mut http, &Request::new("POST", &format!("{ADA}/erase")));

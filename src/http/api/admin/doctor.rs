@@ -66,6 +66,9 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
         timeout(within, Box::pin(of_shape(&app))),
     );
     findings.extend(effects);
+    if is_drill(&app) {
+        findings.push(finding::DRILL.found("this cluster is a drill, and writes no backup"));
+    }
     for (what, found) in [("the subscriptions", subscriptions), ("the zones", shape)] {
         findings.extend(found.unwrap_or_else(|_| vec![unchecked(what, "the time was up")]));
     }
@@ -103,6 +106,13 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
         findings,
         searching,
     })
+}
+
+/// A drill is meant to have no backup, and to stay paused.
+fn is_drill(app: &App) -> bool {
+    app.backup
+        .as_ref()
+        .is_some_and(|it| it.timeline().is_drill())
 }
 
 fn time_limit(app: &App) -> Duration {
@@ -166,7 +176,7 @@ async fn of_effects(app: &App) -> Vec<Finding> {
         Err(failure) => return vec![unchecked("the effects", failure)],
     };
     let mut findings = Vec::new();
-    if counts.paused {
+    if counts.paused && !is_drill(app) {
         findings.push(finding::EFFECTS_PAUSED.found("no saga, timer or schedule advances"));
     }
     if counts.parked > 0 {
@@ -186,7 +196,7 @@ async fn of_subscriptions(app: &App) -> Vec<Finding> {
     let mut findings = Vec::new();
     for subscription in subscriptions {
         let what = format!("the subscription `{}`", subscription.name);
-        if subscription.is_paused() {
+        if subscription.is_paused() && !is_drill(app) {
             findings.push(finding::SUBSCRIPTION_PAUSED.found(format!("{what} is paused")));
         }
         match subscription.dead_letters() {

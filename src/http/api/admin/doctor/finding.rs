@@ -104,6 +104,11 @@ pub(super) const SETTINGS_WARNING: Kind = Kind(
     "Correct the setting, and restart the member.",
 );
 pub(super) const NO_BACKUP: Kind = Kind("no-backup", "Set the same `backup.url` on every member.");
+pub(super) const DRILL: Kind = Kind(
+    "drill",
+    "Leave effects and subscriptions paused: they would reach production's providers and sinks. For \
+     production, restore without `--drill`.",
+);
 pub(super) const BACKUP_FAILING: Kind = Kind(
     "backup-failing",
     "`phalanx backup status` shows each shard; see \"Backup\" in docs/runbook.md.",
@@ -151,6 +156,10 @@ pub(super) const ZONE_HOLDS_QUORUM: Kind = Kind(
     "zone-holds-quorum",
     "Spread the members evenly over at least three values of `node.zone`, and wait until the replicas have \
      moved.",
+);
+pub(super) const LEADER_ZONE_UNKNOWN: Kind = Kind(
+    "leader-zone-unknown",
+    "List only values of `node.zone` in `cluster.leader_zones`, and restart the members that change.",
 );
 pub(super) const TOO_FEW_SHARDS: Kind = Kind(
     "too-few-shards",

@@ -28,6 +28,7 @@ pub(super) type Digest = [u8; 32];
 /// What a node keeps for its examination.
 pub struct Doctor {
     settings: Box<Settings>,
+    leader_zones: Vec<String>,
     warnings: Vec<String>,
     catalog: Box<dyn Fn() -> Catalog + Send + Sync>,
     pub(super) leftovers: LeftoverSearch,
@@ -37,11 +38,13 @@ impl Doctor {
     /// `warnings` are those about the settings, and `catalog` gives the names that a policy can refer to.
     pub fn new(
         settings: &Settings,
+        leader_zones: Vec<String>,
         warnings: Vec<String>,
         catalog: impl Fn() -> Catalog + Send + Sync + 'static,
     ) -> Self {
         Self {
             settings: Box::new(settings.clone()),
+            leader_zones,
             warnings,
             catalog: Box::new(catalog),
             leftovers: LeftoverSearch::default(),
@@ -100,6 +103,7 @@ async fn examine(app: &App) -> Option<MemberReport> {
     for overlap in review.iter().flat_map(|it| &it.overlaps) {
         findings.push(finding::PATTERNS_OVERLAP.found(overlap));
     }
+    findings.extend(of_leader_zones(app, &doctor.leader_zones));
     findings.extend(of_backup(app).await);
     findings.extend(of_views(app).await);
     findings.extend(of_view_definitions(app));
@@ -148,6 +152,19 @@ fn auth_digest(auth: &AuthSettings) -> Digest {
     policy::digest(json!([auth.is_on(), issuers]).to_string().as_bytes())
 }
 
+fn of_leader_zones(app: &App, preferred: &[String]) -> Vec<Finding> {
+    let zones = app.manager.zones();
+    let mut findings = Vec::new();
+    for zone in preferred {
+        if !zones.values().any(|it| it == zone) {
+            let detail =
+                format!("`cluster.leader_zones` has `{zone}`, which no member has announced");
+            findings.push(finding::LEADER_ZONE_UNKNOWN.found(detail));
+        }
+    }
+    findings
+}
+
 async fn of_backup(app: &App) -> Option<Finding> {
     // The member that asks must still get the answer.
     let status = match app.backup.as_ref()?.status(time_limit(app) / 2).await {
@@ -155,7 +172,8 @@ async fn of_backup(app: &App) -> Option<Finding> {
         Err(failure) => return Some(unchecked("the backup", failure)),
     };
     let Some(lag) = status.lag else {
-        return Some(finding::NO_BACKUP.found("the events are only on the members' disks"));
+        let detail = "the events are only on the members' disks";
+        return (!status.drill).then(|| finding::NO_BACKUP.found(detail));
     };
     if let Some(error) = status.shards.iter().find_map(|it| it.error.as_ref()) {
         return Some(finding::BACKUP_FAILING.found(error));
