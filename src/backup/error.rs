@@ -50,8 +50,9 @@ pub enum BackupError {
     )]
     Foreign { object: String },
     #[error(
-        "{url} is not one shared place: node {reader} does not see what node {writer} has written there, so each \
-         holds only a part. Mount one file system there on all members, or give them one bucket at one endpoint"
+        "{url} is not one shared place: node {reader} does not see what node {writer} has written there. Mount \
+         one file system there on all members, or give them one bucket at one endpoint. Delete each stray copy \
+         before a mount hides it: no purge reaches it"
     )]
     Unshared {
         url: String,

@@ -26,6 +26,7 @@ use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_cluster::routing::calls::{Replying, ServiceCall as _, internal};
+use phalanx_net::NodeId;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -38,7 +39,7 @@ use phalanx_base::timeline::Timeline;
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_cluster::routing::{LeaderService, Router};
 
-use self::sharing::Probe;
+use self::sharing::{Probe, Sharing};
 use self::slot::Slot;
 use self::used_directory::UsedDirectory;
 use self::worker::Worker;
@@ -85,6 +86,7 @@ impl Backup {
             purge_bytes_per_second,
             purge_turn: Mutex::new(()),
             log_throttle: LogThrottle::default(),
+            sharing: Sharing::default(),
         });
         let slot = |shard| Slot::new(shard, router.clone(), Arc::clone(&feed));
         let this = Arc::new(Self {
@@ -168,6 +170,15 @@ impl Backup {
         }
     }
 
+    /// Whether the members have shown that none has another store under this node's URL, which the purge up to
+    /// `position` would have missed.
+    pub async fn is_shared(&self, shard: ShardId, position: u64, members: &[NodeId]) -> bool {
+        match (self.worker(), self.slots.get(shard as usize)) {
+            (Some(worker), Some(slot)) => purging::is_shared(worker, slot, position, members).await,
+            _ => true,
+        }
+    }
+
     /// Ships what the store still lacks, or logs how much that is. The tasks must have been aborted.
     pub async fn complete(&self, deadline: Instant) {
         if let Some(worker) = self.worker() {
@@ -219,8 +230,8 @@ impl Backup {
         let Some(worker) = self.worker().filter(|it| it.store.url() == probe.url) else {
             return probe.reply.with(false);
         };
-        let lacks = sharing::lacks(&worker.folder(shard), probe.position).await;
-        probe.reply.with(lacks.map_err(internal)?)
+        let sees = sharing::sees(&worker.folder(shard), probe.writer, &probe.value).await;
+        probe.reply.with(!sees.map_err(internal)?)
     }
 
     /// The answer to a member whose backup is at `url`.

@@ -40,12 +40,22 @@ pub(super) async fn obstacles(
         let state = service.router.ask_member(node, shard, question, timeout);
         async move { (node, state.await.unwrap_or(MemberState::Unpurged)) }
     };
-    let answers = join_all(members.into_iter().map(ask));
+    let deadline = tokio::time::Instant::now() + timeout;
+    let answers = join_all(members.iter().copied().map(ask));
     let of_backup = Box::pin(backup_obstacles(service, shard, position, timeout));
     let (answers, of_backup) = join(answers, of_backup).await;
     let group = service.manager.group_members(shard);
     let mut obstacles = of_members(&answers.into_iter().collect(), &group);
     obstacles.extend(of_backup);
+    // Last, because it writes to the store.
+    if obstacles.is_empty()
+        && let Some(backup) = &service.backup
+    {
+        let is_shared = Box::pin(backup.is_shared(shard, position, &members));
+        if tokio::time::timeout_at(deadline, is_shared).await != Ok(true) {
+            obstacles.insert(Obstacle::Backup);
+        }
+    }
     Ok(obstacles.into_iter().collect())
 }
 

@@ -2,10 +2,13 @@
 //!
 //! A purge that fails does not make the backup `failing`: it can still be restored, and points can be made.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_base::util::Backoff;
+use phalanx_net::NodeId;
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::slot::Slot;
 use super::worker::{Worker, count_error};
@@ -18,6 +21,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 /// Between two looks of a shard that has a purge record, for expired versions or a deleted marker.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
+/// The data format from which all members answer a probe.
+const FORMAT_WITH_PROBES: u32 = 4;
 
 /// How far the backup of a shard is purged.
 #[derive(Debug)]
@@ -117,4 +122,36 @@ pub(super) async fn report(
         },
         other_timelines: other_timelines?,
     })
+}
+
+/// See [`super::Backup::is_shared`].
+pub(super) async fn is_shared(
+    worker: &Worker,
+    slot: &Slot,
+    position: u64,
+    members: &[NodeId],
+) -> bool {
+    if slot.progress().shared_through >= position {
+        return true;
+    }
+    let (router, folder) = (&worker.leaders.router, worker.folder(slot.shard));
+    let Ok(mut agreeing) = worker.sharing.check(router, &folder, Instant::now()).await else {
+        // The check reports the cause.
+        slot.check.notify_one();
+        return false;
+    };
+    agreeing.push(router.node_id());
+    if let Some(&node) = members.iter().find(|it| !agreeing.contains(it))
+        && worker.data_format.load(Ordering::Acquire) >= FORMAT_WITH_PROBES
+    {
+        if worker.log_throttle.is_news("unanswered probe") {
+            phalanx_base::warn!(
+                node,
+                "a member cannot read the backup in time; the purge waits for that"
+            );
+        }
+        return false;
+    }
+    slot.update(|progress| progress.shared_through = progress.shared_through.max(position));
+    true
 }

@@ -1,7 +1,8 @@
 //! Checks that the members' `backup.url` names one place. Equal URLs do not prove it: a path may be on a local
 //! disk, and a bucket at another endpoint.
 //!
-//! It compares positions, not an id in the store, because a copy of the folder would have the same id.
+//! A node writes a random value, and the others must read it. It is new each time, because a copy of the backup
+//! has the same positions, and may have any earlier value.
 
 use std::time::Duration;
 
@@ -10,19 +11,22 @@ use phalanx_cluster::routing::Router;
 use phalanx_cluster::routing::calls::{Json, Reply, ServiceCall};
 use phalanx_net::NodeId;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::leaders::Call;
 use crate::error::BackupError;
-use crate::objects::ShardFolder;
+use crate::objects::{ShardFolder, TIMELINE_PREFIX};
 
 /// Short, because a point waits for it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks a member whether it has this `backup.url`, and [`lacks`] a shard's position there.
+/// Asks a member whether it has this `backup.url`, and does not read the writer's value there.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Probe {
     pub(super) url: String,
-    pub(super) position: u64,
+    pub(super) writer: NodeId,
+    pub(super) value: String,
     #[serde(skip)]
     pub(super) reply: Reply<bool, Json>,
 }
@@ -32,27 +36,90 @@ impl ServiceCall for Probe {
     type Codec = Json;
 }
 
-/// Fails if another member does not see a position that this node sees. One that does not answer, such as one of
-/// release 0.3.0, proves nothing.
-pub(super) async fn check(
-    router: &Router,
-    folder: &ShardFolder,
-    position: u64,
-) -> Result<(), BackupError> {
-    let probe = |reply| Probe {
-        url: folder.store.url().to_owned(),
-        position,
-        reply,
-    };
-    let peers = router.reached_peers();
-    let ask = |peer: NodeId| router.ask_member(peer, folder.shard, probe, ANSWER_TIMEOUT);
-    let answers = join_all(peers.iter().copied().map(ask)).await;
-    for (peer, answer) in peers.into_iter().zip(answers) {
-        if matches!(answer, Ok(true)) {
-            return Err(unshared(folder, router.node_id(), peer));
+/// The answers to one value. A member that gave none, such as one of release 0.3.0, is in neither list.
+#[derive(Debug, Clone, Default)]
+struct Answers {
+    agreeing: Vec<NodeId>,
+    differing: Vec<NodeId>,
+}
+
+/// This node's last probe and when it began. One serves all of its shards.
+#[derive(Debug, Default)]
+pub(super) struct Sharing(Mutex<Option<(Instant, Answers)>>);
+
+impl Sharing {
+    /// Fails if a member has another store, by a probe that began at `since` or later. Returns the peers that
+    /// have shown that they do not.
+    pub(super) async fn check(
+        &self,
+        router: &Router,
+        folder: &ShardFolder,
+        since: Instant,
+    ) -> Result<Vec<NodeId>, BackupError> {
+        let mut last = self.0.lock().await;
+        let answers = match last.clone() {
+            Some((began, answers)) if began >= since => answers,
+            _ => {
+                let began = Instant::now();
+                let answers = Box::pin(probe(router, folder)).await?;
+                *last = Some((began, answers.clone()));
+                answers
+            }
+        };
+        match answers.differing.first() {
+            Some(peer) => Err(unshared(folder, router.node_id(), *peer)),
+            None => Ok(answers.agreeing),
         }
     }
-    Ok(())
+}
+
+async fn probe(router: &Router, folder: &ShardFolder) -> Result<Answers, BackupError> {
+    let (writer, peers) = (router.node_id(), router.reached_peers());
+    let mut answers = Answers::default();
+    if peers.is_empty() {
+        return Ok(answers);
+    }
+    let name = probe_name(folder, writer);
+    let value = format!("{:032x}", rand::random::<u128>());
+    folder
+        .store
+        .replace(&name, value.clone().into_bytes())
+        .await?;
+    let call = |reply| Probe {
+        url: folder.store.url().to_owned(),
+        writer,
+        value: value.clone(),
+        reply,
+    };
+    let ask = |peer: NodeId| router.ask_member(peer, folder.shard, call, ANSWER_TIMEOUT);
+    let replies = join_all(peers.iter().copied().map(ask)).await;
+    for (peer, reply) in peers.into_iter().zip(replies) {
+        match reply {
+            Ok(true) => answers.differing.push(peer),
+            Ok(false) => answers.agreeing.push(peer),
+            Err(_) => {}
+        }
+    }
+    // The write of a cancelled probe may have come late.
+    if !answers.differing.is_empty() && !sees(folder, writer, &value).await? {
+        answers.differing.clear();
+    }
+    Ok(answers)
+}
+
+/// Hidden, so that no release takes it for a part of a history. At the top of a bucket, its versions would fill
+/// the listing of timelines.
+fn probe_name(folder: &ShardFolder, writer: NodeId) -> String {
+    format!("{TIMELINE_PREFIX}{}/.probe-{writer}", folder.timeline)
+}
+
+pub(super) async fn sees(
+    folder: &ShardFolder,
+    writer: NodeId,
+    value: &str,
+) -> Result<bool, BackupError> {
+    let stored = folder.store.get(&probe_name(folder, writer)).await?;
+    Ok(stored.as_deref() == Some(value.as_bytes()))
 }
 
 /// Whether the folder, as this node sees it, is absent or ends before `position`.

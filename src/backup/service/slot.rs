@@ -33,6 +33,8 @@ pub(super) struct Progress {
     pub(super) finding: Option<String>,
     /// That finding is a member with another store under the same URL.
     pub(super) is_unshared: bool,
+    /// The last purge record after whose purge all members have shown that they share the store.
+    pub(super) shared_through: u64,
     /// When the last finished check began.
     pub(super) checked: Option<Instant>,
 }

@@ -18,9 +18,10 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::leaders::{Leaders, hash};
+use super::purging;
+use super::sharing::Sharing;
 use super::slot::Slot;
 use super::used_directory::UsedDirectory;
-use super::{purging, sharing};
 use crate::error::BackupError;
 use crate::manifest::Manifest;
 use crate::objects::ShardFolder;
@@ -55,6 +56,7 @@ pub(super) struct Worker {
     /// Held by the one shard whose backup is being purged, so that the rate is the node's.
     pub(super) purge_turn: Mutex<()>,
     pub(super) log_throttle: LogThrottle,
+    pub(super) sharing: Sharing,
 }
 
 impl Worker {
@@ -242,9 +244,12 @@ impl Worker {
         slot.wait_for(|progress| progress.stored.is_some()).await;
         let mut upkeep = Upkeep::new(self.folder(slot.shard));
         let mut due = Instant::now();
+        // A check that nothing waits for accepts the probe of another shard.
+        let mut probe_age = Duration::ZERO;
         loop {
             let began = Instant::now();
-            let checked = self.check(slot, &mut upkeep).await;
+            let since = began.checked_sub(std::mem::take(&mut probe_age));
+            let checked = self.check(slot, &mut upkeep, since.unwrap_or(began)).await;
             let is_whole = checked.is_ok();
             if is_loss(&checked) {
                 // A resume writes a missing manifest, the head and a lost tail again.
@@ -264,20 +269,26 @@ impl Worker {
                 next = due;
             }
             tokio::select! {
-                () = tokio::time::sleep_until(next) => {}
+                () = tokio::time::sleep_until(next) => probe_age = self.interval.min(MAX_RECHECK_PAUSE),
                 () = slot.check.notified() => {}
             }
         }
     }
 
     /// Whether a restore on any member would find the shard whole, as far as a listing and the rereading tell.
-    async fn check(&self, slot: &Slot, upkeep: &mut Upkeep) -> Result<(), BackupError> {
+    async fn check(
+        &self,
+        slot: &Slot,
+        upkeep: &mut Upkeep,
+        since: Instant,
+    ) -> Result<(), BackupError> {
         let (folder, stored) = (self.folder(slot.shard), slot.progress().stored);
         Manifest::read(&self.store, folder.timeline).await?;
         let noted = folder.required_head().await?.position;
         let end = noted.max(stored.unwrap_or(0));
         upkeep.check(end).await?;
-        sharing::check(&self.leaders.router, &folder, end).await
+        let shared = self.sharing.check(&self.leaders.router, &folder, since);
+        shared.await.map(drop)
     }
 
     fn note(&self, slot: &Slot, checked: Result<(), BackupError>, began: Instant) {

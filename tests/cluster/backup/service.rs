@@ -1,11 +1,16 @@
 //! The state of a cluster's backup when members differ, and when all of them stop.
 
-use harness::backup::{balance, file_url, point, restore, status_when};
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use harness::backup::{Ran, balance, file_url, point, restore, state, status_when};
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::store::TestStore;
 use harness::{client, load, temp_dir, wait};
+use serde_json::json;
 
 #[test]
 fn a_leader_without_a_backup_url_counts_as_lag_and_as_failing() {
@@ -87,6 +92,75 @@ fn members_with_one_url_and_a_store_each_fail_until_they_share_one() {
     let arguments = ["--point", "shared", "--shards", "4"];
     restore(&setup, &file_url(&folders[0]), &arguments).ok();
     assert_eq!(balance(&mut setup.start().client(), "a-1"), 5);
+}
+
+#[test]
+fn a_full_copy_under_the_same_url_fails_the_backup_and_holds_the_purge() {
+    let directory = temp_dir();
+    let path = |name: &str| directory.path().join(name);
+    fs::create_dir(path("shared")).unwrap();
+    let mut cluster = Cluster::new(directory.path());
+    for (setup, home) in cluster.setups.iter_mut().zip(["a", "b", "c"].map(path)) {
+        fs::create_dir(&home).unwrap();
+        symlink(path("shared"), home.join("store")).unwrap();
+        *setup = load::patient(setup.clone())
+            .set("BACKUP__URL", "file:///proc/self/cwd/store")
+            // No regular check comes before the purge.
+            .set("BACKUP__INTERVAL_S", 3600)
+            .set("CLUSTER__SHARDS", 1)
+            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+            .wrapped_by(&["env", "-C", home.to_str().unwrap()]);
+    }
+    let give_node_2 = |folder: &str| {
+        symlink(path(folder), path("link")).unwrap();
+        fs::rename(path("link"), path("b/store")).unwrap();
+    };
+    let stray = |folder: &str| {
+        wait::until("the backup is copied", SOON, || {
+            let mut copy = Command::new("cp");
+            copy.arg("-rT").args([path("shared"), path(folder)]);
+            (Ran::of(copy).code == Some(0)).then_some(())
+        });
+        give_node_2(folder);
+    };
+    cluster.start_ready();
+    cluster.transfer(0, 1);
+    let mut http = Client::new(cluster.address(1));
+    let ada = "/v1/aggregates/customer/ada";
+    let body = r#"{"name":"Ada","email":"ada@example.com"}"#;
+    let register = Request::command("customer", "ada", "RegisterCustomer", body);
+    client::store(&mut http, &register.key("register"));
+    wait::until("Ada is registered", SOON, || {
+        (state(&mut http, "customer", "ada")?["status"] == "registered").then_some(())
+    });
+    client::expect_success(
+        &mut http,
+        &Request::new("POST", &format!("{ada}/erase?wait=9s")),
+    );
+    point(&mut http, "erased");
+    let erasure = Request::get(&format!("{ada}/erasure"));
+    let is_purged = || cluster.ask(1, &erasure).json()["waiting_for"] == json!([]);
+    let is_noticed =
+        |status: &serde_json::Value| status.to_string().contains("not one shared place");
+
+    stray("before-purge");
+    http.send_until_answered(&Request::new("POST", "/v1/erasures/purge"));
+    status_when(&mut http, |status| {
+        assert!(!is_purged(), "the stray copy still has Ada");
+        is_noticed(status) && path("shared/timeline-0/shard-0/purged").exists()
+    });
+    give_node_2("shared");
+    point(&mut http, "shared");
+    wait::until("the purge completes", SOON, || is_purged().then_some(()));
+
+    cluster.set_up(|setup| setup.set("BACKUP__INTERVAL_S", 1));
+    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.start_ready();
+    cluster.transfer(0, 1);
+    point(&mut http, "idle");
+    stray("idle");
+    let status = status_when(&mut http, is_noticed);
+    assert!(status.to_string().contains("Delete each stray copy"));
 }
 
 #[test]
