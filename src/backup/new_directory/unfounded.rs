@@ -66,6 +66,11 @@ fn is_own(entry: &DirEntry) -> bool {
     let name = entry.file_name();
     let name = name.to_string_lossy();
     let (stem, ending) = name.split_once('.').unwrap_or((&name, ""));
-    OWN_FILES.contains(&stem)
+    // Where views are kept, and the files and markers of their stores.
+    let is_of_store = stem.starts_with("views-");
+    if name == "views-homes.json" || (is_of_store && name.ends_with(".postgres")) {
+        return true;
+    }
+    (is_of_store && !ending.is_empty() || OWN_FILES.contains(&stem))
         && ["", "spare", "new", "sqlite", "sqlite-wal", "sqlite-shm"].contains(&ending)
 }
