@@ -71,6 +71,7 @@ enum TestEvent {
     },
     Subject {},
     Transfer {},
+    Early {},
     Panic {},
     Impure {},
 }
@@ -96,8 +97,7 @@ impl Inbox for Tests {
         match event {
             TestEvent::Pay { payments } => {
                 for (account, amount) in payments {
-                    let early = [AccountRejection::AccountNotOpen];
-                    commands.send_retryable::<Account>(&account, deposit(amount), &early);
+                    commands.send::<Account>(&account, deposit(amount));
                 }
             }
             TestEvent::Take { number } => {
@@ -120,6 +120,10 @@ impl Inbox for Tests {
                     amount_cents: 1,
                 };
                 commands.send::<Transfer>("t", start);
+            }
+            TestEvent::Early {} => {
+                let early = [AccountRejection::AccountNotOpen];
+                commands.send_retryable::<Account>("late", deposit(5), &early);
             }
             TestEvent::Panic {} => panic!("a bug"),
             TestEvent::Impure {} => {
@@ -151,7 +155,7 @@ fn pay(id: &str, payments: Value) -> Value {
 #[test]
 fn a_retryable_rejection_leaves_no_receipt() {
     let (_node, mut http) = start();
-    let early = pay("1", json!([["late", 5]]));
+    let early = event("1", "early", json!({}));
     assert_problem(&send(&mut http, early.clone()), 503, "retryable-rejection");
     client::store(&mut http, &client::open("late"));
     assert_eq!(outcomes(&send(&mut http, early)), ["accepted"]);
