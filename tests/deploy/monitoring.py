@@ -22,6 +22,10 @@ MONITORING = ROOT / "config/monitoring"
 RULES = [rule for group in yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"] for rule in group["rules"]]
 DASHBOARD = json.loads((MONITORING / "dashboard.json").read_text())
 TARGETS = [target for panel in DASHBOARD["panels"] for target in panel.get("targets", [])]
+# Only the series of a named store have the label `store`.
+MODULE = """export default {api: 1, views: {opened: {
+  store: "reports", key: "id", columns: {id: "text"}, on: {account: {AccountOpened: (_, {id}, rows) => rows.put({id})}},
+}}};"""
 SELECTOR = r'(?<![\w"])(?:phalanx_\w+|process_\w+|up\b)(?:\{(?:"[^"]*"|[^"}])*\})?'
 
 
@@ -101,6 +105,8 @@ def main(program: str, secrets: str, *addresses: str) -> None:
     until(
         "a subscription", lambda: client.send(subscription, {"publication": "payments"}, method="PUT")[0] in (200, 201)
     )
+    modules = {"modules": {"reports": MODULE}}
+    until("a named store", lambda: client.send(f"{nodes[0]}/v1/modules", modules)[0] in (200, 201))
     names = (f"a-{number}" for number in itertools.count())
     last: list[tuple[str, list[str]]] = []
 
