@@ -219,16 +219,15 @@ fn a_row_filter_holds_for_a_view_on_demand() {
         "root",
         put("tally", tally("tally", "view.onDemand = true;")),
     ));
-    for id in ["ada", "bob"] {
+    let [ada, bob] = ["ada", "bob"].map(|id| {
         let add = command(&format!("tally/{id}"), "Add", json!({"amount": 1}));
-        site.ok(&by("root", add));
-    }
-    let read = |principal, id: &str| {
-        let request = Request::get(&format!("/v1/views/tally_totals/{id}"));
-        site.answer(&by(principal, request)).status
-    };
+        let reply = site.ok(&by("root", add));
+        let position = super::text(&reply["position"]);
+        format!("/v1/views/tally_totals/{id}?after={position}&wait=9s")
+    });
+    let read = |principal, target: &str| site.answer(&by(principal, Request::get(target))).status;
     assert_eq!(
-        [read("root", "bob"), read("ada", "ada"), read("ada", "bob")],
+        [read("root", &bob), read("ada", &ada), read("ada", &bob)],
         [200, 200, 404]
     );
 }

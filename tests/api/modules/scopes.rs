@@ -187,15 +187,17 @@ fn a_view_on_demand_folds_the_row_that_is_read() {
     ] {
         assert_problem(&get(target), 404, text(&absent));
     }
-    charge(&site, "a", "bob", 13);
-    let failed = get("bill_lines_now/a");
+    let get_after = |row: &str, reply: &Value| {
+        get(&format!("{row}?after={}&wait=9s", text(&reply["position"])))
+    };
+    let failed = get_after("bill_lines_now/a", &charge(&site, "a", "bob", 13));
     assert!(
         failed.status == 500 && failed.text().contains("unlucky"),
         "{}",
         failed.text()
     );
-    site.ok(&erase_request("bill/a"));
-    assert_problem(&get("bill_states_now/a"), 404, text(&absent));
+    let erased = site.ok(&erase_request("bill/a"));
+    assert_problem(&get_after("bill_states_now/a", &erased), 404, text(&absent));
 }
 
 #[test]

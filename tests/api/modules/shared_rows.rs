@@ -30,6 +30,8 @@ fn a_skip_outlasts_a_purge_a_rebuild_and_a_restart() {
         let before = site.get("/v1/views/bill_totals/a");
         attempt_all(&site, "bill_totals", "skip");
         let wanted = [json!({"id": "a", "total": 510})];
+        // The purge would report a later dead letter as its own.
+        assert_eq!(letters(&site, "person_totals")[0]["aggregate_id"], "a");
         purge(&site, "bill/other").ok();
         assert_eq!(rows(&site, "bill_totals"), wanted);
         site.kill_and_restart();
@@ -85,7 +87,9 @@ fn a_purge_names_the_dead_letters_that_it_makes() {
         charge(&site, "first", "ada", 1);
         // It has dead letters before the purge.
         charge(&site, "unlucky", "bob", 13);
-        assert_eq!(letters(&site, "bill_totals")[0]["aggregate_id"], "unlucky");
+        for view in ["bill_totals", "person_totals"] {
+            assert_eq!(letters(&site, view)[0]["aggregate_id"], "unlucky");
+        }
 
         let purged = purge(&site, "person/ada");
         purged.fails(3, "named: event 1 of bill/first");
