@@ -22,7 +22,7 @@ fn after_each_success_every_node_decides_by_that_version_also_among_concurrent_o
             at
         );
         for node in 1..=3 {
-            let known = cluster.ask(node, &Request::get("/v1/modules/tally"));
+            let known = cluster.store_at(node, &Request::get("/v1/modules/tally"));
             assert_eq!(known.json()["version"], at, "node {node}: {}", known.text());
             assert_decided_by(&cluster, node, "tally", at);
         }

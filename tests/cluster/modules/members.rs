@@ -234,7 +234,7 @@ fn a_node_that_joins_gets_the_modules() {
 
     assert_eq!(
         cluster
-            .ask(4, &Request::get("/v1/modules/tally/versions/2"))
+            .store_at(4, &Request::get("/v1/modules/tally/versions/2"))
             .text(),
         second
     );

@@ -61,7 +61,7 @@ fn fill(cluster: &Cluster, nodes: &[u64]) {
     for (id, position) in cluster.open_accounts(ACCOUNTS) {
         let row = Request::get(&format!("{PAGE}/{id}?after={position}&wait=9s"));
         for node in nodes {
-            client::expect_success(&mut Client::new(cluster.address(*node)), &row);
+            cluster.store_at(*node, &row);
         }
     }
 }
@@ -106,7 +106,7 @@ fn a_new_member_answers_with_the_rows_of_others_until_it_has_its_own() {
     let position = client::store(&mut Client::new(new), &client::deposit("a-0", 5).key("k"));
     assert_eq!(changes.event()["rows"][0]["key"], "a-0");
     let row = Request::get(&format!("{PAGE}/a-0?after={position}&wait=9s"));
-    let row = client::expect_success(&mut Client::new(new), &row);
+    let row = cluster.store_at(4, &row);
     assert_eq!(row.json()["balance_cents"], 5);
 
     assert_eq!(status(new)["whole"], false);

@@ -23,7 +23,7 @@ fn members_that_drop_the_role_query_keep_no_rows_and_still_answer_views() {
         cluster.wait_ready(node);
     }
     for id in &accounts {
-        client::store(&mut cluster.anywhere(), &client::deposit(id, 5));
+        client::store(&mut cluster.anywhere(), &client::deposit(id, 5).key("fund"));
     }
     let histories = views::histories(&mut cluster.anywhere(), &accounts);
     for setup in &cluster.setups {

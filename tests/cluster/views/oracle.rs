@@ -119,7 +119,9 @@ fn check(run: &Run) {
                 "{id} at node {node} after {:?}",
                 run.done
             );
-            let row = Request::get(&format!("/v1/views/bill_states_now/{id}"));
+            // It is folded from this node's replica, which may be behind the rows in PostgreSQL.
+            let after = present.join(",");
+            let row = Request::get(&format!("/v1/views/bill_states_now/{id}?after={after}"));
             assert_eq!(
                 run.cluster.store_at(node, &row).json()["total"],
                 state["total"],

@@ -34,11 +34,14 @@ fn assert_totals(cluster: &Cluster, total: i64) {
     }
 }
 
+/// Repeats it while a leader, the store's writer or the view's projector is being replaced.
 fn attempt_all(cluster: &Cluster, what: &str) {
-    let ran = Ran::asking(
-        cluster.address(1),
-        &["projections", what, "bill_totals", "--all"],
-    );
+    let arguments = ["projections", what, "bill_totals", "--all"];
+    let passing = ["(not-ready)", "(outcome-unknown)"];
+    let ran = wait::until("the dead letters are attempted", SOON, || {
+        let ran = Ran::asking(cluster.address(1), &arguments);
+        (!passing.iter().any(|it| ran.err.contains(*it))).then_some(ran)
+    });
     assert_eq!((ran.code, &*ran.err), (Some(0), ""), "{ran:?}");
 }
 
