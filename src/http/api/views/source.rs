@@ -88,22 +88,23 @@ pub(crate) async fn choose(
 ) -> Result<Source, Box<Problem>> {
     let mut query = query_proxy::query_of(app, parts);
     query.is_large = rules.permission != Permission::ViewRow;
+    // The view may move to this node while its former one is asked, which then refuses.
+    let is_here = || fallback.is_none() || app.views.of(view).is_ok();
     let is_final = |answer: &QueryResponse| {
-        fallback.is_some() || answer.status != StatusCode::SERVICE_UNAVAILABLE.as_u16()
+        answer.status != StatusCode::SERVICE_UNAVAILABLE.as_u16() || !is_here()
     };
     if let Some(answer) = ask_for_whole(app, &query).await.filter(is_final) {
         let (reply, is_stale) = (reply_of(answer), false);
         return Ok(Source::Member { reply, is_stale });
     }
-    let Some(whom) = fallback else {
+    let Some(whom) = fallback.filter(|_| !is_here()) else {
         return Ok(Source::Local);
     };
     // During a deployment, only some members have a new view.
     let is_usable =
         |answer: &QueryResponse| has_view(answer) || !app.served().view_keys.contains_key(view);
     let (_, answer) = match ask_until(app, &query, whom, &is_usable).await {
-        // The view has moved to this node meanwhile.
-        Err(_) if app.views.of(view).is_ok() => return Ok(Source::Local),
+        Err(_) if is_here() => return Ok(Source::Local),
         asked => asked?,
     };
     let is_stale = !is_whole(&answer);
