@@ -13,15 +13,22 @@ use crate::wait;
 pub fn rows(http: &mut Client, view: &str, after: &[String]) -> Vec<Value> {
     let fresh = format!("after={}&wait=9s", after.join(","));
     let mut found = Vec::new();
-    let mut cursor = String::new();
+    let (mut cursor, mut restarts) = (String::new(), 0);
     loop {
-        let target = format!("/v1/views/{view}?limit=100&{fresh}{cursor}");
         let page = wait::until("the view answers", Duration::from_secs(60), || {
+            let target = format!("/v1/views/{view}?limit=100&{fresh}{cursor}");
             // The node may have been started a moment ago.
             let page = http.try_send(&Request::get(&target)).ok()?;
             match page.status {
                 200 => Some(page.json()),
                 503 | 504 => None,
+                // The rows of new code have taken over between two pages.
+                400 if restarts < 2 && page.json()["parameter"] == "cursor" => {
+                    restarts += 1;
+                    cursor.clear();
+                    found.clear();
+                    None
+                }
                 status => panic!("{target}: {status} {}", page.text()),
             }
         });
