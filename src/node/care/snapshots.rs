@@ -153,7 +153,10 @@ impl Snapshotter {
     }
 
     async fn refresh(&mut self, shard: ShardId, stream: StreamName, sequence: u64) {
+        let revision = self.model.revisions().number();
         match self.fold(shard, &stream, sequence).await {
+            // The replay under the new code is still to come.
+            Ok(()) if revision != self.model.revisions().number() => return,
             Ok(()) => {}
             Err(RefreshError::Diverged { sequence }) => report_difference(&stream, sequence),
             Err(RefreshError::Load(error)) if error.is_postponed() => {

@@ -82,7 +82,12 @@ fn a_resident_long_stream_is_unverified_until_it_reloads_the_replayed_state() {
         site.add(&id, 1);
         let unverified = site.node.metric(UNVERIFIED);
         let was_mixed = site.state(&id)["total"] != 5 * LONG + 1;
-        assert!(!was_mixed || unverified == Some(1.0), "{unverified:?}");
+        // While the new snapshot is on its way to the disk, it is the read that lists the stream again.
+        let unverified = [unverified, site.node.metric(UNVERIFIED)];
+        assert!(
+            !was_mixed || unverified.contains(&Some(1.0)),
+            "{unverified:?}"
+        );
         // Past the next snapshot, which must not pass for a verified one.
         repeat(&site, &id, 1, 299);
 
