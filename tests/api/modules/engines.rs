@@ -52,7 +52,7 @@ fn engines_start_on_demand_are_replaced_unnoticed_and_end_with_their_node() {
     }
     let mut site = Fixture::with(|setup| {
         two_shards(setup)
-            .set("MODULES__ENGINES", 2)
+            .set("MODULES__ENGINES", 1)
             .built_as(program.to_str().unwrap())
     });
     fs::remove_file(&program).unwrap();
@@ -81,7 +81,9 @@ fn engines_start_on_demand_are_replaced_unnoticed_and_end_with_their_node() {
             kill_engines(&site.node);
         });
         assert_eq!(site.state("tally/0"), json!({"total": round * COMMANDS}));
-        assert!(engines(&site.node).len() <= 2);
+        // A death that no call has met would count in the next round.
+        site.add("tally/other", 1);
+        assert_eq!(engines(&site.node).len(), 1);
     }
 
     site.add("tally/last", 1);
