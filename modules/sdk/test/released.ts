@@ -14,3 +14,15 @@ export type {
 // The declarations are not generated, so they do not prove that the code has these values.
 export { defineAggregate as defineAggregateCode, defineModule as defineModuleCode } from "../src/index.js";
 export { testkit as testkitCode } from "../src/testing.js";
+
+// Uses of 0.3.0 that a wider type would break.
+import type { Effect, Module, Rows } from "phalanx-sdk";
+import { testkit, type TestKit } from "phalanx-sdk/testing";
+import shop from "./shop.js";
+
+const dueOf = (effect: Effect): number => (effect.timer === undefined ? 0 : effect.at);
+const kitOf = <A, V, P>(module: Module<A, V, P>): TestKit<A, V, P> => testkit<A, V, P>(module);
+export const dues: number[] = kitOf(shop).aggregate("cart").when("Order").effects.map((it) => (it.timer === undefined ? 0 : it.at));
+export const due = dueOf({ cancel: "order" });
+const rows: Rows<{ id: "text"; item: "text" }> = { get: () => null, put() {}, delete() {} };
+shop.views?.lines.on?.cart?.Added?.({ item: "a" }, { id: "c", sequence: 1, time: 0, principal: null, occurredAt: null }, rows);

@@ -5,11 +5,8 @@ import { defineAggregate, defineModule, type CommandOf, type EventOf, type Send,
 import { testkit } from "phalanx-sdk/testing";
 import * as v from "valibot";
 import { z } from "zod";
+import { is } from "./is.js";
 import shop, { cart, stock } from "./shop.js";
-
-type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
-/** `is<T>()(value, true)` compiles only if the value has exactly that type, so not for `any`. */
-declare function is<Expected>(): <Actual>(value: Actual, same: Same<Actual, Expected>) => void;
 
 const name = z.object({ name: z.string() });
 

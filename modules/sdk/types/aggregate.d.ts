@@ -47,7 +47,7 @@ export type CommandOf<A> = OneCommand<TypesOf<A>["commands"]>;
 /** Checks a command for another aggregate: `{send: "seat", id, command: "Hold", body} satisfies Send<typeof seat>`. */
 export type Send<A> = { send: string; id: string; done?: Literals; rejected?: Literals } & CommandOf<A>;
 
-type OneCommand<Bodies> = { [Name in keyof Bodies]: { command: Name } & Fields<"body", Bodies[Name]> }[keyof Bodies];
+export type OneCommand<Bodies> = { [Name in keyof Bodies]: { command: Name } & Fields<"body", Bodies[Name]> }[keyof Bodies];
 
 /** A command whose body lacks the field that receives the code of the rejection. */
 type WithCode<Name, Body> = {
@@ -60,20 +60,44 @@ interface Replies<Bodies> {
   rejected?: (OneCommand<Bodies> & { field?: never }) | { [Name in keyof Bodies]: WithCode<Name, Bodies[Name]> }[keyof Bodies];
 }
 
-type EffectKind = "timer" | "cancel" | "send" | "claim" | "release" | "erase" | "eraseAt";
+/** A command whose body lacks the field that receives the output of a call. */
+type WithOutput<Name, Body> = { [Field in keyof Body]-?: { command: Name; field: Field } & Fields<"body", Omit<Body, Field>> }[keyof Body];
+
+interface CallReplies<Bodies> {
+  done?: (OneCommand<Bodies> & { field?: never }) | { [Name in keyof Bodies]: WithOutput<Name, Bodies[Name]> }[keyof Bodies];
+  rejected?: Replies<Bodies>["rejected"];
+}
+
+export type AnyBody = { readonly [field: string]: Json | undefined };
+
+type EffectKind = "timer" | "cancel" | "send" | "claim" | "release" | "erase" | "eraseAt" | "call";
 type Only<Kind extends EffectKind, Value = string> = { [_ in Kind]: Value } & { [_ in Exclude<EffectKind, Kind>]?: never };
 
-/** An effect of an aggregate whose commands have these bodies. */
+/** An effect of an aggregate whose commands have these bodies, other than a call or a cron timer: see `AnyEffect`. */
 export type Effect<Bodies = Untyped> =
-  | (Only<"timer"> & { at: number } & OneCommand<Bodies>)
+  | (Only<"timer"> & { at: number; cron?: never; zone?: never } & OneCommand<Bodies>)
   | Only<"cancel">
-  | (Only<"send"> & { id: string; command: string; body?: { readonly [field: string]: Json | undefined } } & Replies<Bodies>)
+  | (Only<"send"> & { id: string; command: string; body?: AnyBody } & Replies<Bodies>)
   | (Only<"claim"> & { value: string } & Replies<Bodies>)
   | (Only<"release"> & { value: string })
   | (Only<"erase"> & { id: string } & Replies<Bodies>)
   | Only<"eraseAt", number | null>;
 
-type Rejection<Schemas> = {
+interface Cron {
+  /** Five fields, or six with the seconds first. The timer repeats until it is cancelled or replaced. */
+  cron: string;
+  /** An IANA name; UTC by default. */
+  zone?: string;
+  at?: never;
+}
+
+/** Every kind of effect. It is apart from `Effect` because programs rely on each timer there having an `at`. */
+export type AnyEffect<Bodies = Untyped> =
+  | Effect<Bodies>
+  | (Only<"timer"> & Cron & OneCommand<Bodies>)
+  | (Only<"call"> & { body?: AnyBody } & CallReplies<Bodies>);
+
+export type Rejection<Schemas> = {
   [Code in keyof Schemas]: { rejection: Code; detail?: string } & Frozen<WithoutEmpty<Input<Schemas[Code]>>>;
 }[keyof Schemas];
 type WithoutEmpty<T> = T extends Record<string, never> ? (string extends keyof T ? (0 extends 1 & T[string] ? T : {}) : T) : T;
@@ -147,7 +171,7 @@ export interface Definition<Initial, StateSchema, Commands, Events, Rejections, 
   events?: Record<EventName, unknown> & {
     [Name in keyof Events]: StoredEvent<Events[Name]> &
       (
-        | LiveEvent<Frozen<State<Initial, StateSchema>>, Frozen<Output<Events[Name]>>, Effect<Taken<Commands, CommandName>>, EventName>
+        | LiveEvent<Frozen<State<Initial, StateSchema>>, Frozen<Output<Events[Name]>>, AnyEffect<Taken<Commands, CommandName>>, EventName>
         | RetiredEvent<Frozen<Output<Events[Name]>>, OneEvent<Taken<Events, EventName>>, EventName>
       );
   };
@@ -155,5 +179,5 @@ export interface Definition<Initial, StateSchema, Commands, Events, Rejections, 
   erase?: (
     state: NoInfer<Frozen<State<Initial, StateSchema>>>,
     context: Context,
-  ) => Returns<EventName, readonly Effect<Taken<Commands, CommandName>>[] | { rejection: string; detail?: string }>;
+  ) => Returns<EventName, readonly AnyEffect<Taken<Commands, CommandName>>[] | { rejection: string; detail?: string }>;
 }

@@ -1,19 +1,32 @@
 // The form of a module, as `runtime/manifest.js` checks it.
 
 import type { Aggregate, AnyAggregate, Definition, Types } from "./aggregate.js";
-import type { Columns, Publication, Sources, StateSource, View } from "./readers.js";
+import type { CallDefinition } from "./calls.js";
+import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefinition } from "./senders.js";
+import type { Columns, PrivateTables, Publication, Sources, StateSource, TablesOf, View } from "./readers.js";
+import type { Input, Outputs } from "./schema.js";
 
-export type { Aggregate, CommandOf, Context, Effect, EventOf, EventsOf, Send, StateOf } from "./aggregate.js";
+export type { Aggregate, AnyEffect, CommandOf, Context, Effect, EventOf, EventsOf, Send, StateOf } from "./aggregate.js";
+export type { Call, CallRequest, CallResponse, CallResult } from "./calls.js";
+export type { CloudEvent, Transaction, TransactionContext } from "./senders.js";
 export type { Column, ForeignEvents, Meta, Row, Rows } from "./readers.js";
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
-export interface Module<Aggregates, Views, Publications> {
-  api: 1;
+export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}, InboxName extends string = never, Transactions = {}> {
+  /** Use 2, which has a clock and time zones. */
+  api: 1 | 2;
   description?: string;
   /** By type: 1 to 64 of a-z, 0-9 and _. Each comes from `defineAggregate`. */
   aggregates?: Aggregates;
-  views?: { [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name]> & NoInfer<StateSource<Aggregates, Views[Name]>> };
+  views?: {
+    [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>> &
+      NoInfer<StateSource<Aggregates, Views[Name]>>;
+  } & { [Name in keyof Tables]: PrivateTables<Tables[Name]> };
   publications?: { [Name in keyof Publications]: Publication<NoInfer<Aggregates>, Publications[Name]> };
+  calls?: { [Name in keyof Calls]: CallDefinition<Calls[Name]> };
+  inboxes?: Record<InboxName, Inbox<NoInfer<Aggregates>>>;
+  /** Each comes from `defineTransaction`. */
+  transactions?: Transactions;
   /** The versions of other modules' events that the handlers here are ready for: `{seat: {Held: 2}}`. */
   accepts?: Record<string, Record<string, number>>;
 }
@@ -31,9 +44,32 @@ export function defineAggregate<
   aggregate: Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName>,
 ): Aggregate<Types<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName>>;
 
-/** Infers the types of views and publications from the aggregates, columns and schemas. It returns its argument. */
+/** Gives a call a type of its own, for `satisfies Call<typeof charge>` on an effect. It returns its argument. */
+export function defineCall<Schema = unknown>(call: CallDefinition<Schema>): CallDefinition<Schema>;
+
+/**
+ * Infers the types of a transaction's states from its participants. It returns its second argument.
+ * @param aggregates The types of the participants, by their names. Those in `ForeignEvents` may be left out.
+ */
+export function defineTransaction<
+  Aggregates extends Record<string, AnyAggregate>,
+  const Participants extends readonly Participant<NoInfer<Aggregates>>[],
+  Schema = unknown,
+  Rejections = {},
+>(
+  aggregates: Aggregates,
+  transaction: TransactionDefinition<NoInfer<Aggregates>, Schema, Rejections, Participants>,
+): Transaction<{ body: Input<Schema>; rejections: Outputs<Rejections> }>;
+
+/** Infers the types of a module's functions from the aggregates, columns and schemas. It returns its argument. */
 export function defineModule<
   Aggregates extends Record<string, AnyAggregate> = {},
   const Views extends Record<string, Columns> = {},
   Publications = {},
->(module: Module<Aggregates, Views, Publications>): Module<Aggregates, Views, Publications>;
+  const Tables = {},
+  Calls = {},
+  InboxName extends string = never,
+  Transactions extends Record<string, AnyTransaction> = {},
+>(
+  module: Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>,
+): Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>;

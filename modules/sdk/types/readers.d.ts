@@ -61,7 +61,19 @@ export interface Rows<Cs> {
   delete(key: string | number): void;
 }
 
-export interface View<From, Cs> {
+/** What a view's handlers get. `Tables` has the columns of each private table. */
+type RowsAndTables<Cs, Tables> = [keyof Tables] extends [never]
+  ? Rows<Cs>
+  : Rows<Cs> & { table<Name extends keyof Tables>(name: Name): Rows<Tables[Name]> };
+
+export type TablesOf<Tables, Name> = Name extends keyof Tables ? Tables[Name] : {};
+
+export interface PrivateTables<Tables> {
+  /** Tables that only the handlers see, through `rows.table(NAME)`. */
+  tables?: { [Name in keyof Tables]: { columns: Tables[Name] & Columns; key: NoInfer<keyof Tables[Name]> } };
+}
+
+export interface View<From, Cs, Tables = {}> {
   description?: string;
   /** Raise it to rebuild the view with changed handlers. */
   version?: number;
@@ -74,10 +86,16 @@ export interface View<From, Cs> {
   onDemand?: boolean;
   /** Keeps the view in the file `views-NAME.sqlite`, or where the nodes' `[stores.NAME]` says. */
   store?: string;
+  /** `?page[with]=NAME` adds the row of `view` whose key is in `column`. */
+  links?: NoInfer<Record<string, { column: keyof Cs; view: string }>>;
+  /** Shared rows keep what an erased aggregate has left in them until its purge, so they need no `onErased`. */
+  keepsErased?: boolean;
   on?: NoInfer<{
-    [Type in keyof From]?: { [Name in keyof From[Type]]?: (data: Frozen<From[Type][Name]>, meta: Meta, rows: Rows<Cs>) => void };
+    [Type in keyof From]?: {
+      [Name in keyof From[Type]]?: (data: Frozen<From[Type][Name]>, meta: Meta, rows: RowsAndTables<Cs, Tables>) => void;
+    };
   }>;
-  onErased?: NoInfer<{ [Type in keyof From]?: (meta: Meta, rows: Rows<Cs>) => void }>;
+  onErased?: NoInfer<{ [Type in keyof From]?: (meta: Meta, rows: RowsAndTables<Cs, Tables>) => void }>;
 }
 
 /** The key may be left out. */

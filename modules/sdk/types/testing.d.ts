@@ -1,8 +1,8 @@
 // The test kit. A `then...` method throws an `AssertionError` unless it holds, so any test runner will do.
 
-import type { AggregateTypes, Context, Effect, TypesOf } from "./aggregate.js";
+import type { AggregateTypes, AnyEffect, Context, Effect, TypesOf } from "./aggregate.js";
 import type { Module } from "./index.js";
-import type { Meta, NewRow, Row, Sources } from "./readers.js";
+import type { Meta, NewRow, Row, Sources, TablesOf } from "./readers.js";
 import type { Frozen, OneEvent, Outputs } from "./schema.js";
 
 /** A stored event. One of an earlier `version` passes through its upcasters. */
@@ -30,11 +30,12 @@ export type Circumstances = Partial<Pick<Context, "now" | "principal" | "occurre
 /** The aggregate after a command. Going on from a command that was refused needs `thenRejected` or `thenInvalid` first. */
 export interface Outcome<T extends AggregateTypes> extends Given<T> {
   readonly events: readonly OneEvent<T["events"]>[];
+  /** To read a call or a cron timer, assign them to an array of `AnyEffect`. */
   readonly effects: readonly Effect<T["commands"]>[];
   /** The command is accepted with exactly these events. */
   thenEvents(...events: OneEvent<T["events"]>[]): this;
   /** The command is accepted with exactly these effects. */
-  thenEffects(...effects: Effect<T["commands"]>[]): this;
+  thenEffects(...effects: AnyEffect<T["commands"]>[]): this;
   /** `fields` are compared if they are given. */
   thenRejected<Code extends keyof T["rejections"]>(code: Code, fields?: Frozen<T["rejections"][Code]>): this;
   /** The body violates its schema, at this JSON pointer if one is given. */
@@ -42,7 +43,7 @@ export interface Outcome<T extends AggregateTypes> extends Given<T> {
 }
 
 export interface Erasure<T extends AggregateTypes> {
-  thenEffects(...effects: Effect<T["commands"]>[]): void;
+  thenEffects(...effects: AnyEffect<T["commands"]>[]): void;
   /** `reason` is the rejection's `detail`, or else its code. */
   thenRefused(reason?: string): void;
 }
@@ -57,9 +58,11 @@ export interface Reader<From> {
 /** By default `time` is 0, and the others are `null`. */
 export type Recorded = Partial<Pick<Meta, "time" | "principal" | "occurredAt">> & { state?: unknown };
 
-export interface ViewTest<From, Cs> extends Reader<From> {
+export interface ViewTest<From, Cs, Tables = {}> extends Reader<From> {
   /** In the order of their keys, with hidden columns. */
   readonly rows: readonly Row<Cs>[];
+  /** The rows of a private table, in the order of their keys. */
+  table<Name extends keyof Tables>(name: Name): readonly Row<Tables[Name]>[];
   /** The view has exactly these rows, in any order. */
   thenRows(...rows: NewRow<Cs>[]): this;
 }
@@ -70,10 +73,10 @@ export interface PublicationTest<From, Data> extends Reader<From> {
   thenPublished(...events: OneEvent<Data>[]): this;
 }
 
-export interface TestKit<Aggregates, Views, Publications> {
+export interface TestKit<Aggregates, Views, Publications, Tables = {}> {
   /** An aggregate without events. Its id is `TYPE-1` by default. */
   aggregate<Type extends keyof Aggregates>(type: Type, id?: string): Given<TypesOf<Aggregates[Type]>>;
-  view<Name extends keyof Views>(name: Name): ViewTest<Sources<Aggregates>, Views[Name]>;
+  view<Name extends keyof Views>(name: Name): ViewTest<Sources<Aggregates>, Views[Name], TablesOf<Tables, Name>>;
   publication<Name extends keyof Publications>(name: Name): PublicationTest<Sources<Aggregates>, Outputs<Publications[Name]>>;
 }
 
@@ -81,6 +84,6 @@ export interface TestKit<Aggregates, Views, Publications> {
  * Runs a module with the code that a node runs it with. It throws if the module has the wrong form.
  * @param module The default export.
  */
-export function testkit<Aggregates, Views, Publications>(
-  module: Module<Aggregates, Views, Publications>,
-): TestKit<Aggregates, Views, Publications>;
+export function testkit<Aggregates, Views, Publications, Tables = {}>(
+  module: Module<Aggregates, Views, Publications, Tables>,
+): TestKit<Aggregates, Views, Publications, Tables>;

@@ -1,0 +1,128 @@
+// What the types of calls, cron timers, inboxes, transactions and private tables infer and refuse. Nothing executes this file.
+
+import { defineAggregate, defineCall, defineModule, defineTransaction, type Call, type CloudEvent } from "phalanx-sdk";
+import { testkit } from "phalanx-sdk/testing";
+import { z } from "zod";
+import { is } from "./is.js";
+import { cart, stock } from "./shop.js";
+
+const price = z.object({ cents: z.int(), currency: z.string().default("eur") });
+const charge = defineCall({ endpoint: "payments", schema: price, request: (form) => ({ form }), response: () => ({ output: null }) });
+// @ts-expect-error `cents` is a number.
+export const wrongInput: Call<typeof charge> = { call: "charge", body: { cents: "1" } };
+
+defineAggregate({
+  commands: { Close: { decide: () => [] }, Confirm: { schema: z.object({ receipt: z.int(), month: z.string() }), decide: () => [] } },
+  events: {
+    Good: {
+      evolve: (state) => state,
+      effects: () => [
+        { timer: "nightly", cron: "0 3 * * *", zone: "Europe/Berlin", command: "Close" },
+        { call: "ping", done: { command: "Close" }, rejected: { command: "Confirm", body: { receipt: 0 }, field: "month" } },
+        { call: "charge", body: { cents: 1 }, done: { command: "Confirm", body: { month: "" }, field: "receipt" } } satisfies Call<typeof charge>,
+      ],
+    },
+    // @ts-expect-error A timer has `at` or `cron`.
+    Both: { evolve: (state) => state, effects: () => [{ timer: "t", at: 0, cron: "* * * * *", command: "Close" }] },
+    // @ts-expect-error `month` is missing.
+    Partial: { evolve: (state) => state, effects: () => [{ call: "ping", done: { command: "Confirm", field: "receipt" } }] },
+  },
+});
+
+const Buy = defineTransaction({ cart, stock }, {
+  schema: z.object({ cart: z.string(), items: z.array(z.string()) }),
+  rejections: { short: z.object({ left: z.int() }) },
+  participants: (body) => [{ type: "cart", id: body.cart }, { type: "account", id: "a" }, ...body.items.map((id) => ({ type: "stock" as const, id }))],
+  decide: ([basket, account, ...stocks], body, { sequences }) => {
+    is<"open" | "ordered">()(basket.status, true);
+    is<any>()(account, true);
+    is<number[]>()(stocks.map((it) => it.left), true);
+    if (sequences[0] === 0) return { rejection: "short", left: 0 };
+    if (account.isOpen) return [{ send: "account", id: "a", command: "Anything" }, { send: "cart", id: body.cart, command: "Order" }];
+    return body.items.map((id) => ({ send: "stock", id, command: "Take", body: { count: 1 } }));
+  },
+});
+const participants = () => [{ type: "cart", id: "c" }] as const;
+defineTransaction({ cart }, { participants, rejections: { late: z.object({}) }, decide: () => ({ rejection: "late" }) });
+defineTransaction({ cart }, { participants: () => [{ type: "cart", id: "c" }], decide: () => [{ send: "cart", id: "c", command: "Order" }] });
+// @ts-expect-error There is no such type.
+defineTransaction({ cart }, { participants: () => [{ type: "crat", id: "c" }], decide: () => [] });
+// @ts-expect-error There is one participant.
+defineTransaction({ cart }, { participants, decide: ([_first, _second]) => [] });
+// @ts-expect-error The command needs a body.
+defineTransaction({ cart }, { participants, decide: () => [{ send: "cart", id: "c", command: "Add" }] });
+// @ts-expect-error The rejection is not declared.
+defineTransaction({ cart }, { participants, decide: () => ({ rejection: "late" }) });
+
+const product = defineModule({
+  api: 2,
+  aggregates: { cart, stock },
+  transactions: { Buy },
+  calls: {
+    charge,
+    refund: {
+      endpoint: "payments",
+      schema: price,
+      request: (input, { key }) => (is<string>()(input.currency, true), { method: "PUT", path: `/refunds/${key}`, json: input }),
+      response: ({ status, json }, input) => (status === 402 ? { rejection: "declined" } : json ? { output: input.cents } : { retry: "no JSON" }),
+    },
+    ping: { endpoint: "payments", request: () => ({ method: "GET" }), response: ({ text }) => ({ output: text }) },
+  },
+  inboxes: {
+    plain: {
+      id: (_, headers) => headers["x-delivery"],
+      map: (body) => (body.item ? [{ send: "cart", id: body.cart, command: "Add", body: { item: body.item }, retryable: ["closed"] }] : []),
+    },
+    cloud: { map: (event: CloudEvent<{ ids: string[] }>) => event.data.ids.map((id) => ({ send: "cart", id, command: "Order" })) },
+  },
+  views: {
+    stocks: { from: "stock", key: "id", columns: { id: "text" } },
+    wanted: {
+      key: "item",
+      columns: { item: "text" },
+      links: { stock: { column: "item", view: "stocks" } },
+      tables: { seen: { key: "id", columns: { id: "text", at: { type: "time", nullable: true } } } },
+      keepsErased: true,
+      on: {
+        cart: {
+          Added: (_, meta, rows) => {
+            is<{ id: string; at: number | null } | null>()(rows.table("seen").get(meta.id), true);
+            // @ts-expect-error That is a column of the view.
+            rows.table("seen").put({ item: "a" });
+            // @ts-expect-error There is no such table.
+            rows.table("other");
+          },
+        },
+      },
+    },
+  },
+});
+is<number | null | undefined>()(testkit(product).view("wanted").table("seen")[0]?.at, true);
+
+// No call has a schema.
+defineModule({ api: 2, calls: { ping: { endpoint: "a", request: (_, { key }) => ({ path: key }), response: ({ text }) => ({ output: text }) } } });
+
+defineModule({
+  api: 2,
+  aggregates: { cart },
+  calls: {
+    // @ts-expect-error A request has one body.
+    bodies: { endpoint: "a", schema: price, request: () => ({ json: {}, form: {} }), response: () => ({ output: null }) },
+    // @ts-expect-error It must say what the response means.
+    forgotten: { endpoint: "a", schema: price, request: () => ({}), response: () => ({}) },
+  },
+  // @ts-expect-error The command is not declared.
+  inboxes: { wrong: { map: (body) => [{ send: "cart", id: body.id, command: "Take" }] } },
+  views: {
+    // @ts-expect-error The link names no column.
+    link: { key: "id", columns: { id: "text" }, links: { a: { column: "name", view: "b" } } },
+    // @ts-expect-error The key is no column of the table.
+    table: { key: "id", columns: { id: "text" }, tables: { a: { key: "id", columns: { name: "text" } } } },
+  },
+});
+// @ts-expect-error There is no such type of column.
+defineModule({ api: 2, views: { bad: { key: "id", columns: { id: "text" }, tables: { a: { key: "id", columns: { id: "string" } } } } } });
+// @ts-expect-error The key is misspelt.
+defineModule({ api: 2, views: { bad: { key: "id", columns: { id: "text" }, keepErased: true } } });
+// @ts-expect-error There is no such version.
+defineModule({ api: 3 });

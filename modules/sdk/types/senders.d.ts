@@ -1,0 +1,85 @@
+// Inboxes and transactions, which turn a request into commands for aggregates.
+
+import type { AnyBody, Context, OneCommand, Rejection, StateOf, TypesOf } from "./aggregate.js";
+import type { ForeignEvents } from "./readers.js";
+import type { FieldsSchema, Output, Returns } from "./schema.js";
+
+type ForeignType<Aggregates> = Exclude<keyof ForeignEvents, keyof Aggregates>;
+
+/** A command, without its target's id. Those for a type in `ForeignEvents` are not checked. */
+type Sent<Aggregates> =
+  | { [Type in keyof Aggregates]: { send: Type } & OneCommand<TypesOf<Aggregates[Type]>["commands"]> }[keyof Aggregates]
+  | { send: ForeignType<Aggregates>; command: string; body?: AnyBody };
+
+/** What `map` gets in an inbox without `id`. */
+export interface CloudEvent<Data = any> {
+  readonly source: string;
+  readonly id: string;
+  readonly type: string;
+  readonly subject?: string;
+  /** RFC 3339. */
+  readonly time?: string;
+  readonly data: Data;
+  readonly [extension: string]: unknown;
+}
+
+/** By lower-case name, without credentials and signatures. */
+type Headers = Readonly<Record<string, string>>;
+
+interface InboxTarget {
+  id: string | number;
+  /** The rejections that are not final, so that the sender repeats the event. */
+  retryable?: readonly string[];
+}
+
+export interface Inbox<Aggregates> {
+  description?: string;
+  /** Identifies an event, which is applied once; one without an id is refused. Without this function, the inbox takes CloudEvents. */
+  id?: (body: any, headers: Headers) => string | number | undefined;
+  /** No commands ignore the event. `body` is not validated; give the parameter a type of your own, or `CloudEvent`. */
+  map: (body: any, headers: Headers) => Returns<keyof Aggregates, readonly (Sent<Aggregates> & InboxTarget)[] | { refuse: string }>;
+}
+
+export interface Participant<Aggregates> {
+  type: keyof Aggregates | keyof ForeignEvents;
+  id: string;
+}
+
+export interface TransactionContext extends Pick<Context, "now" | "principal" | "occurredAt"> {
+  /** The number of events of each participant: 0 if it does not exist. */
+  readonly sequences: readonly number[];
+}
+
+type StateOfParticipant<Aggregates, P> = P extends { type: infer Type extends keyof Aggregates } ? StateOf<Aggregates[Type]> : any;
+type States<Aggregates, Participants> = { readonly [Index in keyof Participants]: StateOfParticipant<Aggregates, Participants[Index]> };
+
+export interface TransactionDefinition<Aggregates, Schema, Rejections, Participants> {
+  description?: string;
+  /** Of the body. Without one, the body is empty. */
+  schema?: Schema & FieldsSchema;
+  /** The schema of each rejection's fields, by its code. */
+  rejections?: Rejections & Record<string, FieldsSchema>;
+  /** Write it before `decide`, whose types follow from it. */
+  participants: (body: NoInfer<Output<Schema>>) => Participants;
+  /** It gets the states in the order of the participants, and sends commands only to those. */
+  decide: (
+    states: States<Aggregates, Participants>,
+    body: NoInfer<Output<Schema>>,
+    context: TransactionContext,
+  ) => NoInfer<readonly (Sent<Aggregates> & { id: string })[] | Rejection<Rejections>>;
+}
+
+export interface TransactionTypes {
+  body: unknown;
+  rejections: object;
+}
+
+declare const types: unique symbol;
+
+/** What `defineTransaction` returns. */
+export interface Transaction<T extends TransactionTypes> {
+  /** It exists only as a type. */
+  readonly [types]: T;
+}
+
+export type AnyTransaction = Transaction<TransactionTypes>;
