@@ -86,6 +86,7 @@ impl AuthError {
 #[derive(Debug)]
 pub struct Authenticator {
     settings: AuthSettings,
+    deployer: Option<Digest>,
     watch: FileWatch,
     current: RwLock<Arc<Snapshot>>,
     /// Whether the last reload has failed.
@@ -167,15 +168,25 @@ impl Snapshot {
 impl Authenticator {
     /// Reads the policy and the key files, and opens no connection. `None` without `[auth]`.
     pub fn load(settings: &AuthSettings) -> Result<Option<Self>, AuthError> {
+        Self::load_with_deployer(settings, None)
+    }
+
+    /// The same for `phalanx dev`: the token of this hash may deploy modules, whatever the file says.
+    pub fn load_with_deployer(
+        settings: &AuthSettings,
+        deployer: Option<Digest>,
+    ) -> Result<Option<Self>, AuthError> {
         if !settings.is_on() {
             return Ok(None);
         }
         let watch = FileWatch::new(vec![settings.policy_file.clone()]);
         let usages = Usages::default();
-        let snapshot = Snapshot::new(Policy::load(&settings.policy_file)?, &usages);
+        let policy = Policy::load(&settings.policy_file)?.with_deployer(deployer);
+        let snapshot = Snapshot::new(policy, &usages);
         let issuers = settings.issuers.iter().map(Issuer::new);
         Ok(Some(Self {
             settings: settings.clone(),
+            deployer,
             watch,
             current: RwLock::new(snapshot),
             is_file_refused: AtomicBool::new(false),
@@ -324,7 +335,7 @@ impl Authenticator {
             let policy = Policy::load(&self.settings.policy_file);
             self.is_file_refused
                 .store(policy.is_err(), Ordering::Relaxed);
-            match policy {
+            match policy.map(|policy| policy.with_deployer(self.deployer)) {
                 Ok(policy) => {
                     let snapshot = Snapshot::new(policy, &self.usages);
                     *self.current.write() = snapshot;

@@ -28,6 +28,9 @@ const GUESSABLE_TOKENS: [&str; 10] = [
     "token",
 ];
 
+/// The principal and the role with which a development node deploys to itself.
+const DEPLOYER: &str = "phalanx dev";
+
 /// A SHA-256 hash.
 pub(crate) type Digest = [u8; 32];
 
@@ -124,6 +127,28 @@ pub struct Policy {
 impl Policy {
     pub(super) fn load(file: &Path) -> Result<Self, PolicyError> {
         Self::parse(file, &read(file)?)
+    }
+
+    /// Also admits the token of this hash, to deploy modules.
+    pub(super) fn with_deployer(mut self, sha256: Option<Digest>) -> Self {
+        let Some(sha256) = sha256 else {
+            return self;
+        };
+        let role = Role {
+            name: DEPLOYER.to_owned(),
+            grants: Grant::parse("deploy:*").into_iter().collect(),
+            lines: vec![0],
+            ..Role::default()
+        };
+        self.roles.insert(DEPLOYER.to_owned(), Arc::new(role));
+        self.tokens.push(Token {
+            name: DEPLOYER.to_owned(),
+            sha256,
+            roles: vec![DEPLOYER.to_owned()],
+            claims: Claims::default(),
+            expires: None,
+        });
+        self
     }
 
     /// `file` is for messages only.

@@ -17,7 +17,10 @@ use phalanx_outbox::Sinks;
 
 /// Loads the settings and looks whether the certificates, the policy and the key files can be used.
 pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
-    let loaded = LoadedSettings::load(file)?;
+    check_files(LoadedSettings::load(file)?)
+}
+
+pub(crate) fn check_files(loaded: LoadedSettings) -> Result<LoadedSettings, SettingsError> {
     let files = TlsFiles::of(&loaded.settings.transport.tls);
     let mut found = files.map(|files| files.problems()).unwrap_or_default();
     found.extend(HttpsCertificate::load(&loaded.settings.http).err());

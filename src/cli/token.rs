@@ -75,11 +75,10 @@ fn expiry(text: &str) -> Result<Timestamp, &'static str> {
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
         let Action::New(new) = self.action;
-        let mut secret = [0; 32];
-        if SystemRandom::new().fill(&mut secret).is_err() {
-            return output::failed(&"the system has no source of random numbers");
-        }
-        let token = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(secret));
+        let token = match generate() {
+            Ok(token) => token,
+            Err(error) => return output::failed(&error),
+        };
         let block = new.block(&token);
         let note = match &new.policy {
             None => format!("# Add this to the policy file of every node:\n{block}"),
@@ -105,6 +104,18 @@ impl New {
         let expires = expires.unwrap_or_default();
         format!("[[tokens]]\nname = {name}\nsha256 = \"{sha256}\"\nroles = {roles}\n{expires}")
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the system has no source of random numbers")]
+pub(super) struct NoRandomness;
+
+pub(super) fn generate() -> Result<String, NoRandomness> {
+    let mut secret = [0; 32];
+    SystemRandom::new()
+        .fill(&mut secret)
+        .or(Err(NoRandomness))?;
+    Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(secret)))
 }
 
 fn append(file: &Path, block: &str) -> Result<(), TokenError> {

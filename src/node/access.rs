@@ -21,8 +21,12 @@ pub(super) struct Access {
 
 impl Access {
     /// Reads the files, before anything is opened or bound.
-    pub(super) fn load(settings: &Settings) -> Result<Self, NodeFailure> {
-        let authenticator = Authenticator::load(&settings.auth).map_err(|source| {
+    pub(super) fn load(
+        settings: &Settings,
+        deployer: Option<[u8; 32]>,
+    ) -> Result<Self, NodeFailure> {
+        let authenticator = Authenticator::load_with_deployer(&settings.auth, deployer);
+        let authenticator = authenticator.map_err(|source| {
             let address = settings.http.listen;
             NodeFailure::Auth { address, source }
         })?;

@@ -61,6 +61,8 @@ pub struct NodeBuilder {
     settings_file: Option<Box<SettingsFile>>,
     /// What `check-config` says of the settings, for the doctor.
     pub(crate) settings_warnings: Vec<String>,
+    /// The hash of the token with which `phalanx dev` deploys under any policy.
+    deployer: Option<[u8; 32]>,
 }
 
 impl NodeBuilder {
@@ -183,7 +185,8 @@ impl NodeBuilder {
     }
 
     /// Makes the node that `phalanx dev` runs.
-    pub(crate) fn for_development(mut self) -> Self {
+    pub(crate) fn for_development(mut self, token: &str) -> Self {
+        self.deployer = Some(phalanx_auth::policy::digest(token.as_bytes()));
         self.extra.modules.samples = false;
         self.engines.is_development = true;
         self

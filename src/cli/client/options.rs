@@ -49,6 +49,14 @@ pub(crate) enum OptionsError {
 }
 
 impl ClientOptions {
+    /// With a token that this process has generated, and nothing from the environment.
+    pub(crate) fn with_token(token: &str) -> Self {
+        Self {
+            authorization: bearer(token),
+            ..Self::default()
+        }
+    }
+
     /// Applies them to all later requests.
     pub(crate) fn install(self) {
         *INSTALLED.lock() = Some(self);
@@ -75,13 +83,15 @@ impl ClientOptions {
         let token = token.trim_matches(['"', '\'']);
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         let is_word = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-        let value = HeaderValue::try_from(format!("Bearer {token}")).ok();
-        let mut value = value
-            .filter(|_| is_word)
-            .ok_or(OptionsError::Malformed { origin })?;
-        value.set_sensitive(true);
-        Ok(Some(value))
+        let value = bearer(token).filter(|_| is_word);
+        value.map(Some).ok_or(OptionsError::Malformed { origin })
     }
+}
+
+fn bearer(token: &str) -> Option<HeaderValue> {
+    let mut value = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
+    value.set_sensitive(true);
+    Some(value)
 }
 
 /// The value of `Authorization`, if a token was given.

@@ -10,7 +10,7 @@ mod watch;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::net::{AddrParseError, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, ValueHint};
@@ -24,7 +24,7 @@ use self::reload::Reloader;
 use super::ModuleFile;
 use super::bundle::{self, BundleError};
 use crate::cli::client::ClientOptions;
-use crate::cli::output;
+use crate::cli::{output, settings, token};
 use crate::node::{NodeBuilder, NodeError};
 
 /// Settings that the environment may change. Others could lead to a real database or backup store.
@@ -35,6 +35,8 @@ const OVERRIDABLE: [&str; 5] = [
     "HTTP__ALLOWED_ORIGINS",
     "HTTP__PRINCIPAL_HEADER",
 ];
+/// The sections that `--config` may have, for the same reason.
+const SECTIONS: [&str; 3] = ["endpoints", "inboxes", "calls"];
 /// The usual ports of front-end development servers. `http.allowed_origins` takes no wildcard.
 const FRONT_END_PORTS: [u16; 11] = [
     3000, 3001, 4173, 4200, 4321, 5173, 5174, 5500, 8000, 8080, 8081,
@@ -60,6 +62,12 @@ pub(crate) struct Arguments {
     /// After each deployment, write client types to this file with the project's openapi-typescript
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     types: Option<PathBuf>,
+    /// Settings file with sections of endpoints, inboxes and calls, and no others
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    config: Option<PathBuf>,
+    /// Require tokens, with the roles of this policy file; saves are deployed whatever it allows
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    policy: Option<PathBuf>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +87,12 @@ enum SetupError {
     Types(#[from] ClientTypesError),
     #[error(transparent)]
     Settings(#[from] SettingsError),
+    #[error(
+        "{} has `{section}`, but a development node takes only [endpoints.NAME], [inboxes.NAME] and \
+         [calls.NAME] from --config; give a policy with --policy",
+        file.display()
+    )]
+    Section { file: PathBuf, section: String },
 }
 
 /// Why the node does not run.
@@ -106,9 +120,13 @@ impl Arguments {
         if let Err(error) = telemetry::init(&loaded.settings.log) {
             return output::failed(&error);
         }
+        let token = match token::generate() {
+            Ok(token) => token,
+            Err(error) => return output::failed(&error),
+        };
         // A token file or a CA in the environment is meant for another cluster.
-        ClientOptions::default().install();
-        let node = node.extra_settings(loaded.extra).for_development();
+        ClientOptions::with_token(&token).install();
+        let node = node.extra_settings(loaded.extra).for_development(&token);
         match self.serve(node, loaded.settings, reloader) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => output::failed(&error),
@@ -125,8 +143,16 @@ impl Arguments {
         let types = self.types.as_deref();
         let types = types.map(|target| ClientTypes::new(target, &file));
         let reloader = Reloader::new(file, name, types.transpose()?);
-        let loaded = LoadedSettings::load_with(None, variables(self.listen))?;
-        Ok((reloader, loaded))
+        if let Some(file) = &self.config {
+            check_sections(file)?;
+        }
+        let mut variables = variables(self.listen);
+        if let Some(file) = &self.policy {
+            let name = format!("{VARIABLE_PREFIX}AUTH__POLICY_FILE");
+            variables.push((name.into(), file.into()));
+        }
+        let loaded = LoadedSettings::load_with(self.config.as_deref(), variables)?;
+        Ok((reloader, settings::check_files(loaded)?))
     }
 
     fn serve(
@@ -185,6 +211,17 @@ fn loopback_address(text: &str) -> Result<SocketAddr, AddressError> {
         true => Ok(address),
         false => Err(AddressError::NotLoopback),
     }
+}
+
+/// A file that is unreadable or no TOML passes: loading it reports that, with the line.
+fn check_sections(file: &Path) -> Result<(), SetupError> {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    let document: toml_edit::DocumentMut = text.parse().unwrap_or_default();
+    let other = document.iter().find(|(name, _)| !SECTIONS.contains(name));
+    other.map_or(Ok(()), |(section, _)| {
+        let (file, section) = (file.into(), section.into());
+        Err(SetupError::Section { file, section })
+    })
 }
 
 /// The node's settings, as environment variables.

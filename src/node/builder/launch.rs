@@ -70,6 +70,7 @@ impl NodeBuilder {
             extra,
             engines,
             settings_warnings,
+            deployer,
             ..
         } = self.checked()?;
         extra.validate()?;
@@ -81,7 +82,7 @@ impl NodeBuilder {
         phalanx_net::metrics::describe_replica_repairs();
         let tracer = otlp::tracer(&settings)?;
         let routes = application.protected_prefixes();
-        let access = Access::load(&settings)?;
+        let access = Access::load(&settings, deployer)?;
         let (declared_inboxes, inboxes) =
             (inboxes.clone(), Inboxes::new(&inboxes, &extra.inboxes)?);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());

@@ -136,6 +136,49 @@ fn the_data_outlasts_a_restart_and_only_a_reset_deletes_it() {
 }
 
 #[test]
+fn a_policy_holds_for_clients_and_saves_are_still_deployed() {
+    let project = Project::new();
+    project.write("doors.js", greeter("'hello'"));
+    let role = "[roles.guest]\nallow = ['command:door/{subject}/Greet']\n";
+    project.write("policy.toml", role);
+    let mut dev = Dev::start(&project, "doors.js --policy policy.toml");
+    dev.says("version 1 is active");
+    assert_eq!(send(dev.address, "Greet", "{}").status, 401);
+
+    let mut new = project.command("token new --name ada --role guest --policy policy.toml");
+    let token = String::from_utf8(new.output().unwrap().stdout).unwrap();
+    let bearer = format!("Bearer {}", token.trim());
+    let greet = |id: &str| {
+        let request = Request::command("door", id, "Greet", "{}").header("Authorization", &bearer);
+        Client::new(dev.address).send(&request).status
+    };
+    wait::until("the policy is reloaded", TIMEOUT, || {
+        (greet("ada") / 100 == 2).then_some(())
+    });
+    assert_eq!(greet("grace"), 403);
+
+    project.write("doors.js", greeter("'welcome'"));
+    dev.says("version 2 is active");
+}
+
+#[test]
+fn wrong_settings_are_refused_before_the_data_is_touched() {
+    let project = Project::new();
+    project.write("doors.js", greeter("'hello'"));
+    project.write("node.toml", "[node]\ndata_dir = 'production'\n");
+    project.write("broken.toml", "[inboxes.a]\nsecret_files = \n");
+    for (flag, words) in [
+        ("--config node.toml", "node.toml has `node`"),
+        ("--config broken.toml", "broken.toml:2"),
+        ("--config absent.toml", "absent.toml"),
+        ("--policy node.toml", "node.toml:1: unknown key"),
+    ] {
+        Ran::of(project.command(&format!("dev doors.js --listen 0 {flag}"))).fails(2, words);
+    }
+    assert!(!project.path(".phalanx").exists());
+}
+
+#[test]
 fn imported_files_are_watched_and_client_types_follow() {
     let Some(project) = Project::with_packages("phalanx dev with TypeScript") else {
         return;
