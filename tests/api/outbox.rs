@@ -13,7 +13,6 @@ mod measurements;
 mod nats;
 mod operating;
 mod pull;
-mod relay;
 mod restored;
 mod support;
 mod traces;

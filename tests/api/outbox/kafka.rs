@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use harness::relay::Relay;
+
 use super::brokers::Kafka;
-use super::relay::Relay;
 use super::support::{Site, assert_complete, is_caught_up, subscribe};
 
 fn accounts(prefix: &str, count: usize) -> Vec<String> {

@@ -7,11 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use async_nats::ConnectOptions;
+use harness::relay::Relay;
 use harness::{temp_dir, tools};
 use serde_json::{Value, json};
 
 use super::brokers::Nats;
-use super::relay::Relay;
 use super::support::{Site, amounts, is_caught_up, subscribe, wait_error, wait_status};
 
 fn sink(name: &str, server: SocketAddr, subject: &str) -> String {

@@ -37,6 +37,7 @@ pub mod otlp;
 pub mod ports;
 pub mod postgres;
 pub mod receiver;
+pub mod relay;
 pub mod s3;
 pub mod scratch_disk;
 pub mod sse;

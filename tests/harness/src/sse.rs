@@ -56,7 +56,8 @@ impl Stream {
         Self::try_open_with(address, target, None, &header).expect("the node answers")
     }
 
-    fn try_open_with(
+    /// `headers` are whole lines.
+    pub fn try_open_with(
         address: SocketAddr,
         target: &str,
         last_id: Option<&str>,

@@ -1,4 +1,4 @@
-//! A network path to a broker that can be slow, or be cut.
+//! A network path to a server that can be slow, or be cut.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -6,25 +6,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use harness::{ports, wait};
+use crate::{ports, wait};
 
 /// Relays connections to a server. Those before the present generation drop all bytes and stay open, as after a
-/// firewall has forgotten them.
-pub(super) struct Relay {
-    pub(super) address: SocketAddr,
+/// firewall has forgotten them. Dropping it cuts the path for good.
+#[derive(Debug)]
+pub struct Relay {
+    pub address: SocketAddr,
     generation: Arc<AtomicUsize>,
 }
 
 impl Relay {
     const ENDED: usize = usize::MAX;
 
-    pub(super) fn silence_connections(&self) {
+    pub fn silence_connections(&self) {
         self.generation.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(super) fn start(server: SocketAddr, latency: Duration) -> Self {
+    pub fn start(server: SocketAddr, latency: Duration) -> Self {
         let (address, generation) = (ports::free_address(), Arc::new(AtomicUsize::new(0)));
-        let (listener, present) = (TcpListener::bind(address).unwrap(), Arc::clone(&generation));
+        let (listener, present) = (
+            TcpListener::bind(address).expect("a free port"),
+            Arc::clone(&generation),
+        );
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let own = present.load(Ordering::SeqCst);
@@ -34,7 +38,10 @@ impl Relay {
                 let Ok(server) = TcpStream::connect(server) else {
                     continue;
                 };
-                let copies = (server.try_clone().unwrap(), client.try_clone().unwrap());
+                let copies = (
+                    server.try_clone().expect("a socket"),
+                    client.try_clone().expect("a socket"),
+                );
                 for (mut from, mut to) in [(client, server), copies] {
                     let present = Arc::clone(&present);
                     std::thread::spawn(move || {
