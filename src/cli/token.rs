@@ -2,6 +2,7 @@
 //!
 //! Standard output gets the token and nothing else, so that it can be redirected into a file.
 
+use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use jiff::Timestamp;
 use phalanx_auth::is_fit_for_principal;
 use phalanx_auth::policy::{self, Policy, PolicyError};
 use ring::rand::{SecureRandom as _, SystemRandom};
-use toml_edit::{Array, Value};
+use toml_edit::{Array, InlineTable, Value};
 
 use super::output;
 
@@ -46,6 +47,9 @@ struct New {
         value_delimiter = ','
     )]
     roles: Vec<String>,
+    /// A value for {claim:NAME} in permissions; repeat it for more claims or values
+    #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim)]
+    claims: Vec<(String, String)>,
     /// Expiry: a date, or a time such as 2030-01-01T00:00:00Z
     #[arg(long, value_name = "TIME", value_parser = expiry)]
     expires: Option<Timestamp>,
@@ -65,6 +69,11 @@ enum TokenError {
 fn name(text: &str) -> Result<String, &'static str> {
     let name = is_fit_for_principal(text).then(|| text.to_owned());
     name.ok_or("expected 1 to 255 bytes without control characters")
+}
+
+fn claim(text: &str) -> Result<(String, String), &'static str> {
+    let (claim, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name(claim.trim())?, name(value)?))
 }
 
 fn expiry(text: &str) -> Result<Timestamp, &'static str> {
@@ -102,7 +111,21 @@ impl New {
         let roles: Array = self.roles.iter().map(|role| role.trim()).collect();
         let expires = self.expires.map(|time| format!("expires = {time}\n"));
         let expires = expires.unwrap_or_default();
-        format!("[[tokens]]\nname = {name}\nsha256 = \"{sha256}\"\nroles = {roles}\n{expires}")
+        let claims = self.claims_line();
+        format!(
+            "[[tokens]]\nname = {name}\nsha256 = \"{sha256}\"\nroles = {roles}\n{claims}{expires}"
+        )
+    }
+
+    fn claims_line(&self) -> String {
+        if self.claims.is_empty() {
+            return String::new();
+        }
+        let mut claims: BTreeMap<&str, Array> = BTreeMap::new();
+        for (name, value) in &self.claims {
+            claims.entry(name).or_default().push(value);
+        }
+        format!("claims = {}\n", InlineTable::from_iter(claims))
     }
 }
 
