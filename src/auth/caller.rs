@@ -1,18 +1,22 @@
 //! An authenticated caller with its roles.
 
+pub(super) mod view_claims;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use phalanx_base::util::rate_limit::now_ns;
 use serde_json::Value;
 
+use self::view_claims::{ClaimState, ViewClaim};
 use super::fields::Fields;
 use super::issuer::Key;
 use super::pattern::{BindError, Claims, Pattern, TooManyValues};
 use super::permission::{Condition, Grant, Need};
-use super::policy::{Digest, Role};
+use super::policy::{Digest, Policy, Role};
 use super::scope::{Match, Scope};
 use super::usage::{Holder, Usage};
 
@@ -20,7 +24,7 @@ use super::usage::{Holder, Usage};
 const MAX_PRINCIPAL_BYTES: usize = 255;
 
 /// What a caller has presented.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) enum Credential {
     ApiToken(Digest),
     /// The key that verified it, which lives for as long as its issuer publishes it.
@@ -86,7 +90,12 @@ pub struct Caller {
     pub(super) principal: String,
     pub(super) roles: Vec<Arc<Role>>,
     claims: Claims,
-    binding: Binding,
+    binding: Arc<Binding>,
+    view_claims: Vec<ViewClaim>,
+    /// The token's own caller, if this one is derived from it.
+    token: Option<Weak<Self>>,
+    /// By claim, the caller with its newest reading.
+    derived: Mutex<BTreeMap<String, Arc<Self>>>,
     is_personal: bool,
     pub(super) expires: Option<Timestamp>,
     pub(super) credential: Credential,
@@ -97,15 +106,21 @@ pub struct Caller {
 
 impl Caller {
     pub(super) fn new(
+        policy: &Policy,
         principal: String,
         roles: Vec<Arc<Role>>,
-        claims: Claims,
+        mut claims: Claims,
         expires: Option<Timestamp>,
         credential: Credential,
         usage: Arc<Usage>,
     ) -> Result<Self, TooManyValues> {
-        Ok(Self {
-            binding: Binding::new(&roles, &principal, &claims)?,
+        claims.retain(|name, _| !policy.claims.contains_key(name));
+        let sources = policy.claims_of(&roles);
+        let mut caller = Self {
+            binding: Arc::new(Binding::new(&roles, &principal, &claims)?),
+            view_claims: Vec::new(),
+            token: None,
+            derived: Mutex::default(),
             is_personal: roles.iter().any(|role| role.is_personal()),
             principal,
             roles,
@@ -114,7 +129,12 @@ impl Caller {
             credential,
             missing_roles_claim: None,
             usage,
-        })
+        };
+        caller.view_claims = sources
+            .iter()
+            .map(|it| caller.unread(it, &sources))
+            .collect();
+        Ok(caller)
     }
 
     pub fn principal(&self) -> &str {
@@ -131,7 +151,7 @@ impl Caller {
         self.grants().map(Grant::to_string).collect()
     }
 
-    /// The claims of its token; of a JWT, those that its roles name.
+    /// The claims of its token; of a JWT, those that its roles name. Those from views are there once they are read.
     pub fn claims(&self) -> &Claims {
         &self.claims
     }
@@ -139,7 +159,22 @@ impl Caller {
     /// The permissions of its roles that allow it nothing, each with the reason.
     pub fn unbound(&self) -> impl Iterator<Item = (&str, String)> {
         let unbound = self.binding.unbound.iter();
-        unbound.map(|(permission, reason)| (permission.as_str(), reason.to_string()))
+        unbound.map(|(permission, reason)| (permission.as_str(), self.explain(reason)))
+    }
+
+    fn explain(&self, reason: &BindError) -> String {
+        if let BindError::MissingClaim(name) = reason
+            && let Some(ViewClaim { source, state, .. }) = self.view_claim(name)
+        {
+            let view = &source.view;
+            return match state {
+                ClaimState::Unread => {
+                    format!("no value of the claim `{name}` would allow this request")
+                }
+                _ => format!("the view `{view}` gives the caller no value for the claim `{name}`"),
+            };
+        }
+        reason.to_string()
     }
 
     /// Whether one of its roles has a permission with a placeholder.
@@ -166,6 +201,11 @@ impl Caller {
         let grants = self.binding.grants.iter();
         let mut alternatives = grants.filter_map(|grant| grant.conditions(need));
         alternatives.any(|conditions| conditions.iter().all(holds))
+    }
+
+    /// Whether it has the permission `*`.
+    pub fn may_everything(&self) -> bool {
+        self.binding.grants.contains(&Grant::Everything)
     }
 
     /// Whether it may read the state of some aggregate.
@@ -251,11 +291,12 @@ impl Caller {
             .collect()
     }
 
-    /// Whether it has every value of every claim that `earlier` has.
+    /// Whether it has every value of every claim that `earlier` has from its token.
     pub(super) fn has_claims_of(&self, earlier: &Self) -> bool {
         earlier.claims.iter().all(|(name, values)| {
             let own = self.claims.get(name);
-            own.is_some_and(|own| values.iter().all(|value| own.contains(value)))
+            earlier.view_claim(name).is_some()
+                || own.is_some_and(|own| values.iter().all(|value| own.contains(value)))
         })
     }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
+use phalanx_actors::projection::{ColumnKind, ProjectionDefinition, ProjectionRegistry};
 use phalanx_actors::runtime::inboxes::InboxRegistry;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
+use phalanx_base::claim_source::ClaimSource;
 use serde_json::Value;
 
 use super::fields;
@@ -22,6 +23,7 @@ pub struct Catalog {
     commands: Names,
     transactions: Names,
     bodies: Vec<Body>,
+    views: ProjectionRegistry,
     columns: Names,
     inboxes: Names,
     routes: Vec<String>,
@@ -92,6 +94,7 @@ impl Catalog {
             commands: types.iter().map(|t| (t.name, commands(t))).collect(),
             transactions: types.transactions().map(|t| (t.name, Vec::new())).collect(),
             bodies,
+            views: projections.clone(),
             columns: projections.iter().map(|p| (p.name, columns(p))).collect(),
             inboxes: inboxes.iter().map(|i| (i.name, Vec::new())).collect(),
             routes,
@@ -113,12 +116,39 @@ impl Catalog {
                 warnings.extend(found.map(|warning| (*line, warning)));
             }
         }
+        for (line, claim) in policy.claims.values() {
+            warnings.extend(self.claim_warning(claim).map(|warning| (*line, warning)));
+        }
         warnings.sort();
         let file = file.display();
         let lines = warnings.into_iter();
         lines
             .map(|(line, warning)| format!("{file}:{line}: {warning}"))
             .collect()
+    }
+
+    fn claim_warning(&self, claim: &ClaimSource) -> Option<String> {
+        let ClaimSource {
+            name,
+            view,
+            principal,
+            ..
+        } = claim;
+        let definition = self.views.iter().find(|it| it.name == view);
+        if let Err(cause) = claim.check(definition.map(|it| &**it)) {
+            return Some(format!(
+                "the claim `{name}` cannot be read from the view `{view}`: {cause}"
+            ));
+        }
+        let table = definition?.tables.first()?;
+        let leading = table.indexes.iter().filter_map(|index| index.first());
+        let is_indexed = table.kind(principal) == ColumnKind::List
+            || leading.chain([&table.key]).any(|it| it == principal);
+        (!is_indexed).then(|| {
+            format!(
+                "each lookup of the claim `{name}` scans the view `{view}`; index `{principal}`"
+            )
+        })
     }
 
     fn unknown(&self, grant: &Grant) -> Option<String> {

@@ -41,6 +41,7 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+pub use self::caller::view_claims::{ClaimState, Reading, ViewClaim};
 pub use self::caller::{Caller, is_fit_for_principal};
 use self::caller::{Credential, named_claims};
 pub use self::catalog::Catalog;
@@ -50,6 +51,7 @@ use self::issuer::{Issuer, KeysError};
 pub use self::permission::{Need, route_prefix};
 use self::policy::{Digest, Policy, PolicyError};
 pub use self::scope::{Match, Scope};
+use phalanx_base::claim_source::ClaimSource;
 use phalanx_base::settings::AuthSettings;
 use phalanx_base::util::file_watch::FileWatch;
 
@@ -137,6 +139,7 @@ impl Snapshot {
     fn new(policy: Policy, usages: &Usages) -> Arc<Self> {
         let tokens = policy.tokens.iter().filter_map(|token| {
             let caller = Caller::new(
+                &policy,
                 token.name.clone(),
                 policy.roles_named(&token.roles),
                 token.claims.clone(),
@@ -226,7 +229,15 @@ impl Authenticator {
         let usage = self.usages.of(&verified.principal);
         let (expires, credential) = (Some(verified.expires), Credential::Jwt(verified.key));
         let principal = verified.principal;
-        let mut caller = Caller::new(principal, roles, claims, expires, credential, usage)?;
+        let mut caller = Caller::new(
+            &snapshot.policy,
+            principal,
+            roles,
+            claims,
+            expires,
+            credential,
+            usage,
+        )?;
         caller.missing_roles_claim = verified.missing_roles_claim;
         let caller = Arc::new(caller);
         snapshot.remember(digest, &caller);
@@ -235,6 +246,13 @@ impl Authenticator {
 
     fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.current.read())
+    }
+
+    /// The claims that the policy takes from views.
+    pub fn claim_sources(&self) -> Vec<Arc<ClaimSource>> {
+        let snapshot = self.snapshot();
+        let claims = snapshot.policy.claims.values();
+        claims.map(|(_, source)| Arc::clone(source)).collect()
     }
 
     /// Returns when the caller's token has expired or was revoked, or has lost any permission.
@@ -266,6 +284,10 @@ impl Authenticator {
         };
         let is_kept = |grant| roles.iter().any(|role| role.grants.contains(grant));
         if caller.credential.is_withdrawn() || !caller.grants().all(is_kept) {
+            return None;
+        }
+        let sources = caller.view_claims().iter().map(|it| &it.source);
+        if sources.ne(&snapshot.policy.claims_of(&caller.roles)) {
             return None;
         }
         let Some(expires) = expires else {

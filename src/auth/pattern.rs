@@ -8,12 +8,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use phalanx_actors::names::is_valid_id;
+use phalanx_base::claim_source::MAX_VALUES;
 
 use super::caller::is_fit_for_principal;
 use super::scope::{Match, Scope};
-
-/// The most texts that one pattern stands for.
-const MAX_VALUES: usize = 256;
 
 /// The values of a token's claims, by the names that patterns have for them.
 pub(crate) type Claims = BTreeMap<String, Vec<String>>;
@@ -270,6 +268,10 @@ impl Pattern {
             Piece::Claim(name) => Some(name.as_str()),
             Piece::Text(_) | Piece::Subject => None,
         })
+    }
+
+    pub(super) fn names_claim(&self, name: &str) -> bool {
+        self.claim_names().any(|it| it == name)
     }
 
     /// What it stands for with this caller; never an empty scope.

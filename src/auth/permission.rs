@@ -314,9 +314,19 @@ impl Grant {
         }
     }
 
+    pub(super) fn names_claim(&self, name: &str) -> bool {
+        self.patterns().iter().any(|it| it.names_claim(name))
+    }
+
     /// Each pattern is bound on its own, so two that name one list need not take the same element.
     pub(super) fn bind(&self, subject: &str, claims: &Claims) -> Result<Grant<Scope>, BindError> {
-        let bind = |pattern: &Pattern| pattern.bind(subject, claims);
+        self.bind_with(|pattern| pattern.bind(subject, claims))
+    }
+
+    pub(super) fn bind_with(
+        &self,
+        bind: impl Fn(&Pattern) -> Result<Scope, BindError>,
+    ) -> Result<Grant<Scope>, BindError> {
         let bind_condition = |condition: &Condition| {
             let name = condition.name.clone();
             bind(&condition.value).map(|value| Condition { name, value })

@@ -1,4 +1,4 @@
-//! Reads the policy file: roles, and the hashes of API tokens.
+//! Reads the policy file: roles, claims from views, and the hashes of API tokens.
 //!
 //! All mistakes are reported at once, each with its line. The value of `sha256` is never quoted,
 //! because a token may have been pasted there.
@@ -13,10 +13,11 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
+use phalanx_base::claim_source::ClaimSource;
 use toml_edit::{Document, Item, TableLike, Value};
 
 use super::caller::{Binding, is_fit_for_principal};
-use super::pattern::{Claims, Pattern};
+use super::pattern::{BindError, Claims, Pattern};
 use super::permission::Grant;
 
 /// The token whose hash stood in the example policy of the manual of 0.2.0. It admits nobody.
@@ -117,6 +118,8 @@ pub(super) struct Token {
 #[derive(Debug)]
 pub struct Policy {
     pub(super) roles: BTreeMap<String, Arc<Role>>,
+    /// The claims from views by name, each with its line.
+    pub(super) claims: BTreeMap<String, (usize, Arc<ClaimSource>)>,
     pub(super) tokens: Vec<Token>,
     /// What is dubious about the tokens, by line.
     pub(super) warnings: Vec<(usize, String)>,
@@ -158,6 +161,7 @@ impl Policy {
             mistakes: Vec::new(),
             policy: Self {
                 roles: BTreeMap::new(),
+                claims: BTreeMap::new(),
                 tokens: Vec::new(),
                 warnings: Vec::new(),
                 digest: digest(text.as_bytes()),
@@ -172,6 +176,14 @@ impl Policy {
             file: file.to_owned(),
             lines: reader.mistakes,
         }))
+    }
+
+    /// The claims from views that these roles name.
+    pub(super) fn claims_of(&self, roles: &[Arc<Role>]) -> Vec<Arc<ClaimSource>> {
+        let grants = || roles.iter().flat_map(|role| &role.grants);
+        let sources = self.claims.values().map(|(_, source)| source);
+        let named = sources.filter(|source| grants().any(|it| it.names_claim(&source.name)));
+        named.cloned().collect()
     }
 
     /// The roles of these names, each once. Other names are ignored: JWTs list roles of other services.
@@ -193,6 +205,8 @@ pub fn read(file: &Path) -> Result<String, PolicyError> {
         source,
     })
 }
+
+const CLAIM_FORM: &str = "each claim from a view is a section `[claims.NAME]`";
 
 type Span = Option<Range<usize>>;
 
@@ -223,7 +237,12 @@ impl Reader<'_> {
             Err(error) => return self.refuse(error.span(), error.message().replace('\n', ", ")),
         };
         let root = document.as_table();
-        self.known_keys(root, &["roles", "tokens"]);
+        self.known_keys(root, &["roles", "tokens", "claims"]);
+        if let Some(claims) = self.value(root.get("claims"), CLAIM_FORM, Item::as_table_like) {
+            claims
+                .iter()
+                .for_each(|(name, claim)| self.claim(name, claim));
+        }
         if let Some(roles) = root.get("roles") {
             match roles.as_table_like() {
                 Some(roles) => roles.iter().for_each(|(name, role)| self.role(name, role)),
@@ -296,6 +315,33 @@ impl Reader<'_> {
         self.policy.roles.insert(name.to_owned(), Arc::new(role));
     }
 
+    fn claim(&mut self, name: &str, item: &Item) {
+        let Some(table) = item.as_table_like() else {
+            return self.refuse(item.span(), CLAIM_FORM);
+        };
+        let keys = ["view", "principal", "value"];
+        self.known_keys(table, &keys);
+        let [view, principal, value] = keys.map(|key| {
+            let text = table.get(key).and_then(Item::as_str).unwrap_or_default();
+            if text.is_empty() {
+                let span = table.get(key).unwrap_or(item).span();
+                self.refuse(
+                    span,
+                    format!("the claim {name:?} needs `{key}`, a quoted name"),
+                );
+            }
+            text.to_owned()
+        });
+        let source = Arc::new(ClaimSource {
+            name: name.to_owned(),
+            view,
+            principal,
+            value,
+        });
+        let line = self.line(item.span());
+        self.policy.claims.insert(name.to_owned(), (line, source));
+    }
+
     fn limit(&mut self, table: &dyn TableLike, key: &str) -> Option<u32> {
         let mistake = format!("`{key}` must be from 1 to 1000000, or left out");
         self.value(table.get(key), &mistake, |limit| {
@@ -361,7 +407,7 @@ impl Reader<'_> {
     }
 
     /// The example token is left out and is no mistake, so that a node with it still starts.
-    fn add(&mut self, token: Token, span: Span) {
+    fn add(&mut self, mut token: Token, span: Span) {
         let name = &token.name;
         let is = |text: &str| digest(text.as_bytes()) == token.sha256;
         let remedy = "replace it with one of `phalanx token new`";
@@ -374,9 +420,16 @@ impl Reader<'_> {
             let warning = format!("the token of {name:?} is easy to guess; {remedy}");
             self.warn(span.clone(), warning);
         }
+        token
+            .claims
+            .retain(|claim, _| !self.policy.claims.contains_key(claim));
         match Binding::new(&self.policy.roles_named(&token.roles), name, &token.claims) {
             Ok(binding) => {
                 for (permission, reason) in binding.unbound {
+                    if matches!(&reason, BindError::MissingClaim(it) if self.policy.claims.contains_key(it))
+                    {
+                        continue;
+                    }
                     let warning = format!("`{permission}` allows {name:?} nothing: {reason}");
                     self.warn(span.clone(), warning);
                 }

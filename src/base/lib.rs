@@ -7,6 +7,7 @@
     reason = "public for the layers above"
 )]
 
+pub mod claim_source;
 pub mod settings;
 pub mod telemetry;
 pub mod timeline;

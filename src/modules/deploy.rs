@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_base::claim_source::ClaimSource;
 use phalanx_base::util::blocking;
 use phalanx_cluster::routing::calls::{Limit, internal};
 use phalanx_outbox::Outbox;
@@ -54,6 +55,8 @@ pub struct Deployment {
     pub candidates: BTreeMap<String, Candidate>,
     pub options: DeployOptions,
     pub principal: Option<String>,
+    /// Of this node's policy.
+    pub claims: Vec<Arc<ClaimSource>>,
 }
 
 /// A revision that has passed its checks.
@@ -161,7 +164,7 @@ impl Modules {
         if !versions.is_empty() {
             revision = newest + 1;
             let proposal =
-                Box::pin(self.propose(&before, revision, &versions, options, outbox)).await?;
+                Box::pin(self.propose(&before, revision, &versions, deployment, outbox)).await?;
             for answer in &mut answers {
                 (answer.sampled, answer.rebuilds) = (proposal.sampled, proposal.rebuilds.clone());
                 answer.warnings.extend_from_slice(&proposal.warnings);
@@ -270,9 +273,10 @@ impl Modules {
         before: &Installed,
         revision: u64,
         versions: &[NewVersion],
-        options: DeployOptions,
+        deployment: &Deployment,
         outbox: Option<&Outbox>,
     ) -> Result<Proposal, DeployError> {
+        let options = deployment.options;
         let (mut index, texts) = self.loader.propose(
             before,
             revision,
@@ -287,7 +291,9 @@ impl Modules {
             entry.refold();
         }
         let next = self.loader.load_index(&index, texts, before)?;
-        let mut unreadable = self.check(before, &next, versions, options, outbox).await?;
+        let mut unreadable = self
+            .check(before, &next, versions, deployment, outbox)
+            .await?;
         let is_built = |index: &Index, view: &str| {
             index.view_version(view).version == before.index.view_version(view).version
         };

@@ -1,5 +1,6 @@
 //! The path from rows to clients: queries and change subscriptions.
 
+pub(super) mod claims;
 mod coverage;
 pub(super) mod handle;
 mod json;

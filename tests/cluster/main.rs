@@ -6,6 +6,7 @@
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
 mod backup;
+mod claims;
 mod doctor;
 mod effects;
 mod erasure;

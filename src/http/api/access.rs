@@ -5,6 +5,7 @@
 //! the metrics and are not stored, so that strangers cannot grow the journal.
 
 pub(crate) mod audit;
+pub(crate) mod claims;
 mod commands;
 mod ids;
 pub(crate) mod limits;
@@ -34,6 +35,7 @@ use crate::api::Endpoint;
 use crate::api::extract::AppState;
 use crate::metrics::denials;
 use crate::request::connection_state::ConnectionState;
+use crate::request::headers::PREFER;
 use crate::request::query;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -74,7 +76,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 json!({"type": "boolean"}),
             )])
             .reply_schema(200, "The caller.", object(&["principal", "roles"], fields))
-            .problems(&[400]),
+            .problems(&[400, 503]),
     ]
 }
 
@@ -88,7 +90,7 @@ pub(crate) fn caller(parts: &request::Parts) -> Option<&Arc<Caller>> {
 /// `OPTIONS` passes, because browsers send preflights without credentials; it reaches no handler.
 ///
 /// # Errors
-/// 401 `unauthenticated`, 403 `forbidden`, 429 `rate-limited`; 503 while an issuer's keys are missing.
+/// 401 `unauthenticated`, 403 `forbidden`, 429 `rate-limited`; 503 while an issuer's keys or a claim are missing.
 pub(crate) async fn admit(
     app: &App,
     connection: &ConnectionState,
@@ -120,7 +122,12 @@ pub(crate) async fn admit(
     }
     let caller = authenticated.map_err(|denial| unauthenticated(app, connection, rules, denial))?;
     limits::count(app, &caller)?;
-    authorize(app, &caller, rules, parts)?;
+    let caller = if caller.view_claims().is_empty() {
+        authorize(app, &caller, rules, parts)?;
+        caller
+    } else {
+        Box::pin(claims::admit(app, caller, rules, parts)).await?
+    };
     limits::occupy(app, &caller, rules, parts)?;
     parts.extensions.insert(caller);
     Ok(())
@@ -191,6 +198,9 @@ fn authorize(
     let [first, second, third] = rules
         .parameters(parts.uri.path())
         .map(|segment| percent_decode_str(segment).decode_utf8_lossy());
+    if !caller.view_claims().is_empty() {
+        require_handler_claims(caller, rules, &parts.headers, &first, &second)?;
+    }
     let need = match rules.permission {
         Permission::Probe | Permission::Public | Permission::Authenticated => return Ok(()),
         Permission::Command => Need::SomeCommand(&first, &second, &third),
@@ -226,6 +236,35 @@ fn authorize(
     check(app, caller, need)
 }
 
+/// Some handlers leave out what the caller may not see, and would do so silently without a claim's values.
+fn require_handler_claims(
+    caller: &Caller,
+    rules: &Rules,
+    headers: &HeaderMap,
+    kind: &str,
+    id: &str,
+) -> Result<(), Box<Problem>> {
+    let needs_all = match rules.permission {
+        Permission::AggregateList => {
+            return claims::require_read(caller, Need::History(kind, None));
+        }
+        Permission::Read => return claims::require_read(caller, Need::History(kind, Some(id))),
+        Permission::SomeDeploy => return claims::require_read(caller, Need::Deploy("NAME")),
+        Permission::History => rules.template.ends_with("/saga"),
+        Permission::Transaction | Permission::PerItem => headers.contains_key(PREFER),
+        Permission::OperateOrOwn => !caller.may(Need::Operate),
+        // The application's handler may read any claim.
+        Permission::Route(prefix) if caller.may(Need::Route(prefix)) => {
+            return claims::require_all(caller);
+        }
+        _ => false,
+    };
+    match needs_all && !caller.may_everything() {
+        true => claims::require_all(caller),
+        false => Ok(()),
+    }
+}
+
 fn asks_for_the_past(parts: &request::Parts) -> Result<bool, Problem> {
     let pairs = query::pairs(parts.uri.query())?;
     let mut names = pairs.iter().map(|(name, _)| name);
@@ -236,6 +275,7 @@ fn check(app: &App, caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>>
     if caller.may(need) {
         return Ok(());
     }
+    claims::require_confirmed(caller, need)?;
     let refused = forbidden(app, caller.principal(), need);
     Err(explained(caller, refused, need))
 }
@@ -331,7 +371,7 @@ pub(crate) struct Download;
 /// Ends a stream when its token expires, is revoked or loses a permission. The client reconnects,
 /// and gets 401 or 403 then. Until it ends, it counts towards the caller's share of the streams.
 pub(crate) fn until_revoked(
-    app: &App,
+    app: &Arc<App>,
     parts: &request::Parts,
     response: Response<Body>,
 ) -> Response<Body> {
@@ -349,6 +389,7 @@ pub(crate) fn until_revoked(
     };
     let is_download = response.extensions().get::<Download>().is_some();
     response.map(|body| {
+        let body = claims::watch::guard(app, parts, body, is_download);
         let mut pieces = body.into_data_stream().take_until(Box::pin(revoked));
         Body::from_stream(poll_fn(move |context| {
             pieces.poll_next_unpin(context).map(|piece| {
@@ -388,6 +429,8 @@ async fn whoami(State(app): AppState, parts: request::Parts) -> Answered {
         };
     }
     if let Some(caller) = caller(&parts).filter(|_| lists_permissions) {
+        let caller = claims::confirm_all(&app, caller).await;
+        claims::require_all(&caller)?;
         if !caller.claims().is_empty() {
             answer["claims"] = json!(caller.claims());
         }

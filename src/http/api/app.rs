@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
-use phalanx_actors::projection::ProjectionDefinition;
+use phalanx_actors::projection::{ColumnKind, ProjectionDefinition};
 use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_auth::usage::Pools;
@@ -29,6 +29,7 @@ use phalanx_projection::{Views, ViewsHandle};
 use tokio::sync::{Semaphore, watch};
 
 use super::access::audit::Auditor;
+use super::access::claims::lookup::ClaimLookups;
 use super::access::tickets::Tickets;
 use super::admin::doctor::Doctor;
 use super::aggregates::after_write::AfterWrite;
@@ -127,6 +128,7 @@ pub struct App {
     /// What callers share under `[auth]`. A node sizes them by its settings.
     pub pools: Pools,
     pub(crate) tickets: Tickets,
+    pub(crate) claims: ClaimLookups,
     pub(crate) after_write: Arc<AfterWrite>,
     /// Apart, so that strangers cannot crowd the denials of known callers out of the log.
     pub(crate) unauthenticated_log: LogThrottle,
@@ -178,6 +180,7 @@ impl App {
             auditor: Auditor::default(),
             pools: Pools::new(&Settings::default()),
             tickets: Tickets::default(),
+            claims: ClaimLookups::default(),
             after_write: AfterWrite::new(app.callers.after_write_window),
             unauthenticated_log: LogThrottle::default(),
             denial_log: LogThrottle::default(),
@@ -259,9 +262,19 @@ pub struct Served {
     pub(crate) view_keys: BTreeMap<&'static str, String>,
     /// The links of each view: name and target.
     pub(crate) view_links: BTreeMap<&'static str, Vec<(String, String)>>,
+    views: Vec<Arc<ProjectionDefinition>>,
 }
 
 impl Served {
+    pub(crate) fn view(&self, name: &str) -> Option<&ProjectionDefinition> {
+        self.views.iter().find(|it| it.name == name).map(|it| &**it)
+    }
+
+    pub(crate) fn is_list(&self, view: &str, column: &str) -> bool {
+        let table = self.view(view).and_then(|it| it.tables.first());
+        table.is_some_and(|table| table.kind(column) == ColumnKind::List)
+    }
+
     fn new(revision: u64, types: &TypeRegistry, views: &[Arc<ProjectionDefinition>]) -> Self {
         let view_keys = views.iter().filter_map(|definition| {
             Some((definition.name, definition.tables.first()?.key.to_string()))
@@ -276,6 +289,7 @@ impl Served {
             reasons: Reasons::new(types),
             view_keys: view_keys.collect(),
             view_links: view_links.collect(),
+            views: views.to_vec(),
         }
     }
 }

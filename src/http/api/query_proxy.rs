@@ -278,7 +278,7 @@ pub(crate) async fn ask_until(
             );
         }
         if matches!(error, Unanswered::Nobody(_)) && query.target.contains(FILTER_SEPARATOR) {
-            detail.push_str("; the caller's row filter needs a member of release 0.3.0 or later");
+            detail.push_str("; the caller's row filter needs a member of release 0.3.0 or later, on a list 0.4.0");
         }
         Box::new(match error {
             Unanswered::NoMember(_) => unknown_node(app, &detail).with("parameter", "node"),
@@ -379,6 +379,7 @@ mod tests {
             column: "owner".to_owned(),
             values: vec!["a b#c?".to_owned()],
             prefixes: vec!["é:".to_owned()],
+            is_list: false,
         }]));
         let received = |target: String| {
             request_of(&QueryRequest {

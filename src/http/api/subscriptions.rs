@@ -450,6 +450,7 @@ async fn pull(
         pulled = Box::pin(pulling) => pulled?,
         () = stopping => None,
     };
+    access::claims::recheck(&app, &parts).await?;
     access::recheck(&app, &parts)?;
     match pulled.map(Pulled::hand_out) {
         Some((events, token)) => rendered(&PulledBody {

@@ -245,6 +245,10 @@ codes! {
         "A rebuild of this projection is already running. It replaces the current rows once it has caught \
          up."
         "Wait for it to finish. /v1/projections shows its progress.";
+    SkipRefused "skip-refused" CONFLICT false NotApplied
+        "The event cannot be skipped"
+        "The policy takes a claim from this view, and the event may take a permission away."
+        "Mend the view's handler, and retry the dead letter.";
     MembershipRefused "membership-refused" CONFLICT false NotApplied
         "This change of the members is refused"
         "`rejection` says why. `id-taken`: another member has this id, or the member is known at another \

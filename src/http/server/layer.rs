@@ -106,6 +106,7 @@ pub(super) async fn serve(
                 &mut connection.borrow_timer(),
             )
             .await?;
+            access::claims::recheck(app, &parts).await?;
             action = audit::begin(app, rules.permission, &parts, &content);
         }
         // A handler may take longer than an HTTP/2 connection may be silent.
@@ -226,7 +227,7 @@ impl Route {
         }
         if rules.permission == Permission::ViewRow {
             // Whichever member has read the row, this one knows the caller.
-            answered = access::hide_foreign_row(rules, parts, answered);
+            answered = access::hide_foreign_row(app, rules, parts, answered);
             if is_stale {
                 answered = source::refuse_absence(&view, answered);
             }
@@ -239,7 +240,7 @@ impl Route {
         &self,
         connection: &ConnectionState,
         parts: &Parts,
-        answer: Answered,
+        mut answer: Answered,
         body: &mut (impl HttpBody<Data = Bytes> + Unpin),
         started: Instant,
     ) -> http::Response<Either<Content, Body>> {
@@ -249,6 +250,9 @@ impl Route {
         let lost = answer
             .as_ref()
             .is_err_and(|problem| is_lost(problem.code()));
+        if self.rules.is_read_only && answer.is_ok() {
+            answer = access::claims::recheck(app, parts).await.and(answer);
+        }
         if let Ok(reply) = &answer {
             access::limits::refund_replay(parts, reply);
         }

@@ -9,6 +9,7 @@ use phalanx_cluster::remote::queries::{self, Queries, QueryHandler};
 use phalanx_projection::{StoreReport, ViewError};
 
 use super::service::Site;
+use crate::api::access::claims::lookup;
 use crate::api::admin::{activity, doctor};
 use crate::api::query_proxy::{
     CLIENT_IS_ANSWERED_WITH, MAX_ANSWER, PLACE_NAME, picked, request_of, subject,
@@ -48,6 +49,10 @@ impl QueryHandler for SiteQueryHandler {
                 let answer = sql::answer_member(&site.app, &question).await;
                 let lacks = || "this node lacks a view, or has not caught up".to_owned();
                 return answer.ok_or_else(lacks);
+            }
+            if question.target == lookup::TARGET {
+                let answer = lookup::answer_member(&site.app, &question).await;
+                return answer.map_err(|problem| problem.detail().to_owned());
             }
             if question.target == StoreReport::TARGET {
                 let report = serde_json::to_vec(&site.app.views.directory().report);

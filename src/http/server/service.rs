@@ -20,6 +20,7 @@ use super::admission::admit;
 use super::layer::Route;
 use super::mounts::Mounts;
 use super::{router, spans};
+use crate::api::access::claims::lookup::ClaimLookups;
 use crate::api::aggregates::{command, state, transaction};
 use crate::api::app::App;
 use crate::api::{body, segments, timeline};
@@ -48,6 +49,7 @@ struct Routes {
 impl Site {
     /// Every route of the node, and the application's.
     pub(crate) fn new(app: Arc<App>, mounts: Mounts) -> Self {
+        ClaimLookups::open(&app);
         let (router, routes) = router::build(&app, crate::endpoints());
         let find = |template| {
             routes

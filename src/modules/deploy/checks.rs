@@ -9,7 +9,7 @@ use phalanx_actors::request::Failure;
 use phalanx_cluster::routing::calls::Limit;
 use phalanx_outbox::Outbox;
 
-use super::DeployOptions;
+use super::Deployment;
 use crate::Modules;
 use crate::compatibility::{self, Reason, ReasonCode};
 use crate::error::{DeployError, LoadError, not_ready};
@@ -58,6 +58,23 @@ pub(super) fn refuse(mut reasons: Vec<Reason>) -> Result<(), DeployError> {
     }
 }
 
+/// A view that gives a claim must stay fit for that, or everybody who needs the claim would be locked out.
+fn of_claims(deployment: &Deployment, active: &Revision, next: &Revision) -> Vec<Reason> {
+    let reasons = deployment.claims.iter().filter_map(|claim| {
+        let (name, view) = (&claim.name, &claim.view);
+        let check = |revision: &Revision| {
+            let found = revision.projections.iter().find(|it| it.name == view);
+            claim.check(found.map(|it| &**it))
+        };
+        check(active).ok()?;
+        let cause = check(next).err()?;
+        Some(ReasonCode::InUse.because(format!(
+            "the claim `{name}` could not be read from the view `{view}`: {cause}; change the policy first"
+        )))
+    });
+    reasons.collect()
+}
+
 impl Modules {
     /// The checks that replay nothing.
     pub(super) async fn check(
@@ -65,9 +82,10 @@ impl Modules {
         before: &Installed,
         next: &Installed,
         versions: &[NewVersion],
-        options: DeployOptions,
+        deployment: &Deployment,
         outbox: Option<&Outbox>,
     ) -> Result<Unreadable, DeployError> {
+        let options = deployment.options;
         let is_upgraded = self.router.accepts_format(4).await;
         let is_new = versions.len() > 1
             || options.refold
@@ -118,6 +136,9 @@ impl Modules {
         let is_deployed = |module: &str| versions.iter().any(|it| it.name == module);
         match next.assemble(self.model.revisions()) {
             Ok(revision) => {
+                if let Some(active) = self.model.revisions().current() {
+                    reasons.extend(of_claims(deployment, &active, &revision));
+                }
                 check_tables(next, &revision)?;
                 reasons.extend(compatibility::of_readers(next, &revision.types));
             }

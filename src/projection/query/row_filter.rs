@@ -4,10 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use phalanx_actors::projection::{Table, Value, quoted};
+use phalanx_actors::projection::{
+    ColumnKind, ROW_COLUMN, TERM_COLUMN, Table, Value, quoted, terms_table,
+};
 use serde::{Deserialize, Serialize};
 
 use super::selection::{column_at, is_text, parse_value};
+use crate::state::build::{BuildId, stored_as};
 use crate::state::changes::{Noted, Visibility};
 use crate::store::sql::placeholders;
 
@@ -23,6 +26,9 @@ pub struct ColumnFilter {
     /// Written as in a query.
     pub values: Vec<String>,
     pub prefixes: Vec<String>,
+    /// The column is a list, of which one item must match. Release 0.3.0 refuses a filter with this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_list: bool,
 }
 
 /// A [`RowFilter`] for the columns of one table. The default accepts no row.
@@ -33,6 +39,7 @@ pub(crate) struct Predicate(Vec<Condition>);
 struct Condition {
     column: usize,
     is_key: bool,
+    is_list: bool,
     values: BTreeSet<Value>,
     /// Each prefix, and the first text beyond those that have it. Both stores compare texts by their bytes.
     ranges: Vec<(Value, Option<Value>)>,
@@ -49,22 +56,42 @@ impl RowFilter {
 impl ColumnFilter {
     fn condition(&self, table: &Table) -> Option<Condition> {
         let column = column_at(table, &self.column)?;
-        let is_text = is_text(table, table.columns.get(column)?);
+        let is_list = self.is_list && table.kind(&self.column) == ColumnKind::List;
+        let is_text = is_list || is_text(table, table.columns.get(column)?);
         let values = self.values.iter();
-        let values = values.filter_map(|text| parse_value(table, column, &self.column, text).ok());
+        let values = values.filter_map(|text| match is_list {
+            true => Some(Value::from(text)),
+            false => parse_value(table, column, &self.column, text).ok(),
+        });
         let prefixes = self.prefixes.iter().filter(|_| is_text);
         let ranges = prefixes.map(|text| (Value::from(text), upper_bound(text).map(Value::from)));
         Some(Condition {
             column,
             is_key: column == table.key_at(),
+            is_list,
             values: values.collect(),
             ranges: ranges.collect(),
         })
     }
 }
 
+/// The items of a list column's value.
+pub(super) fn list_items(list: &Value) -> Vec<String> {
+    match list {
+        Value::Text(json) => serde_json::from_str(json).unwrap_or_default(),
+        _ => Vec::new(),
+    }
+}
+
 impl Condition {
     fn accepts(&self, value: &Value) -> bool {
+        match self.is_list {
+            true => list_items(value).iter().any(|it| self.matches(&it.into())),
+            false => self.matches(value),
+        }
+    }
+
+    fn matches(&self, value: &Value) -> bool {
         self.values.contains(value)
             || (self.ranges.iter())
                 .any(|(from, to)| value >= from && to.as_ref().is_none_or(|to| value < to))
@@ -73,13 +100,23 @@ impl Condition {
 
 impl Predicate {
     /// As an SQL expression. Its values are appended to `bound`.
-    pub(crate) fn sql<'a>(&'a self, table: &Table, bound: &mut Vec<&'a Value>) -> String {
+    pub(crate) fn sql<'a>(
+        &'a self,
+        table: &Table,
+        build: BuildId,
+        bound: &mut Vec<&'a Value>,
+    ) -> String {
         let mut terms = Vec::new();
         for condition in &self.0 {
             let Some(column) = table.columns.get(condition.column) else {
                 continue;
             };
-            let name = quoted(&column.name);
+            let first = terms.len();
+            let name = quoted(if condition.is_list {
+                TERM_COLUMN
+            } else {
+                &column.name
+            });
             if !condition.values.is_empty() {
                 let places = placeholders(condition.values.len());
                 terms.push(format!("{name} IN ({places})"));
@@ -92,6 +129,16 @@ impl Predicate {
                 });
                 bound.push(from);
                 bound.extend(to.as_ref());
+            }
+            if condition.is_list {
+                let [key, row, side] = [
+                    &*table.key,
+                    ROW_COLUMN,
+                    &stored_as(build, &terms_table(&column.name)),
+                ]
+                .map(quoted);
+                let items = any_of(&terms.split_off(first));
+                terms.push(format!("{key} IN (SELECT {row} FROM {side} WHERE {items})"));
             }
         }
         any_of(&terms)
@@ -171,6 +218,7 @@ mod tests {
                 column: "id".to_owned(),
                 values: Vec::new(),
                 prefixes: vec![prefix.clone()],
+                is_list: false,
             };
             let condition = filter.condition(&table).unwrap();
             assert!(!condition.accepts(&Value::Null));

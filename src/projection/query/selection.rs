@@ -302,7 +302,7 @@ impl Selection {
         }
         conditions.extend(self.terms.sql(table, build, &mut bound));
         if let Some(visible) = &self.visible {
-            conditions.push(visible.sql(table, &mut bound));
+            conditions.push(visible.sql(table, build, &mut bound));
         }
         if conditions.is_empty() {
             conditions.push("1 = 1".to_owned());

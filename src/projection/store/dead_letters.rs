@@ -133,24 +133,8 @@ impl Store {
         build: BuildId,
         streams: &[&StreamName],
     ) -> Result<HashSet<StreamName>, StoreError> {
-        let mut found = HashSet::new();
         let is_shared = self.is_shared();
-        for chunk in streams.chunks(LOOKUP_STREAMS) {
-            // Repeats fill the last chunk, so that one prepared statement serves all.
-            let names = chunk.iter().cycle().take(LOOKUP_STREAMS);
-            let mut values = vec![Value::from(build)];
-            for name in names {
-                values.push(as_stored(name.as_str(), is_shared).into());
-            }
-            let text = format!(
-                "SELECT stream FROM phalanx_dead_letters WHERE build = ? AND stream IN ({})",
-                placeholders(LOOKUP_STREAMS)
-            );
-            for row in self.rows(&text, &values, &[ColumnType::Text]).await? {
-                found.extend(from_stored(&Fields::of(row).text()?));
-            }
-        }
-        Ok(found)
+        among(self.connection()?, build, streams, is_shared).await
     }
 
     /// The letter of an aggregate.
@@ -202,6 +186,32 @@ impl Store {
         self.run(text, &[id.into()]).await?;
         Ok(())
     }
+}
+
+/// Those of `streams` that have a letter in a connection's snapshot.
+pub(crate) async fn among(
+    mut connection: Connection<'_>,
+    build: BuildId,
+    streams: &[&StreamName],
+    is_shared: bool,
+) -> Result<HashSet<StreamName>, StoreError> {
+    let mut found = HashSet::new();
+    for chunk in streams.chunks(LOOKUP_STREAMS) {
+        // Repeats fill the last chunk, so that one prepared statement serves all.
+        let names = chunk.iter().cycle().take(LOOKUP_STREAMS);
+        let mut values = vec![Value::from(build)];
+        for name in names {
+            values.push(as_stored(name.as_str(), is_shared).into());
+        }
+        let text = format!(
+            "SELECT stream FROM phalanx_dead_letters WHERE build = ? AND stream IN ({})",
+            placeholders(LOOKUP_STREAMS)
+        );
+        for row in connection.rows(text, &values, &[ColumnType::Text]).await? {
+            found.extend(from_stored(&Fields::of(row).text()?));
+        }
+    }
+    Ok(found)
 }
 
 /// Shows each letter of a build to `visit`, holding one at a time, and returns their number and sum.

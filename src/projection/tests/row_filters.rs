@@ -66,6 +66,7 @@ fn by(column: &str, values: &[&str], prefixes: &[&str]) -> ColumnFilter {
         column: column.to_owned(),
         values: values.iter().map(|it| (*it).to_owned()).collect(),
         prefixes: prefixes.iter().map(|it| (*it).to_owned()).collect(),
+        is_list: false,
     }
 }
 

@@ -322,6 +322,7 @@ async fn links_and_totals_obey_both_filters(mut world: World) {
             column: column.to_owned(),
             values: values.map(str::to_owned).into(),
             prefixes: Vec::new(),
+            is_list: false,
         }])
     };
     let rows = only("author", ["a", "b"]);

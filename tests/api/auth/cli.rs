@@ -32,6 +32,48 @@ pub(super) fn outcome(command: &mut Command) -> (i32, String, String) {
 }
 
 #[test]
+fn a_new_token_has_the_claims_that_it_was_given() {
+    let secured = Secured::new();
+    let new = |claims: &[&str]| {
+        let mut command = phalanx(secured.policy.parent().unwrap());
+        command.args(["token", "new", "--policy", "policy.toml"]);
+        outcome(command.args(claims.iter().flat_map(|claim| ["--claim", claim])))
+    };
+    for (claim, cause) in [
+        ("tenant", "NAME=VALUE"),
+        ("tenant=", "1 to 255"),
+        ("=a", "1 to 255"),
+    ] {
+        let (code, _, said) = new(&[claim]);
+        assert!(code == 2 && said.contains(cause), "{said}");
+    }
+    let (code, token, said) = new(&["org.id=a=\"b\",c", "teams=red", "teams=7"]);
+    assert_eq!(code, 0, "{said}");
+    let whoami = bearing(token.trim(), Request::get("/v1/whoami?permissions=true"));
+    let claims = wait::until("the token works", SOON, || {
+        secured.node.send(&whoami).json().get("claims").cloned()
+    });
+    assert_eq!(
+        claims,
+        serde_json::json!({"org.id": ["a=\"b\",c"], "teams": ["red", "7"]})
+    );
+
+    fs::write(
+        &secured.policy,
+        "[claims.teams]\nview = 7\nperson = 'a'\nvalue = 'id'\n",
+    )
+    .unwrap();
+    let (_, _, said) = new(&[]);
+    for mistake in [
+        ":1: the claim \"teams\" needs `principal`",
+        ":2: the claim \"teams\" needs `view`",
+        ":3: unknown key",
+    ] {
+        assert!(said.contains(mistake), "{said}");
+    }
+}
+
+#[test]
 fn a_new_token_works_without_a_restart_and_only_its_hash_is_kept() {
     let secured = Secured::new();
     let directory = secured.policy.parent().unwrap();

@@ -133,7 +133,10 @@ impl Table {
         self.indexes.push(vec![SCOPE.into(), state.into()]);
     }
 
-    pub(super) fn is_scoped(&self) -> bool {
+    /// Whether each row belongs to one aggregate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_scoped(&self) -> bool {
         self.declared(SCOPE).next().is_some()
     }
 

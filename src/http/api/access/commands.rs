@@ -10,7 +10,7 @@ use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_auth::{Fields, Need};
 use serde_json::Value;
 
-use super::{caller, forbidden, may, refuse, require};
+use super::{caller, claims, forbidden, may, refuse, require};
 use crate::api::app::App;
 use crate::response::problem::Problem;
 
@@ -150,6 +150,9 @@ fn require_one_partition(
 
 /// The 403 for a body that meets the conditions of no grant.
 fn unmet(app: &App, parts: &request::Parts, need: Need<'_>, what: &str) -> Box<Problem> {
+    if let Some(Err(undecided)) = caller(parts).map(|it| claims::require_confirmed(it, need)) {
+        return undecided;
+    }
     let (principal, fields) = caller(parts).map_or(("", Vec::new()), |caller| {
         (caller.principal(), caller.restricted_fields(need))
     });

@@ -7,7 +7,7 @@ use http::request;
 use phalanx_actors::names::StreamName;
 use phalanx_auth::{Caller, Need, Scope};
 
-use super::{caller, check};
+use super::{caller, check, claims};
 use crate::api::app::App;
 use crate::request::query;
 use crate::response::problem::Problem;
@@ -33,9 +33,13 @@ pub(super) fn check_events(
     let types = lists.flat_map(|(_, list)| list.split(',')).map(str::trim);
     let mut types = types.filter(|name| !name.is_empty()).peekable();
     if types.peek().is_some() {
+        for name in types.clone() {
+            claims::require_read(caller, Need::Events(Some(name)))?;
+        }
         let mut others = types.filter(|name| !is_narrowed(name));
         return others.try_for_each(|name| check(app, caller, Need::Events(Some(name))));
     }
+    claims::require_read(caller, Need::Events(None))?;
     if app
         .router
         .current_types()

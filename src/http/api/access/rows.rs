@@ -14,7 +14,7 @@ use phalanx_auth::{Caller, Match, Need, Scope};
 use phalanx_projection::{ColumnFilter, Lag, LinkGrants, RowFilter, ViewError};
 use serde_json::Value;
 
-use super::{caller, check};
+use super::{caller, check, claims};
 use crate::api::app::App;
 use crate::api::sse::is_polyfill_parameter;
 use crate::request::query;
@@ -40,7 +40,7 @@ pub(super) fn restrict(
         return require_all_rows();
     }
     if permission == Permission::ViewRow {
-        return Ok(());
+        return claims::require_read(caller, Need::View(view));
     }
     let sent = parts.uri.query().unwrap_or_default().to_owned();
     let pairs = query::pairs(Some(&sent))?;
@@ -56,8 +56,13 @@ pub(super) fn restrict(
         let hint = format!("or set the filter `{columns}` to a value of the caller's");
         return require_all_rows().map_err(|problem| Box::new(problem.and(&hint)));
     }
+    if own.is_none() {
+        claims::require_read(caller, Need::View(view))?;
+    }
     let Some((column, value)) = own.or_else(|| only_value(&granted)) else {
-        let columns = granted.iter().map(|(name, it)| column_filter(name, it));
+        let columns = granted
+            .iter()
+            .map(|(name, it)| column_filter(app, view, name, it));
         let filter = RowFilter(columns.collect());
         parts.extensions.insert(Arc::new(filter));
         return Ok(());
@@ -70,6 +75,7 @@ pub(super) fn restrict(
         .is_some_and(|key| key == column);
     let fits_query =
         permission == Permission::ViewPage || (is_key && !is_polyfill_parameter(column));
+    let fits_query = fits_query && !app.served().is_list(view, column);
     let rewritten = match (fits_query, is_named) {
         (true, true) => return Ok(()),
         (true, false) => {
@@ -78,7 +84,7 @@ pub(super) fn restrict(
         }
         (false, _) => {
             let scope = Scope::from_iter([Match::Exactly(value.to_owned())]);
-            let filter = RowFilter(vec![column_filter(column, &scope)]);
+            let filter = RowFilter(vec![column_filter(app, view, column, &scope)]);
             parts.extensions.insert(Arc::new(filter));
             without(&sent, column, value)
         }
@@ -108,12 +114,15 @@ pub(super) fn restrict_links(
         if !lists.any(|(_, list)| list.split(',').any(|name| name == link)) {
             continue;
         }
+        claims::require_read(caller, Need::View(target))?;
         let granted = caller.row_filters(target);
         let filter = if granted.is_empty() || caller.may(Need::View(target)) {
             check(app, caller, Need::View(target))?;
             None
         } else {
-            let columns = granted.iter().map(|(name, it)| column_filter(name, it));
+            let columns = granted
+                .iter()
+                .map(|(name, it)| column_filter(app, target, name, it));
             Some(RowFilter(columns.collect()))
         };
         grants.insert(target.clone(), filter);
@@ -133,7 +142,7 @@ fn only_value<'a>(granted: &'a [(&'a str, Scope)]) -> Option<(&'a str, &'a str)>
     }
 }
 
-fn column_filter(column: &str, scope: &Scope) -> ColumnFilter {
+fn column_filter(app: &App, view: &str, column: &str, scope: &Scope) -> ColumnFilter {
     let (mut values, mut prefixes) = (Vec::new(), Vec::new());
     for part in scope.matches() {
         match part {
@@ -146,6 +155,7 @@ fn column_filter(column: &str, scope: &Scope) -> ColumnFilter {
         column: column.to_owned(),
         values,
         prefixes,
+        is_list: app.served().is_list(view, column),
     }
 }
 
@@ -168,6 +178,7 @@ fn with_query(uri: &Uri, query: &str) -> Option<Uri> {
 
 /// Answers for somebody else's row as for one that does not exist.
 pub(crate) fn hide_foreign_row(
+    app: &App,
     rules: &Rules,
     parts: &request::Parts,
     answered: Answered,
@@ -192,7 +203,13 @@ pub(crate) fn hide_foreign_row(
     };
     let row: Value = serde_json::from_slice(reply.body()).unwrap_or_default();
     let granted = caller.row_filters(&view);
-    if granted.iter().any(|(column, it)| is_in(it, &row[*column])) {
+    let is_granted = |(column, scope): &(&str, Scope)| match &row[*column] {
+        Value::Array(items) if app.served().is_list(&view, column) => {
+            items.iter().any(|item| is_in(scope, item))
+        }
+        value => is_in(scope, value),
+    };
+    if granted.iter().any(is_granted) {
         return Ok(reply);
     }
     let lag = Lag::default();

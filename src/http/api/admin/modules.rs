@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::api::Endpoint;
-use crate::api::access::{caller, require};
+use crate::api::access::{caller, claims, require};
 use crate::api::app::App;
 use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
 use crate::api::segments::decode;
@@ -274,7 +274,10 @@ async fn deploy_all(
     }
     let mut candidates = BTreeMap::new();
     for (name, source) in modules {
-        require(&app, &parts, Need::Deploy(&name))?;
+        claims::decide(&app, &parts, |parts| {
+            require(&app, parts, Need::Deploy(&name))
+        })
+        .await?;
         candidates.insert(
             name,
             Candidate::Source(source.trim_start_matches('\u{feff}').into()),
@@ -332,6 +335,7 @@ async fn run(
         candidates,
         options,
         principal,
+        claims: claims::sources(app),
     };
     let deployed = Arc::clone(modules).deploy(deployment, app.outbox.clone());
     Ok(deployed.await.map_err(refusal)?)

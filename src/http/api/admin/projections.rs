@@ -17,6 +17,7 @@ use serde_json::json;
 
 pub(super) use self::list::listing;
 use crate::api::Endpoint;
+use crate::api::access::claims;
 use crate::api::app::App;
 use crate::api::extract::{AppState, NoQuery, Segments};
 use crate::api::segments::decode;
@@ -56,7 +57,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         .forward_timeout(RETRY_TIMEOUT)
         .parameters([node()])
         .reply_schema(200, "The result.", reference("Retried"))
-        .problems(&[400, 404, 500, 503, 504, 507])
+        .problems(&[400, 404, 409, 500, 503, 504, 507])
     };
     let attempt_all = |path, skip, id, summary| {
         let limit = query("limit", "The most dead letters to attempt.", at_least(1));
@@ -202,6 +203,7 @@ async fn retry(
     _: NoQuery,
     skip: bool,
 ) -> Answered {
+    check_skip(&app, &name, skip)?;
     let views = &find(&app, &name)?;
     let letter = decode(&letter).and_then(|letter| letter.parse().ok());
     let letter: i64 = letter.ok_or(OperationError::NoLetter)?;
@@ -218,6 +220,7 @@ async fn retry_all(
     uri: Uri,
     skip: bool,
 ) -> Answered {
+    check_skip(&app, &name, skip)?;
     let [limit, cursor] = query::parse(uri.query(), ["limit", "cursor"])?;
     let limit = limit.map(|limit| query::number("limit", &limit, 1..=u64::MAX));
     let limit = limit.transpose()?.unwrap_or(u64::MAX);
@@ -235,6 +238,19 @@ async fn retry_all(
         "cluster_wide": app.router.accepts_format(4).await,
         "next_cursor": all.next.map(|cursor| cursor.to_string()),
     }))
+}
+
+/// A skipped removal would leave its member in the rows for good.
+fn check_skip(app: &App, name: &str, skip: bool) -> Result<(), Box<Problem>> {
+    let (view, sources) = (decoded(name)?, claims::sources(app));
+    let Some(claim) = sources.iter().find(|it| skip && it.view == view) else {
+        return Ok(());
+    };
+    let detail = format!(
+        "the view `{view}` gives the claim `{}`, so none of its events can be skipped",
+        claim.name
+    );
+    Err(Box::new(Problem::new(Code::SkipRefused, detail)))
 }
 
 /// The store that answers for a projection.

@@ -298,12 +298,16 @@ pub(crate) async fn answer(
         when,
     } = Options::read(app, parts)?;
     if state_until.is_some() {
-        access::require(app, parts, Need::Read(stream.aggregate_type(), stream.id()))?;
+        let need = Need::Read(stream.aggregate_type(), stream.id());
+        access::claims::decide(app, parts, |parts| access::require(app, parts, need)).await?;
     }
     let headers = CommandHeaders::read(&parts.headers, app.callers.principal(parts)?)?;
     let mut timer = connection.borrow_timer();
     let body = body::read(app, &parts.headers, body, &mut timer).await?;
-    access::require_body(app, parts, &stream, &name, &body)?;
+    access::claims::decide(app, parts, |parts| {
+        access::require_body(app, parts, &stream, &name, &body)
+    })
+    .await?;
     let prefer = headers.prefer;
     let command = Command::new(stream, name, body, headers, dry_run);
     if let Some(when) = when {

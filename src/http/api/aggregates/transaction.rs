@@ -188,7 +188,9 @@ pub(crate) async fn answer_named(
         Problem::new(Code::UnknownTransaction, detail)
     })?;
     let options = Options::read(app, parts)?;
-    access::require_transaction(app, parts, name, &body)?;
+    let check = |parts: &request::Parts| access::require_transaction(app, parts, name, &body);
+    let ((), decided) = access::claims::decide(app, parts, check).await?;
+    let parts = decided.as_deref().unwrap_or(parts);
     run(app, parts, name, body, options).await
 }
 
@@ -198,7 +200,8 @@ async fn run_list(
     JsonText(body): JsonText,
 ) -> Answered {
     let options = Options::read(&app, &parts)?;
-    let items = authorize_list(&app, &parts, &body)?;
+    let (items, _) =
+        access::claims::decide(&app, &parts, |parts| authorize_list(&app, parts, &body)).await?;
     limits::count_items(&parts, items);
     let reply = run(&app, &parts, "", body, options).await?;
     limits::refund_items(&parts, &reply, items);

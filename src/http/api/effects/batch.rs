@@ -135,9 +135,15 @@ async fn answer(
     let text = variant::as_utf8(&body);
     let (items, is_lasting) = parse(&text)?;
     let aggregates = by_aggregate(&items);
+    let check = |parts: &request::Parts| {
+        items
+            .iter()
+            .try_for_each(|it| require_decided(&app, parts, it))
+    };
+    let ((), decided) = access::claims::decide(&app, &parts, check).await?;
     let run = Run {
         app: &app,
-        parts: &parts,
+        parts: decided.as_deref().unwrap_or(&parts),
         headers,
         is_lasting,
         limits: BatchLimits::new(&app, &parts, aggregates.len().min(CONCURRENT_AGGREGATES)),
@@ -156,6 +162,16 @@ async fn answer(
     let mut results: Vec<(usize, ItemResult)> = done.into_iter().flatten().collect();
     results.sort_unstable_by_key(|(place, _)| *place);
     Ok(json(render_results(&results)))
+}
+
+/// Asks for the claims from views that an item needs. It is refused later, on its own.
+fn require_decided(app: &App, parts: &request::Parts, item: &Item<'_>) -> Result<(), Box<Problem>> {
+    let (kind, id) = (&*item.aggregate_type, &*item.aggregate_id);
+    let body = item.body.map_or("{}", RawValue::get).as_bytes();
+    access::claims::require_decided(parts, Need::Command(kind, id, &item.command), || {
+        StreamName::new(kind, id)
+            .is_ok_and(|it| access::may_send(app, parts, &it, &item.command, body))
+    })
 }
 
 /// Such a header would silently protect nothing.

@@ -277,7 +277,10 @@ async fn permitted(
     let is_own = scheduled.principal.is_none() || scheduled.principal.as_deref() == caller;
     if access::may(app, parts, Need::Operate) {
         // An operator sees the target in the list anyway.
-        access::require_body(app, parts, target, command, body)?;
+        access::claims::decide(app, parts, |parts| {
+            access::require_body(app, parts, target, command, body)
+        })
+        .await?;
     } else if !(is_own && access::may_send(app, parts, target, command, body)) {
         // An id follows from the target and the key, so a tenant could probe for another's. A caller without
         // claims keeps the 403 of release 0.2.0.

@@ -88,7 +88,8 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
     let [kind, name, correlation, since, until, limit, cursor] =
         query::parse(Some(&parameters), names)?;
     let scope = Scope::read(&app, kind.as_deref(), since.as_deref(), until.as_deref())?;
-    access::require(&app, &head, Need::Events(scope.aggregate_type))?;
+    let need = Need::Events(scope.aggregate_type);
+    access::claims::decide(&app, &head, |head| access::require(&app, head, need)).await?;
     let limit = scan::limit(limit.as_deref())?;
     let name = scan::given(name.as_deref());
     let correlation = scan::given(correlation.as_deref());

@@ -190,6 +190,7 @@ impl Gate {
         if !body.is_end_stream() {
             let mut timer = connection.borrow_timer();
             content = body::read(app, &parts.headers, body, &mut timer).await?;
+            access::claims::recheck(app, parts).await?;
         }
         // No permit of the command model covers it, so it counts as a buffer while the handler has it.
         let content = app.buffers.answer(content)?;

@@ -85,7 +85,7 @@ pub(super) fn guard(
         let cut_off = || Piece::Err(axum::Error::new(io::Error::other("the stream was cut off")));
         (!is_complete.load(Ordering::Relaxed)).then(cut_off)
     });
-    let response = access::until_revoked(app, parts, response);
+    let response = access::until_revoked(&gate.app, parts, response);
     Ok(
         response
             .map(|body| Body::from_stream(body.into_data_stream().chain(end.filter_map(ready)))),

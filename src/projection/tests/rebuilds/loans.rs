@@ -174,6 +174,7 @@ async fn a_filtered_change_stream_hears_of_the_rows_of_a_holder() {
         column: "balance_cents".to_owned(),
         values: vec!["2".to_owned()],
         prefixes: Vec::new(),
+        is_list: false,
     }]);
     let mut follower = writer
         .views()

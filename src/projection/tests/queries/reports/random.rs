@@ -91,6 +91,7 @@ fn narrowed<'a>(
         column: "owner".to_owned(),
         values: vec!["Bob".to_owned()],
         prefixes: vec!["adam".to_owned()],
+        is_list: false,
     };
     let permission = rng.random_bool(0.4).then(|| RowFilter(vec![own]));
     let is_visible = |it: &Fact| permission.is_none() || ["Bob", "adam"].contains(&&*it.owner);

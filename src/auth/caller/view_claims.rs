@@ -1,0 +1,172 @@
+//! A caller's claims from views.
+//!
+//! A token's own caller has none of their values. A request whose decision depends on one goes on with a caller that
+//! is derived from it, so other requests never wait for a view or fail with it.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use phalanx_actors::names::Position;
+use phalanx_base::claim_source::ClaimSource;
+use tokio::time::Instant;
+
+use super::{Binding, Caller};
+use crate::pattern::Pattern;
+use crate::permission::{Grant, Need};
+use crate::scope::{Match, Scope};
+
+/// A principal's values, with every change that was committed before `as_of`.
+#[derive(Debug)]
+pub struct Reading {
+    /// Sorted.
+    pub values: Vec<String>,
+    pub as_of: Instant,
+    /// What the view had reached at least, by shard.
+    pub heads: Arc<[Position]>,
+}
+
+/// What a caller knows of a claim from a view.
+#[derive(Debug, Clone)]
+pub enum ClaimState {
+    Unread,
+    /// It may lack a value that was given just before the request, so it cannot justify a refusal.
+    Recent(Arc<Reading>),
+    /// Nothing newer is waited for.
+    Confirmed(Arc<Reading>),
+    /// With the cause.
+    Unavailable(Arc<str>),
+    TooMany,
+}
+
+#[derive(Debug, Clone)]
+pub struct ViewClaim {
+    pub source: Arc<ClaimSource>,
+    pub state: ClaimState,
+    /// The grants that name it, as if it had every value.
+    widest: Arc<[Grant<Scope>]>,
+}
+
+impl ViewClaim {
+    pub fn reading(&self) -> Option<&Arc<Reading>> {
+        match &self.state {
+            ClaimState::Recent(reading) | ClaimState::Confirmed(reading) => Some(reading),
+            ClaimState::Unread | ClaimState::Unavailable(_) | ClaimState::TooMany => None,
+        }
+    }
+
+    pub fn values(&self) -> Option<&[String]> {
+        self.reading().map(|it| it.values.as_slice())
+    }
+
+    /// Whether a lookup may still change what it allows this request.
+    pub fn is_pending(&self) -> bool {
+        matches!(self.state, ClaimState::Unread | ClaimState::Recent(_))
+    }
+
+    /// Whether some value would allow this, or a part of it.
+    pub fn could_allow(&self, need: Need<'_>) -> bool {
+        self.widest.iter().any(|grant| match (grant, need) {
+            (_, Need::Command(..) | Need::Transaction(_)) => grant.conditions(need).is_some(),
+            // The routes that ask for it also admit these.
+            (Grant::Read(_) | Grant::Erase(_), Need::AnyCommand)
+            | (Grant::Events(_), Need::Events(None)) => true,
+            (Grant::Rows(names, _), Need::View(name))
+            | (Grant::Events([names, _]), Need::Events(Some(name)))
+            | (Grant::History([names, _]), Need::History(name, None)) => names.contains(name),
+            _ => grant.allows(need),
+        })
+    }
+}
+
+impl Caller {
+    /// The claims from views that its roles name.
+    pub fn view_claims(&self) -> &[ViewClaim] {
+        &self.view_claims
+    }
+
+    pub(super) fn unread(&self, source: &Arc<ClaimSource>, all: &[Arc<ClaimSource>]) -> ViewClaim {
+        let widen = |pattern: &Pattern| match all.iter().any(|it| pattern.names_claim(&it.name)) {
+            true => Ok(Scope::from_iter([Match::Any])),
+            false => pattern.bind(&self.principal, &self.claims),
+        };
+        let grants = self.grants().filter(|it| it.names_claim(&source.name));
+        ViewClaim {
+            source: Arc::clone(source),
+            state: ClaimState::Unread,
+            widest: grants.filter_map(|it| it.bind_with(widen).ok()).collect(),
+        }
+    }
+
+    pub(super) fn view_claim(&self, name: &str) -> Option<&ViewClaim> {
+        self.view_claims.iter().find(|it| it.source.name == name)
+    }
+
+    /// The same caller with another state of one claim.
+    pub fn with_claim(self: &Arc<Self>, name: &str, state: ClaimState) -> Arc<Self> {
+        let (mut view_claims, mut claims) = (self.view_claims.clone(), self.claims.clone());
+        if let Some(claim) = view_claims.iter_mut().find(|it| it.source.name == name) {
+            claim.state = state;
+            claims.remove(name);
+            claims.extend(claim.values().map(|it| (name.to_owned(), it.to_vec())));
+        }
+        let binding = match claims == self.claims {
+            true => Ok(Arc::clone(&self.binding)),
+            false => Binding::new(&self.roles, &self.principal, &claims).map(Arc::new),
+        };
+        let Ok(binding) = binding else {
+            // Without this claim's values, no pattern stands for more than it did.
+            return self.with_claim(name, ClaimState::TooMany);
+        };
+        Arc::new(Self {
+            principal: self.principal.clone(),
+            roles: self.roles.clone(),
+            claims,
+            binding,
+            view_claims,
+            token: self.token.clone().or_else(|| Some(Arc::downgrade(self))),
+            derived: Mutex::default(),
+            is_personal: self.is_personal,
+            expires: self.expires,
+            credential: self.credential.clone(),
+            missing_roles_claim: self.missing_roles_claim.clone(),
+            usage: Arc::clone(&self.usage),
+        })
+    }
+
+    /// `None` once the policy is reloaded, or a JWT has left the cache.
+    fn token_caller(self: &Arc<Self>) -> Option<Arc<Self>> {
+        match &self.token {
+            Some(token) => token.upgrade(),
+            None => Some(Arc::clone(self)),
+        }
+    }
+
+    /// Keeps a reading for the token's next requests, unless they have a newer one.
+    pub fn remember(self: &Arc<Self>, name: &str, reading: &Arc<Reading>) {
+        let Some(token) = self.token_caller() else {
+            return;
+        };
+        let mut derived = token.derived.lock();
+        let last = derived.get(name).unwrap_or(&token);
+        let known = last.view_claim(name).and_then(ViewClaim::reading);
+        if known.is_none_or(|known| known.as_of < reading.as_of) {
+            let next = last.with_claim(name, ClaimState::Recent(Arc::clone(reading)));
+            derived.insert(name.to_owned(), next);
+        }
+    }
+
+    /// The same caller with the reading that was [remembered](Self::remember), if that is usable.
+    pub fn recall(
+        self: &Arc<Self>,
+        name: &str,
+        is_usable: impl Fn(&Reading) -> bool,
+    ) -> Option<Arc<Self>> {
+        let last = self.token_caller()?.derived.lock().get(name).cloned()?;
+        let claim = last.view_claim(name)?;
+        claim.reading().filter(|it| is_usable(it))?;
+        Some(match self.token {
+            Some(_) => self.with_claim(name, claim.state.clone()),
+            None => last,
+        })
+    }
+}

@@ -1,0 +1,72 @@
+//! Where a policy's `[claims.NAME]` takes its values from, and which views are fit for that.
+
+use phalanx_actors::projection::{ColumnKind, ColumnType, ProjectionDefinition, Table};
+use serde::{Deserialize, Serialize};
+
+/// The most values that one claim has, or one pattern stands for.
+pub const MAX_VALUES: usize = 256;
+
+/// A claim from a view. It travels between nodes as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClaimSource {
+    pub name: String,
+    pub view: String,
+    /// The column that is or has the principal.
+    pub principal: String,
+    /// The column that is or has the values.
+    pub value: String,
+}
+
+/// Why a view cannot give a claim.
+#[derive(Debug, thiserror::Error)]
+pub enum UnfitView {
+    #[error("there is no such view")]
+    Missing,
+    #[error("the view is not scoped, so a dead letter could hide a removal")]
+    Unscoped,
+    #[error("the view is computed on demand, so it has no rows to search")]
+    OnDemand,
+    #[error("the view has no visible column `{name}` that is {expected}")]
+    Column {
+        name: String,
+        expected: &'static str,
+    },
+}
+
+impl ClaimSource {
+    /// Checks the declaration of its view.
+    pub fn check(&self, view: Option<&ProjectionDefinition>) -> Result<(), UnfitView> {
+        if view.is_some_and(ProjectionDefinition::is_on_demand) {
+            return Err(UnfitView::OnDemand);
+        }
+        let table = view.and_then(|view| view.tables.first());
+        self.columns(table.ok_or(UnfitView::Missing)?).map(drop)
+    }
+
+    /// The indexes of the principal's and the value's column.
+    pub fn columns(&self, table: &Table) -> Result<(usize, usize), UnfitView> {
+        use ColumnType::{Integer, Text};
+        if !table.is_scoped() {
+            return Err(UnfitView::Unscoped);
+        }
+        let find = |name: &str, types: &[ColumnType], expected| {
+            let found = table.columns.iter().position(|column| {
+                column.name == name
+                    && !column.hidden
+                    && types.contains(&column.column_type)
+                    && matches!(table.kind(name), ColumnKind::Plain | ColumnKind::List)
+            });
+            let name = name.to_owned();
+            found.ok_or(UnfitView::Column { name, expected })
+        };
+        Ok((
+            find(&self.principal, &[Text], "a text or a list")?,
+            find(
+                &self.value,
+                &[Text, Integer],
+                "a text, an integer or a list",
+            )?,
+        ))
+    }
+}

@@ -1,0 +1,249 @@
+//! Gives a request the claims from views on which its decision depends.
+//!
+//! A check that cannot be decided yet fails with a problem that names a `claim`. That claim is then looked up and the
+//! check repeated: first with a recent reading, and before a refusal with all that is committed.
+//! Invariant: nothing is served under a reading that is [`MAX_AGE`] older than the request or its data.
+
+pub(crate) mod lookup;
+pub(super) mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::request::Parts;
+use phalanx_actors::names::Position;
+use phalanx_auth::{Caller, ClaimState, Need, Reading, ViewClaim};
+use phalanx_base::claim_source::{ClaimSource, MAX_VALUES};
+use phalanx_projection::{MAX_CLAIM_ROWS, RowFilter};
+
+use self::lookup::{MAX_AGE, Recency};
+use super::{authorize, caller};
+use crate::api::app::App;
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::{Permission, Rules};
+
+/// How long a reading admits further requests. The rest of [`MAX_AGE`] is for answering them.
+const REUSE_FOR: Duration = Duration::from_secs(1);
+/// The member of a problem that names the claim.
+const CLAIM: &str = "claim";
+
+/// The claims that the policy takes from views.
+pub(crate) fn sources(app: &App) -> Vec<Arc<ClaimSource>> {
+    let authenticator = app.callers.authenticator.as_ref();
+    authenticator.map_or_else(Vec::new, |it| it.claim_sources())
+}
+
+/// Fails for one of these claims, by preference for one that can still be looked up.
+fn fail_for<'a>(claims: impl Iterator<Item = &'a ViewClaim>) -> Result<(), Box<Problem>> {
+    let Some(claim) = claims.min_by_key(|it| !it.is_pending()) else {
+        return Ok(());
+    };
+    let (name, view) = (claim.source.name.as_str(), &claim.source.view);
+    let problem = match &claim.state {
+        ClaimState::Unavailable(cause) => Problem::new(
+            Code::NotReady,
+            format!("the claim `{name}` cannot be read from the view `{view}`: {cause}"),
+        ),
+        ClaimState::TooMany => Problem::new(
+            Code::Forbidden,
+            format!(
+                "the claim `{name}` gives the caller more than {MAX_VALUES} values, or comes from more than \
+                 {MAX_CLAIM_ROWS} rows"
+            ),
+        ),
+        _ => Problem::new(
+            Code::NotReady,
+            "the caller's claim may have changed during the request",
+        ),
+    };
+    Err(Box::new(problem.with(CLAIM, name)))
+}
+
+/// Before a 403: fails if a claim might yet allow the request.
+pub(super) fn require_confirmed(caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>> {
+    let claims = caller.view_claims().iter();
+    fail_for(
+        claims.filter(|it| !matches!(it.state, ClaimState::Confirmed(_)) && it.could_allow(need)),
+    )
+}
+
+/// Before a filtered answer: fails if a claim without values might add to it.
+pub(super) fn require_read(caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>> {
+    let claims = caller.view_claims().iter();
+    fail_for(
+        claims.filter(|it| it.reading().is_none() && it.could_allow(need) && !caller.may(need)),
+    )
+}
+
+/// The same for a handler that may ask for any permission.
+pub(super) fn require_all(caller: &Caller) -> Result<(), Box<Problem>> {
+    fail_for(
+        caller
+            .view_claims()
+            .iter()
+            .filter(|it| it.reading().is_none()),
+    )
+}
+
+/// Fails if a lookup might allow an item of a batch, which the caller may not send as it is.
+pub(crate) fn require_decided(
+    parts: &Parts,
+    need: Need<'_>,
+    is_allowed: impl Fn() -> bool,
+) -> Result<(), Box<Problem>> {
+    let claims = caller(parts).into_iter().flat_map(|it| it.view_claims());
+    fail_for(claims.filter(|it| it.is_pending() && it.could_allow(need) && !is_allowed()))
+}
+
+/// The positions in `after`. The handler refuses malformed ones.
+fn after(parts: &Parts) -> Vec<Position> {
+    let pairs = query::pairs(parts.uri.query()).unwrap_or_default();
+    let lists = pairs.iter().filter(|(name, _)| name == "after");
+    let texts = lists.flat_map(|(_, list)| list.split(','));
+    texts.filter_map(|text| text.trim().parse().ok()).collect()
+}
+
+fn covers(reading: &Reading, after: &[Position]) -> bool {
+    let head = |it: &Position| reading.heads.get(it.shard as usize);
+    after
+        .iter()
+        .all(|it| head(it).is_none_or(|head| head.number >= it.number))
+}
+
+/// The claim that a problem asks to have looked up.
+fn pending<'c>(caller: &'c Caller, problem: &Problem) -> Option<&'c ViewClaim> {
+    let name = problem.member(CLAIM)?.as_str()?;
+    let mut claims = caller.view_claims().iter();
+    claims.find(|it| it.source.name == name && it.is_pending())
+}
+
+/// The caller with a final state of the claim.
+async fn confirm(app: &App, caller: &Arc<Caller>, claim: &ViewClaim) -> Arc<Caller> {
+    let state = app.claims.read(caller, claim, Recency::Now).await;
+    caller.with_claim(&claim.source.name, state)
+}
+
+/// The caller with the next state of a pending claim.
+async fn advance(
+    app: &App,
+    caller: &Arc<Caller>,
+    claim: &ViewClaim,
+    after: &[Position],
+) -> Arc<Caller> {
+    let name = &claim.source.name;
+    let recall = || {
+        caller.recall(name, |it| {
+            it.as_of.elapsed() < REUSE_FOR && covers(it, after)
+        })
+    };
+    if matches!(claim.state, ClaimState::Unread) {
+        if let Some(recalled) = recall() {
+            return recalled;
+        }
+        let recency = if after.is_empty() {
+            Recency::Recent
+        } else {
+            Recency::Now
+        };
+        let state = app.claims.read(caller, claim, recency).await;
+        if recency == Recency::Now || matches!(state, ClaimState::Unavailable(_)) {
+            return caller.with_claim(name, state);
+        }
+        if let Some(recalled) = recall() {
+            return recalled;
+        }
+    }
+    confirm(app, caller, claim).await
+}
+
+/// The caller with a final state of every claim.
+pub(super) async fn confirm_all(app: &App, caller: &Arc<Caller>) -> Arc<Caller> {
+    let mut confirmed = Arc::clone(caller);
+    for claim in caller.view_claims() {
+        confirmed = confirm(app, &confirmed, claim).await;
+    }
+    confirmed
+}
+
+/// Authorizes the request of a caller whose roles name a claim from a view. Returns the caller that it goes on with.
+pub(super) async fn admit(
+    app: &App,
+    mut caller: Arc<Caller>,
+    rules: &Rules,
+    parts: &mut Parts,
+) -> Result<Arc<Caller>, Box<Problem>> {
+    if rules.is_stream && rules.permission == Permission::Authenticated {
+        return Ok(confirm_all(app, &caller).await);
+    }
+    let sent = parts.uri.clone();
+    while let Err(problem) = authorize(app, &caller, rules, parts) {
+        let claim = pending(&caller, &problem).ok_or(problem)?;
+        caller = match rules.is_stream {
+            // It would miss the first events of a team that the caller has just joined.
+            true => confirm(app, &caller, claim).await,
+            false => advance(app, &caller, claim, &after(parts)).await,
+        };
+        // The attempt may have put a filter on the request.
+        parts.uri = sent.clone();
+        parts.extensions.remove::<Arc<RowFilter>>();
+    }
+    Ok(caller)
+}
+
+/// Runs a handler's check of a body. If that takes a lookup, it also returns the request with the caller that has passed.
+pub(crate) async fn decide<T>(
+    app: &App,
+    parts: &Parts,
+    check: impl Fn(&Parts) -> Result<T, Box<Problem>>,
+) -> Result<(T, Option<Box<Parts>>), Box<Problem>> {
+    recheck(app, parts).await?;
+    let mut decided: Option<Box<Parts>> = None;
+    loop {
+        let current = decided.as_deref().unwrap_or(parts);
+        let problem = match check(current) {
+            Ok(passed) => return Ok((passed, decided)),
+            Err(problem) => problem,
+        };
+        let open = caller(current).and_then(|it| Some((it, pending(it, &problem)?)));
+        let (caller, claim) = open.ok_or(problem)?;
+        let caller = Box::pin(advance(app, caller, claim, &[])).await;
+        decided
+            .get_or_insert_with(|| Box::new(parts.clone()))
+            .extensions
+            .insert(caller);
+    }
+}
+
+/// Stops a request that has waited, for its body or its answer, while its caller lost a value.
+///
+/// # Errors
+/// 503 `not-ready`: the other values may still allow the request when it is repeated.
+pub(crate) async fn recheck(app: &App, parts: &Parts) -> Result<(), Box<Problem>> {
+    let Some(caller) = caller(parts) else {
+        return Ok(());
+    };
+    for (at, claim) in caller.view_claims().iter().enumerate() {
+        let is_valid =
+            |it: &Arc<Reading>| it.as_of.elapsed() < MAX_AGE && covers(it, &after(parts));
+        if !claim.reading().is_none_or(is_valid) {
+            let now = Box::pin(confirm(app, caller, claim)).await;
+            fail_for(
+                now.view_claims()
+                    .get(at)
+                    .filter(|now| has_lost(claim, now))
+                    .into_iter(),
+            )?;
+        }
+    }
+    Ok(())
+}
+
+fn has_lost(before: &ViewClaim, now: &ViewClaim) -> bool {
+    let (before, now) = (
+        before.values().unwrap_or_default(),
+        now.values().unwrap_or_default(),
+    );
+    before.iter().any(|value| now.binary_search(value).is_err())
+}

@@ -1,0 +1,284 @@
+//! Looks up claims from views, here or at a member that has the view. One task for each claim serves all who wait.
+//!
+//! A node's own lag proves nothing, because it may not have noticed that it is cut off. So a reading is dated by the
+//! moment before this node asked every shard's leader for its head, and comes from rows that have reached those.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use http::StatusCode;
+use parking_lot::Mutex;
+use phalanx_actors::names::Position;
+use phalanx_auth::{Caller, ClaimState, Reading, ViewClaim};
+use phalanx_base::claim_source::ClaimSource;
+use phalanx_cluster::protocol::{QueryRequest, QueryResponse};
+use phalanx_cluster::remote::queries::{Query, QueryTarget};
+use phalanx_projection::{ClaimValues, Freshness, ViewError};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use crate::api::app::App;
+use crate::api::query_proxy::{self, HandedOn};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+
+/// How long a reading is valid, and so how soon a removal takes effect.
+pub(super) const MAX_AGE: Duration = Duration::from_secs(2);
+/// How long the heads of one lookup serve further ones.
+const REUSE_HEADS_FOR: Duration = Duration::from_millis(250);
+/// Principals of one query.
+const MAX_BATCH: usize = 128;
+/// The target of a forwarded lookup. It is no URI, so no client can send it, and earlier releases refuse it.
+pub(crate) const TARGET: &str = "<claims>";
+/// The header that holds the [`Question`].
+const QUESTION: &str = "phalanx-claims";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Recency {
+    /// With all that is committed.
+    Now,
+    /// Up to [`REUSE_HEADS_FOR`] older.
+    Recent,
+}
+
+struct Waiter {
+    principal: String,
+    not_before: Option<Instant>,
+    reply: oneshot::Sender<ClaimState>,
+}
+
+#[derive(Clone)]
+struct Heads {
+    as_of: Instant,
+    positions: Arc<[Position]>,
+}
+
+/// A lookup as it travels, in JSON.
+#[derive(Serialize, Deserialize)]
+struct Question {
+    source: ClaimSource,
+    principals: Vec<String>,
+    after: Vec<Position>,
+}
+
+/// The queues of a node's lookups.
+#[derive(Debug, Default)]
+pub(crate) struct ClaimLookups {
+    app: OnceLock<Weak<App>>,
+    queues: Mutex<HashMap<Arc<ClaimSource>, mpsc::UnboundedSender<Waiter>>>,
+}
+
+impl ClaimLookups {
+    pub(crate) fn open(app: &Arc<App>) {
+        app.claims.app.get_or_init(|| Arc::downgrade(app));
+    }
+
+    /// Gives a state that is not pending, and remembers its reading for the caller's token.
+    pub(super) async fn read(
+        &self,
+        caller: &Arc<Caller>,
+        claim: &ViewClaim,
+        recency: Recency,
+    ) -> ClaimState {
+        let (reply, answer) = oneshot::channel();
+        // Each waiter is a request or a stream, whose limits bound the queue. A failure drops `reply`.
+        let _sent = self
+            .queue(&claim.source)
+            .send(Waiter {
+                principal: caller.principal().to_owned(),
+                not_before: (recency == Recency::Now).then(Instant::now),
+                reply,
+            })
+            .is_ok();
+        let state = answer.await;
+        if let Ok(ClaimState::Confirmed(reading)) = &state {
+            caller.remember(&claim.source.name, reading);
+        }
+        state.unwrap_or_else(|_| ClaimState::Unavailable("the lookup was interrupted".into()))
+    }
+
+    fn queue(&self, source: &Arc<ClaimSource>) -> mpsc::UnboundedSender<Waiter> {
+        let mut queues = self.queues.lock();
+        if let Some(queue) = queues.get(source).filter(|it| !it.is_closed()) {
+            return queue.clone();
+        }
+        let (queue, waiters) = mpsc::unbounded_channel();
+        let app = self.app.get().cloned().unwrap_or_default();
+        tokio::spawn(serve(app, Arc::clone(source), waiters));
+        queues.insert(Arc::clone(source), queue.clone());
+        queue
+    }
+}
+
+async fn serve(
+    app: Weak<App>,
+    source: Arc<ClaimSource>,
+    mut queue: mpsc::UnboundedReceiver<Waiter>,
+) {
+    let (mut batch, mut last) = (Vec::new(), None::<Heads>);
+    while queue.recv_many(&mut batch, MAX_BATCH).await > 0
+        && let Some(app) = app.upgrade()
+    {
+        let usable = last.take().filter(|heads| {
+            heads.as_of.elapsed() < REUSE_HEADS_FOR
+                && batch.iter().all(|it| it.not_before < Some(heads.as_of))
+        });
+        let principals: BTreeSet<String> = batch.iter().map(|it| it.principal.clone()).collect();
+        match look_up(&app, &source, Vec::from_iter(principals), usable).await {
+            Ok((heads, found)) => {
+                for waiter in batch.drain(..) {
+                    let state = match found.get(&waiter.principal) {
+                        Some(Some(values)) => ClaimState::Confirmed(Arc::new(Reading {
+                            values: values.iter().cloned().collect(),
+                            as_of: heads.as_of,
+                            heads: Arc::clone(&heads.positions),
+                        })),
+                        _ => ClaimState::TooMany,
+                    };
+                    let _gone = waiter.reply.send(state);
+                }
+                last = Some(heads);
+            }
+            Err(problem) => {
+                let (claim, cause) = (source.name.as_str(), problem.detail());
+                if app.denial_log.is_news(&format!("claim {claim}")) {
+                    phalanx_base::warn!(claim, cause, "failed to read a claim from its view");
+                }
+                // Batch after batch would wait as long again.
+                batch.extend(std::iter::from_fn(|| queue.try_recv().ok()));
+                for waiter in batch.drain(..) {
+                    let _gone = waiter.reply.send(ClaimState::Unavailable(cause.into()));
+                }
+            }
+        }
+    }
+}
+
+fn not_ready(cause: impl ToString) -> Problem {
+    Problem::new(Code::NotReady, cause.to_string())
+}
+
+async fn look_up(
+    app: &App,
+    source: &ClaimSource,
+    principals: Vec<String>,
+    known: Option<Heads>,
+) -> Result<(Heads, ClaimValues), Box<Problem>> {
+    source
+        .check(app.served().view(&source.view))
+        .map_err(not_ready)?;
+    let heads = match known {
+        Some(heads) => heads,
+        None => ask_leaders(app).await?,
+    };
+    let question = Question {
+        source: source.clone(),
+        principals,
+        after: heads.positions.to_vec(),
+    };
+    let deadline = heads.as_of + MAX_AGE;
+    let found = timeout_at(deadline, read_anywhere(app, &question, deadline)).await;
+    let late = |_| not_ready("its store did not answer within two seconds");
+    Ok((heads, found.map_err(late)??))
+}
+
+async fn ask_leaders(app: &App) -> Result<Heads, Problem> {
+    let as_of = Instant::now();
+    let head = |shard| async move {
+        let number = app.router.head(shard, MAX_AGE).await;
+        number.map(|number| Position { shard, number })
+    };
+    let positions = timeout_at(
+        as_of + MAX_AGE,
+        try_join_all((0..app.router.shards()).map(head)),
+    )
+    .await;
+    let late = |_| not_ready("a shard's leader did not answer within two seconds");
+    let positions = positions.map_err(late)??.into();
+    Ok(Heads { as_of, positions })
+}
+
+/// Prefers rows that follow the journal. This node's own are the last resort, as they may catch up in time.
+async fn read_anywhere(
+    app: &App,
+    question: &Question,
+    deadline: Instant,
+) -> Result<ClaimValues, Box<Problem>> {
+    let view = &question.source.view;
+    if !is_current(app, view) {
+        let answer = ask_member(app, question, deadline).await;
+        if answer.is_ok() || query_proxy::any_other(app, view).is_some() {
+            return answer;
+        }
+    }
+    Ok(read_here(app, question, deadline).await?)
+}
+
+fn is_current(app: &App, view: &str) -> bool {
+    app.views.of(view).is_ok_and(|views| views.is_current(view))
+}
+
+async fn read_here(
+    app: &App,
+    question: &Question,
+    deadline: Instant,
+) -> Result<ClaimValues, ViewError> {
+    let fresh = Freshness {
+        after: question.after.clone(),
+        wait: HandedOn::until(deadline).left_of(MAX_AGE),
+    };
+    let views = app.views.of(&question.source.view)?;
+    Box::pin(views.claim_values(&question.source, &question.principals, fresh)).await
+}
+
+async fn ask_member(
+    app: &App,
+    question: &Question,
+    deadline: Instant,
+) -> Result<ClaimValues, Box<Problem>> {
+    let query = Query {
+        posts: false,
+        target: TARGET.to_owned(),
+        headers: vec![
+            (
+                QUESTION.to_owned(),
+                serde_json::to_vec(question).map_err(not_ready)?,
+            ),
+            (
+                query_proxy::SUBJECT.to_owned(),
+                question.source.view.clone().into(),
+            ),
+        ],
+        is_large: true,
+        since: Instant::now(),
+        deadline,
+    };
+    let (_, answer) = query_proxy::ask(app, &query, QueryTarget::Any).await?;
+    Ok(serde_json::from_slice(&answer.body).map_err(not_ready)?)
+}
+
+/// Answers the lookup of another member, which asks the next one after an error.
+pub(crate) async fn answer_member(
+    app: &App,
+    request: &QueryRequest,
+) -> Result<QueryResponse, Problem> {
+    let header = request.headers.iter().find(|(name, _)| name == QUESTION);
+    let json = header.map_or(&[][..], |(_, value)| value);
+    let question: Question = serde_json::from_slice(json).map_err(not_ready)?;
+    if !is_current(app, &question.source.view) {
+        return Err(not_ready(
+            "this node lacks the view, has paused it, or has not caught up",
+        ));
+    }
+    // Half of the time is left for another member.
+    let deadline = Instant::now() + Duration::from_millis(request.time_left_ms.into()) / 2;
+    let found = read_here(app, &question, deadline).await?;
+    Ok(QueryResponse {
+        status: StatusCode::OK.as_u16(),
+        headers: Vec::new(),
+        body: serde_json::to_vec(&found).map_err(not_ready)?.into(),
+    })
+}

@@ -1,0 +1,149 @@
+//! Keeps the claims of an open stream current.
+//!
+//! Invariant: a piece is handed on only if the readings are valid after it was made.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::unfold;
+use http::request::Parts;
+use phalanx_auth::{Caller, ClaimState, ViewClaim};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::has_lost;
+use super::lookup::{MAX_AGE, Recency};
+use crate::api::access::caller;
+use crate::api::app::App;
+use crate::routes::{Permission, Rules};
+
+/// The age at which a reading is renewed. The rest of [`MAX_AGE`] outlasts the election of a leader.
+const RENEW_AT: Duration = Duration::from_millis(500);
+
+/// Follows the claims from views that were looked up for a request.
+pub(crate) struct ClaimWatch {
+    app: Arc<App>,
+    caller: Arc<Caller>,
+    renewal: BoxFuture<'static, Arc<Caller>>,
+}
+
+fn watched(caller: &Caller) -> Vec<&ViewClaim> {
+    let claims = caller.view_claims().iter();
+    claims
+        .filter(|it| !matches!(it.state, ClaimState::Unread))
+        .collect()
+}
+
+fn oldest(caller: &Caller) -> Option<Instant> {
+    let readings = caller.view_claims().iter().filter_map(ViewClaim::reading);
+    readings.map(|it| it.as_of).min()
+}
+
+async fn renewed(app: Arc<App>, caller: Arc<Caller>) -> Arc<Caller> {
+    sleep_until(oldest(&caller).unwrap_or_else(Instant::now) + RENEW_AT).await;
+    let claims = watched(&caller);
+    let mut lookups = Vec::new();
+    for claim in &claims {
+        lookups.push(timeout(
+            MAX_AGE - RENEW_AT,
+            app.claims.read(&caller, claim, Recency::Recent),
+        ));
+    }
+    let states = join_all(lookups).await;
+    let mut next = Arc::clone(&caller);
+    for (claim, state) in claims.into_iter().zip(states) {
+        let late = |_| ClaimState::Unavailable("it may be more than two seconds behind".into());
+        next = next.with_claim(&claim.source.name, state.unwrap_or_else(late));
+    }
+    next
+}
+
+impl ClaimWatch {
+    /// `None` if there are none.
+    pub(crate) fn new(app: &Arc<App>, parts: &Parts) -> Option<Self> {
+        let caller = caller(parts).filter(|it| !watched(it).is_empty())?;
+        Some(Self {
+            app: Arc::clone(app),
+            caller: Arc::clone(caller),
+            renewal: Box::pin(renewed(Arc::clone(app), Arc::clone(caller))),
+        })
+    }
+
+    /// Whether what the caller has read so far may be sent.
+    pub(crate) fn is_current(&self) -> bool {
+        oldest(&self.caller).is_none_or(|as_of| as_of.elapsed() < MAX_AGE)
+    }
+
+    /// Waits for the next readings, and gives their caller if the values differ. Cancel-safe.
+    pub(crate) async fn renew(&mut self) -> Option<Arc<Caller>> {
+        let next = (&mut self.renewal).await;
+        self.renewal = Box::pin(renewed(Arc::clone(&self.app), Arc::clone(&next)));
+        let before = std::mem::replace(&mut self.caller, Arc::clone(&next));
+        (before.claims() != next.claims()).then_some(next)
+    }
+}
+
+/// A stream whose permissions were fixed at its admission.
+struct Guarded {
+    watch: ClaimWatch,
+    admitted: Arc<Caller>,
+    pieces: BodyDataStream,
+    /// Whether a new value ends it too, so that its client comes back for a wider filter.
+    is_filtered: bool,
+    is_download: bool,
+}
+
+impl Guarded {
+    async fn next(&mut self) -> Option<Result<Bytes, axum::Error>> {
+        let mut held = None;
+        while held.is_none() || !self.watch.is_current() {
+            tokio::select! {
+                biased;
+                changed = self.watch.renew() => {
+                    if changed.is_some_and(|now| self.ends_for(&now)) {
+                        return self.is_download.then(|| Err(axum::Error::new("a claim has changed")));
+                    }
+                }
+                piece = self.pieces.next(), if held.is_none() => held = Some(piece?),
+            }
+        }
+        held
+    }
+
+    fn ends_for(&self, now: &Caller) -> bool {
+        let mut claims = self.admitted.view_claims().iter().zip(now.view_claims());
+        self.is_filtered || claims.any(|(before, now)| has_lost(before, now))
+    }
+}
+
+/// Ends a stream when its caller loses a value, or a claim cannot be read. A download then ends in an error.
+pub(crate) fn guard(app: &Arc<App>, parts: &Parts, body: Body, is_download: bool) -> Body {
+    let permission = parts.extensions.get::<Rules>().map(|it| it.permission);
+    // Such a handler authorizes by itself, and has its own watch.
+    let watch =
+        ClaimWatch::new(app, parts).filter(|_| permission != Some(Permission::Authenticated));
+    let Some(watch) = watch else {
+        return body;
+    };
+    let guarded = Guarded {
+        admitted: Arc::clone(&watch.caller),
+        watch,
+        pieces: body.into_data_stream(),
+        is_filtered: !is_download
+            && matches!(
+                permission,
+                Some(Permission::Events | Permission::ViewChanges)
+            ),
+        is_download,
+    };
+    let pieces = unfold(Some(guarded), |guarded| async move {
+        let mut guarded = guarded?;
+        let piece = guarded.next().await?;
+        let rest = piece.is_ok().then_some(guarded);
+        Some((piece, rest))
+    });
+    Body::from_stream(pieces.fuse())
+}

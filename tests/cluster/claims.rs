@@ -1,0 +1,184 @@
+//! Claims from a view, with the module and the policy of their page in the manual.
+
+mod grants;
+mod removal;
+mod views;
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use harness::cluster::SOON;
+use harness::http::{Client, Request, Response};
+use harness::node::{Node, NodeSetup};
+use harness::sse::Stream;
+use harness::{client, temp_dir, wait};
+use serde_json::{Value, json};
+
+const MANUAL: &str = include_str!("../../docs/security/teams.md");
+const DOCUMENTS: &str = "/v1/views/documents";
+
+fn example(language: &str) -> &'static str {
+    let (_, rest) = MANUAL
+        .split_once(&format!("```{language}\n"))
+        .expect("an example");
+    rest.split_once("```").expect("its end").0
+}
+
+/// Deploys the manual's module after these statements about it, `m`.
+fn deployment(statements: &str) -> Request {
+    let module = example("js").replace("export default", "const m =");
+    let source = format!(
+        "{module} m.aggregates.document.justifications = {{operator: 1000}}; {statements}; export default m;"
+    );
+    Request::new("PUT", "/v1/modules/teams")
+        .header("Content-Type", "text/javascript")
+        .body(source)
+}
+
+fn token(name: &str) -> String {
+    format!("secret-of-{name}")
+}
+
+/// Every token claims to be in the team `red`, which must not count.
+fn write_policy(directory: &Path, rules: &str) -> PathBuf {
+    let mut text = format!("{rules}\n[roles.admin]\nallow = ['*']\n");
+    for name in ["root", "ada", "bob", "eve"] {
+        let digest = ring::digest::digest(&ring::digest::SHA256, token(name).as_bytes());
+        let hash: String = digest
+            .as_ref()
+            .iter()
+            .map(|it| format!("{it:02x}"))
+            .collect();
+        let role = if name == "root" { "admin" } else { "person" };
+        text += &format!(
+            "[[tokens]]\nname = '{name}'\nsha256 = '{hash}'\nroles = ['{role}']\nclaims = {{teams = 'red'}}\n"
+        );
+    }
+    let (draft, file) = (directory.join("draft.toml"), directory.join("policy.toml"));
+    fs::write(&draft, text).expect("the policy is written");
+    fs::rename(draft, &file).expect("the policy is replaced");
+    file
+}
+
+fn keyed(request: Request) -> Request {
+    request.key(&format!("{:x}", rand::random::<u64>()))
+}
+
+fn found(team: &str) -> Request {
+    keyed(client::command("team", team, "Found", &json!({})))
+}
+
+fn change(team: &str, command: &str, person: &str) -> Request {
+    keyed(client::command(
+        "team",
+        team,
+        command,
+        &json!({"person": person}),
+    ))
+}
+
+fn write(id: &str) -> Request {
+    keyed(client::command(
+        "document",
+        id,
+        "Write",
+        &json!({"text": id}),
+    ))
+}
+
+fn operate(action: &str) -> Request {
+    Request::new("POST", &format!("/v1/projections/teams/{action}"))
+}
+
+/// A principal at a node.
+#[derive(Debug, Clone, Copy)]
+struct User(&'static str, SocketAddr);
+
+impl User {
+    fn sign(self, request: &Request) -> Request {
+        request
+            .clone()
+            .header("Authorization", &format!("Bearer {}", token(self.0)))
+    }
+
+    fn once(self, request: &Request) -> Response {
+        Client::new(self.1).send(&self.sign(request))
+    }
+
+    /// Repeats after 503 and 504.
+    #[track_caller]
+    fn send(self, request: &Request) -> Response {
+        let mut last = String::new();
+        let answer = wait::poll(SOON, || {
+            let answer = self.once(request);
+            last = answer.text();
+            (answer.status < 503).then_some(answer)
+        });
+        answer.unwrap_or_else(|| panic!("{self:?}: {last}"))
+    }
+
+    #[track_caller]
+    fn ok(self, request: &Request) -> Value {
+        let answer = self.send(request);
+        assert!(answer.status < 300, "{self:?}: {}", answer.text());
+        answer.json()
+    }
+
+    /// Returns the query that reads this write.
+    #[track_caller]
+    fn store(self, request: &Request) -> String {
+        format!(
+            "after={}",
+            self.ok(request)["position"].as_str().expect("a position")
+        )
+    }
+
+    #[track_caller]
+    fn ids(self, target: &str) -> Value {
+        let page = self.ok(&Request::get(target));
+        page["rows"]
+            .as_array()
+            .expect("rows")
+            .iter()
+            .map(|row| row["id"].clone())
+            .collect()
+    }
+
+    fn teams(self) -> Value {
+        self.ok(&Request::get("/v1/whoami?permissions=true"))["claims"]["teams"].clone()
+    }
+
+    fn follow(self, target: &str) -> Stream {
+        let header = format!("Authorization: Bearer {}\r\n", token(self.0));
+        wait::until(target, SOON, || {
+            Stream::try_open_with(self.1, target, None, &header).ok()
+        })
+    }
+}
+
+/// A node with one shard, so that one position stands for all earlier writes.
+struct Single {
+    node: Node,
+    directory: tempfile::TempDir,
+}
+
+impl Single {
+    fn start(rules: &str) -> Self {
+        let directory = temp_dir();
+        let policy = write_policy(directory.path(), rules);
+        let setup = NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1);
+        let node = setup.set("AUTH__POLICY_FILE", policy.display()).start();
+        Self { node, directory }
+    }
+
+    fn users(&self) -> [User; 3] {
+        ["root", "ada", "bob"].map(|name| User(name, self.node.address))
+    }
+}
+
+#[track_caller]
+fn assert_refused(answer: &Response, status: u16, words: &str) {
+    let text = answer.text();
+    assert!(answer.status == status && text.contains(words), "{text}");
+}
