@@ -50,6 +50,7 @@ export default {
 class Node:
     def __init__(self, process: subprocess.Popen[bytes], port: int) -> None:
         self.process = process
+        self.headers: dict[str, str] = {}
         self.connection = http.client.HTTPConnection("127.0.0.1", port)
 
     def ask(self, target: str, method: str = "GET", body: str | None = None, media: str = "application/json") -> Any:
@@ -57,7 +58,7 @@ class Node:
         deadline = time.monotonic() + 1800
         while self.process.poll() is None and time.monotonic() < deadline:
             with contextlib.suppress(ConnectionError):
-                self.connection.request(method, target, body, {"Content-Type": media} if body else {})
+                self.connection.request(method, target, body, self.headers | ({"Content-Type": media} if body else {}))
                 response = self.connection.getresponse()
                 content = response.read()
                 if response.status < 300:
