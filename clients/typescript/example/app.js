@@ -1,13 +1,13 @@
 // A live list of the stock node's accounts. Every command goes through the offline queue, and the last rows are kept
 // for a visit without a connection. `?node=URL` names the node.
 
-import { connect, indexedDbStore } from "../dist/index.js";
+import { connect } from "../dist/index.js";
 
 /** @typedef {{ id: string, owner: string, balance_cents: number, currency: string }} Account */
 
 const node = new URLSearchParams(location.search).get("node") ?? "http://127.0.0.1:8080";
 const db = connect({ urls: node });
-const queue = db.queue({ principal: "guest", store: indexedDbStore(`queue of ${node}`) });
+const queue = db.queue({ principal: "guest" });
 const ROWS = `rows of ${node}`;
 
 /** @param {string} selector */

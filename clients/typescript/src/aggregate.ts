@@ -1,6 +1,7 @@
 // One aggregate: its commands, its fresh state and its watch.
 
 import { PhalanxError, hasCode } from "./errors.js";
+import { Handle } from "./handle.js";
 import type { CallOptions } from "./options.js";
 import type { Condition, Version } from "./session.js";
 import { ResumingStream, type Stream, type StreamOptions } from "./stream.js";
@@ -27,7 +28,7 @@ export interface SendOptions extends WriteOptions {
   state?: boolean | undefined;
 }
 
-export type ScheduleOptions = Pick<SendOptions, "key" | "resend" | "ifMatch" | "occurredAt" | "signal"> & ({ at: Date | string } | { delayMs: number });
+export type ScheduleOptions = Pick<SendOptions, "key" | "resend" | "ordered" | "ifMatch" | "occurredAt" | "signal"> & ({ at: Date | string } | { delayMs: number });
 
 export interface ReadOptions extends CallOptions {
   /** A reason that the type declares. It is needed unless this client has just written to the aggregate. */
@@ -56,14 +57,17 @@ export interface AggregateState<S> {
   events?: { type: string; sequence_number: number }[];
 }
 
-export class Aggregate<Api, T extends string> {
+export class Aggregate<Api, T extends string> extends Handle {
   readonly #transport: Transport;
+  readonly #address: { type: string; id: string };
   readonly #name: string;
   readonly #path: string;
 
   /** @internal */
   constructor(transport: Transport, type: T, id: string) {
+    super();
     this.#transport = transport;
+    this.#address = { type, id };
     this.#name = `${type}/${id}`;
     this.#path = `/v1/aggregates/${segment(type)}/${segment(id)}`;
   }
@@ -78,7 +82,8 @@ export class Aggregate<Api, T extends string> {
     ...[body, options = {}]: BodyArguments<CommandBody<Api, T, C>, SendOptions>
   ): Promise<SendResult<Api, T>> {
     const request = this.#command(command, body, options.ifMatch, { state: options.state || undefined });
-    return write(this.#transport, { ...request, expects: "position" }, options, (reply) =>
+    const commands = [{ ...this.#address, command, body: request.body }];
+    return write(this.#transport, { ...request, commands, expects: "position" }, options, (reply) =>
       options.dryRun ? dryReply(reply.body, reply.timeline) : noteWrite(this.#transport.session, reply.body, reply.timeline),
     );
   }
@@ -132,6 +137,6 @@ export class Aggregate<Api, T extends string> {
       "If-None-Match": expected?.sequenceNumber === 0 ? "*" : undefined,
       "Phalanx-Timeline": expected?.timeline,
     };
-    return { path: `${this.#path}/commands/${segment(command)}`, body: bodyOf(body), headers, query };
+    return { path: `${this.#path}/commands/${segment(command)}`, body: bodyOf(body), headers, query, aggregates: [this.#address] };
   }
 }

@@ -2,6 +2,7 @@
 
 import { NotAppliedError, PhalanxError, type Problem, type UnknownOutcomeError, problemError } from "./errors.js";
 import { stringify } from "./json.js";
+import type { Turn } from "./pending.js";
 import type { Condition, Expected, Session } from "./session.js";
 import { Call, type CallSettings, type Transport } from "./transport.js";
 import type { Command, Rejection } from "./types.js";
@@ -38,6 +39,7 @@ export interface BatchSettings extends CallSettings {
   resend?: boolean | undefined;
   /** The queue sends it, so the application may never see the replies' sequence numbers. */
   isQueued?: boolean;
+  turn?: Turn;
 }
 
 interface Slot<R> {
@@ -77,9 +79,10 @@ export function itemText(item: Item): string {
 }
 
 export async function sendBatch<R>(transport: Transport, items: Item[], settings: BatchSettings): Promise<BatchResult<R>[]> {
+  const call = new Call(transport, { ...settings, isWrite: true });
+  if (settings.turn) await call.waitFor(settings.turn);
   const isInDoubt = (item: Item): boolean => settings.resend === true || transport.session.isInDoubt(item.key);
   const slots = items.map((item): Slot<R> => ({ item, text: itemText(item), isUncertain: isInDoubt(item) }));
-  const call = new Call(transport, settings);
   const fail = (slot: Slot<R>, error: PhalanxError): void => {
     // Under a lasting key these two are stored, so no earlier attempt can succeed after them.
     const isFinal = settings.lasting && (error.code === "command-rejected" || error.code === "sequence-mismatch");

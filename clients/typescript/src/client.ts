@@ -2,9 +2,10 @@
 
 import { Aggregate } from "./aggregate.js";
 import { type BatchResult, type ItemOptions, itemOf, sendBatch } from "./batch.js";
-import { Feed } from "./changes.js";
+import { Handle } from "./handle.js";
 import { stringify } from "./json.js";
-import { type CallOptions, type ClientOptions, settingsOf } from "./options.js";
+import { Hub } from "./live/hub.js";
+import { type CallOptions, type ClientOptions, type TokenSource, settingsOf } from "./options.js";
 import { Queue, type QueueOptions } from "./queue/queue.js";
 import { type Condition, Session } from "./session.js";
 import { ResumingStream, type Stream, type StreamOptions } from "./stream.js";
@@ -21,7 +22,7 @@ import type {
   ViewName,
 } from "./types.js";
 import { segment } from "./url.js";
-import { View } from "./view.js";
+import { View } from "./views/view.js";
 import { Subscription } from "./worker.js";
 import { type Accepted, type CommandReply, type Rejected, type WriteOptions, bodyOf, dryReply, noteWrite, write } from "./writes.js";
 
@@ -30,6 +31,8 @@ export interface BatchOptions extends CallOptions {
   lasting?: boolean | undefined;
   /** Another client or process may have sent these keys, so only an acceptance is certain. */
   resend?: boolean | undefined;
+  /** Waits for the outcomes of this client's earlier ordered writes to the same aggregates. Default: the client's option. */
+  ordered?: boolean | undefined;
 }
 
 /** A command, or only a condition. */
@@ -54,12 +57,27 @@ export function connect<Api = unknown>(options: ClientOptions): Client<Api> {
   return new Client(options);
 }
 
-export class Client<Api = unknown> {
+export class Client<Api = unknown> extends Handle {
   readonly #transport: Transport;
-  readonly #feeds = new Map<string, Feed>();
+  readonly #hub: Hub;
 
   constructor(options: ClientOptions) {
+    super();
     this.#transport = new Transport(settingsOf(options), options.positions ? Session.import(options.positions) : new Session());
+    this.#hub = new Hub(this.#transport);
+  }
+
+  /** @internal For the hooks. */
+  get transport(): Transport {
+    return this.#transport;
+  }
+
+  /**
+   * Replaces the token, and reconnects all streams with it. Live queries drop their rows at once, unless both tokens
+   * are JWTs of one subject. A write that has begun keeps the token of its user.
+   */
+  setToken(token: string | TokenSource | undefined): void {
+    this.#transport.credentials.set(token);
   }
 
   aggregate<T extends AggregateType<Api>>(type: T, id: string): Aggregate<Api, T> {
@@ -67,11 +85,7 @@ export class Client<Api = unknown> {
   }
 
   view<V extends ViewName<Api>>(name: V): View<Api, V> {
-    return new View(this.#transport, name, (view) => {
-      const feed = this.#feeds.get(view) ?? new Feed(this.#transport, view);
-      this.#feeds.set(view, feed);
-      return feed;
-    });
+    return new View(this.#transport, name, this.#hub);
   }
 
   /** A subscription without a sink. */
@@ -92,9 +106,19 @@ export class Client<Api = unknown> {
     commands: readonly (Command<Api> & ItemOptions)[],
     options: BatchOptions = {},
   ): Promise<BatchResult<RejectionOf<Api, AggregateType<Api>>>[]> {
-    const { signal, lasting, resend } = options;
+    const { signal, lasting, resend, ordered = this.#transport.settings.ordered } = options;
+    const { pending } = this.#transport;
     const items = (commands as readonly (Command & ItemOptions)[]).map((command) => itemOf(this.#transport.session, command, resend));
-    return this.#transport.trapped(await sendBatch(this.#transport, items, { signal, lasting, resend }));
+    const turn = pending.turn(ordered ? items : []);
+    const added = items.map((item) => pending.add(item));
+    try {
+      const results = await sendBatch<never>(this.#transport, items, { signal, lasting, resend, turn });
+      for (const [index, result] of results.entries()) if (result.status === "accepted") pending.settle(added[index], result.position);
+      return this.#transport.trapped(results);
+    } finally {
+      for (const each of added) pending.settle(each);
+      turn.end();
+    }
   }
 
   /**
@@ -112,7 +136,7 @@ export class Client<Api = unknown> {
     const isNamed = typeof first === "string";
     const options = (isNamed ? third : (second as WriteOptions | undefined)) ?? {};
     const request = isNamed
-      ? { path: `/v1/transactions/${segment(first)}`, body: bodyOf(second) }
+      ? { path: `/v1/transactions/${segment(first)}`, body: bodyOf(second), aggregates: [] }
       : this.#list(first as readonly TransactionItem[]);
     return write(this.#transport, { ...request, expects: "results" }, options, ({ body, timeline }) => {
       const reply = body as { position: string; results: unknown[] };
@@ -149,6 +173,7 @@ export class Client<Api = unknown> {
       if_match: conditions[index]?.sequenceNumber,
     }));
     const headers = { "Phalanx-Timeline": session.timelineFor(conditions) };
-    return { path: "/v1/transactions", body: stringify({ commands }), headers };
+    const outgoing = items.flatMap(({ type, id, command, body }) => (command === undefined ? [] : { type, id, command, body: stringify(body ?? {}) }));
+    return { path: "/v1/transactions", body: stringify({ commands }), headers, aggregates: items, commands: outgoing };
   }
 }

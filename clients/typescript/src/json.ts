@@ -23,14 +23,40 @@ export function parse(text: string): unknown {
   );
 }
 
-/** Like `JSON.stringify`, but it writes a `bigint`, and throws for a number that would arrive as another value. */
-export function stringify(value: unknown, checksNumbers = true): string {
+/** Like `JSON.stringify`, but it writes a `bigint`, and throws for a value that would arrive as another. */
+export function stringify(value: unknown, checksValues = true): string {
   let prefix: string | undefined;
-  const text = JSON.stringify(value, (name, member: unknown) => {
-    if (checksNumbers && typeof member === "number") checkNumber(name, member);
+  const text = JSON.stringify(value, function (this: Record<string, unknown>, name, member: unknown) {
+    if (checksValues) checkMember(this, name, member);
     return typeof member === "bigint" ? `${(prefix ??= randomId())}${member}` : member;
   });
   return prefix ? text.replace(new RegExp(`"${prefix}(-?\\d+)"`, "g"), "$1") : text;
+}
+
+/** `member` is what `toJSON` has made of the owner's value. */
+function checkMember(owner: Record<string, unknown>, name: string, member: unknown): void {
+  if (typeof member === "number") checkNumber(name, member);
+  else if (member === null && kindOf(owner[name]) === "Date") checkDate(name, owner[name] as Date);
+  else if (typeof member === "symbol" || (typeof member === "function" && Array.isArray(owner)) || hidesContent(member)) {
+    throw new TypeError(`"${name || "body"}" is of the type ${kindOf(member)}, which JSON cannot hold; pass plain objects and arrays`);
+  }
+}
+
+/** Whether an object's properties are not what it holds, as with a Map, a FormData, a File, a Promise or bytes. */
+export function hidesContent(value: unknown): boolean {
+  if (typeof value !== "object" || value === null) return false;
+  const kind = kindOf(value);
+  if (["Array", "String", "Number", "Boolean"].includes(kind)) return false;
+  return Symbol.iterator in value || kind === "Error" || (kind !== "Object" && Object.keys(value).length === 0);
+}
+
+/** Unlike `instanceof`, it also knows the objects of another frame. */
+export function kindOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}
+
+export function checkDate(name: string, value: Date): void {
+  if (Number.isNaN(value.getTime())) throw new RangeError(`"${name || "body"}" is an invalid Date`);
 }
 
 export function checkNumber(name: string, value: number): void {

@@ -3,7 +3,10 @@
 import type { PhalanxError } from "./errors.js";
 import { checkAtLeast } from "./time.js";
 
-/** Called before each attempt. `refresh` is true after a 401: return a new token then, not a cached one. */
+/**
+ * Called before each attempt, and every two seconds while a live query runs, so it should cache. `refresh` is true after
+ * a 401: return a new token then.
+ */
 export type TokenSource = (request: { refresh: boolean }) => string | undefined | PromiseLike<string | undefined>;
 
 export interface ClientOptions {
@@ -14,13 +17,15 @@ export interface ClientOptions {
   positions?: string | undefined;
   /** Returns integers beyond ±(2^53 − 1) as `bigint`. Without it, they throw `unsafe-integer`. */
   bigint?: boolean | undefined;
+  /** The default for the option `ordered` of commands, batches and transactions. Default false. */
+  ordered?: boolean | undefined;
   /** No attempt starts later than this after the call. Default 30,000. */
   retryForMs?: number | undefined;
   /** How long one attempt may take, apart from the time that it asks the node to wait. Default 15,000. */
   timeoutMs?: number | undefined;
   /** The longest pause between attempts, unless `Retry-After` asks for more. Default 5,000. */
   maxBackoffMs?: number | undefined;
-  /** A stream reconnects after this silence. Default 45,000; a node sends a comment every 15 s. */
+  /** A stream reconnects after this silence. Default 45,000, and 6,000 for live queries: three heartbeats of a node. */
   silenceMs?: number | undefined;
   /** How long one attempt waits for a view to reach the client's writes. Default 2,000. */
   viewWaitMs?: number | undefined;
@@ -38,10 +43,12 @@ export interface Settings {
   urls: string[];
   token: string | TokenSource | undefined;
   bigint: boolean;
+  ordered: boolean;
   retryForMs: number;
   timeoutMs: number;
   maxBackoffMs: number;
   silenceMs: number;
+  liveSilenceMs: number;
   viewWaitMs: number;
   onError: (error: PhalanxError) => void;
   fetch: (url: string, init: RequestInit) => Promise<Response>;
@@ -57,10 +64,12 @@ export function settingsOf(options: ClientOptions): Settings {
     urls,
     token: options.token,
     bigint: options.bigint ?? false,
+    ordered: options.ordered ?? false,
     retryForMs,
     timeoutMs,
     maxBackoffMs,
     silenceMs,
+    liveSilenceMs: options.silenceMs ?? 6000,
     viewWaitMs,
     onError: options.onError ?? ((error) => console.warn(`phalanx-client: ${error.message}`)),
     fetch: options.fetch ?? ((url, init) => fetch(url, init)),

@@ -54,6 +54,11 @@ export class Positions {
     return this;
   }
 
+  /** Whether none in the comma-separated list is higher. */
+  covers(positions: string): boolean {
+    return [...new Positions().add(positions).#numbers].every(([shard, number]) => number <= (this.#numbers.get(shard) ?? 0n));
+  }
+
   toString(): string {
     return Array.from(this.#numbers, ([shard, number]) => `${shard}:${number}`).join(",");
   }
@@ -160,7 +165,8 @@ export class Session {
       throw new TypeError("ifMatch takes a version, a row with a sequence_number, or a sequence number");
     }
     if (sequenceNumber === 0) return { sequenceNumber, timeline: undefined };
-    const exact = isRow ? this.#rowTimelines.get(condition) : version?.[2];
+    // A row in Vue's state is a proxy, which names the row in this property.
+    const exact = isRow ? this.#rowTimelines.get(Reflect.get(condition, "__v_raw") ?? condition) : version?.[2];
     return { sequenceNumber, timeline: exact ?? this.#timelineOf(aggregate, sequenceNumber) };
   }
 

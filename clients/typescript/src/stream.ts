@@ -2,6 +2,7 @@
 // so the id from which a stream resumes is always that of the last consumed one.
 
 import { PhalanxError, isProblem, problemError } from "./errors.js";
+import { Handle } from "./handle.js";
 import { parse } from "./json.js";
 import type { CallOptions } from "./options.js";
 import { type Message, SseParser } from "./sse.js";
@@ -29,13 +30,15 @@ export interface Source<T> {
   start?: Query;
   /** Ids are sequence numbers, which mean nothing on another timeline. The cursor then carries its own. */
   isOfOneTimeline?: boolean;
+  /** With another token the stream starts anew, because the consumer's rows are those of the old one. */
+  isOfOneToken?: boolean;
   /** Returns nothing for a message of an unknown kind. */
   read(kind: string, data: unknown, timeline: string): T | undefined;
   /** Hears of each failure to connect, and of each success with `undefined`. */
   onConnection?(error: PhalanxError | undefined): void;
 }
 
-export class ResumingStream<T> implements Stream<T> {
+export class ResumingStream<T> extends Handle implements Stream<T> {
   cursor: string | undefined;
   readonly #transport: Transport;
   readonly #source: Source<T>;
@@ -43,6 +46,7 @@ export class ResumingStream<T> implements Stream<T> {
   readonly #items: AsyncGenerator<T, undefined>;
 
   constructor(transport: Transport, source: Source<T>, options: StreamOptions) {
+    super();
     if (options.cursor !== undefined && !/^[!-~]+$/.test(options.cursor)) throw new TypeError("cursor must be that of a stream");
     this.cursor = options.cursor;
     this.#transport = transport;
@@ -70,13 +74,23 @@ export class ResumingStream<T> implements Stream<T> {
   async *#run(signal: AbortSignal | undefined): AsyncGenerator<T, undefined> {
     const closed = this.#closing.signal;
     const stopListening = onAbort(signal, () => this.#closing.abort());
+    const { credentials } = this.#transport;
+    let { version } = credentials;
     try {
       for (let failures = 0; !closed.aborted; ) {
-        const reply = await this.#connect();
-        const openedAt = performance.now();
-        if (reply) yield* this.#read(reply);
-        // A node that accepts streams and ends them at once is not asked in a tight loop.
-        if (reply && performance.now() - openedAt > 1000) failures = 0;
+        if (this.#source.isOfOneToken && version !== credentials.version) this.cursor = undefined;
+        version = credentials.version;
+        const connection = new AbortController();
+        const stops = [onAbort(closed, () => connection.abort()), credentials.subscribe(() => connection.abort())];
+        try {
+          const reply = await this.#connect(connection.signal);
+          const openedAt = performance.now();
+          if (reply) yield* this.#read(reply, connection.signal);
+          // A node that accepts streams and ends them at once is not asked in a tight loop.
+          if (reply && performance.now() - openedAt > 1000) failures = 0;
+        } finally {
+          for (const stop of stops) stop();
+        }
         await this.#transport.pause(++failures, closed);
       }
       signal?.throwIfAborted();
@@ -85,10 +99,10 @@ export class ResumingStream<T> implements Stream<T> {
     }
   }
 
-  async #connect(): Promise<Reply | undefined> {
+  async #connect(signal: AbortSignal): Promise<Reply | undefined> {
     const { path, query, start, isOfOneTimeline, onConnection } = this.#source;
     const [id, timeline] = isOfOneTimeline ? (this.cursor?.split("@") ?? []) : [this.cursor];
-    const call = new Call(this.#transport, { signal: this.#closing.signal });
+    const call = new Call(this.#transport, { signal });
     call.onRetry = onConnection;
     try {
       const reply = await call.send({
@@ -99,7 +113,7 @@ export class ResumingStream<T> implements Stream<T> {
       onConnection?.(undefined);
       return reply;
     } catch (error) {
-      if (this.#closing.signal.aborted) return undefined;
+      if (signal.aborted) return undefined;
       if (!this.#transport.isTransient(error)) throw error;
       onConnection?.(error);
       this.#transport.report(error);
@@ -107,49 +121,59 @@ export class ResumingStream<T> implements Stream<T> {
     }
   }
 
-  async *#read({ response, url, timeline }: Reply): AsyncGenerator<T, undefined> {
-    const reader = response.body?.getReader();
-    if (!reader) return;
-    const closed = this.#closing.signal;
-    const hangUp = (): void => void reader.cancel().catch(() => {});
-    let isWoken = false;
-    const stopListening = onAbort(closed, hangUp);
-    const stopWaking = onWake(() => {
-      isWoken = true;
-      hangUp();
-    });
-    const parser = new SseParser();
-    try {
-      for (;;) {
-        // The timer runs only during a read: a slow consumer is not a silent node.
-        const stopTimer = startTimer(this.#transport.settings.silenceMs, hangUp);
-        const chunk = await reader.read().catch(() => undefined);
-        stopTimer();
-        if (!chunk?.value) break;
-        for (const message of parser.push(chunk.value)) {
-          if (closed.aborted) return;
-          const item = this.#itemOf(message, timeline);
-          if (message.id) this.cursor = this.#source.isOfOneTimeline ? `${message.id}@${timeline}` : message.id;
-          if (item !== undefined) yield item;
-        }
-      }
-      if (!isWoken && !closed.aborted) this.#transport.leave(url);
-    } finally {
-      stopListening();
-      stopWaking();
-      hangUp();
+  async *#read(reply: Reply, signal: AbortSignal): AsyncGenerator<T, undefined> {
+    for await (const message of messagesOf(this.#transport, reply, signal, this.#transport.settings.silenceMs)) {
+      const item = this.#itemOf(message, reply.timeline);
+      if (message.id) this.cursor = this.#source.isOfOneTimeline ? `${message.id}@${reply.timeline}` : message.id;
+      if (item !== undefined) yield item;
     }
   }
 
-  #itemOf({ event, data }: Message, timeline: string): T | undefined {
+  #itemOf(message: Message, timeline: string): T | undefined {
+    const { event, data } = message;
     if (data === undefined || event === "checkpoint") return undefined;
-    let value: unknown;
-    try {
-      value = parse(data);
-    } catch (cause) {
-      throw new PhalanxError("unexpected-response", `a stream's "${event}" message is not JSON`, { cause });
-    }
+    const value = dataOf(message);
     if (event !== "error") return this.#source.read(event, value, timeline);
     throw isProblem(value) ? problemError(value) : new PhalanxError("unexpected-response", `the stream ended with ${data}`);
+  }
+}
+
+/** The messages of one connection, until the signal aborts or the tab wakes. If it ends or falls silent, the client leaves its node. */
+export async function* messagesOf(transport: Transport, reply: Reply, signal: AbortSignal, silenceMs: number): AsyncGenerator<Message, undefined> {
+  const reader = reply.response.body?.getReader();
+  if (!reader) return;
+  const hangUp = (): void => void reader.cancel().catch(() => {});
+  let isWoken = false;
+  const stopListening = onAbort(signal, hangUp);
+  const stopWaking = onWake(() => {
+    isWoken = true;
+    hangUp();
+  });
+  const parser = new SseParser();
+  try {
+    for (;;) {
+      // The timer runs only during a read: a slow consumer is not a silent node.
+      const stopTimer = startTimer(silenceMs, hangUp);
+      const chunk = await reader.read().catch(() => undefined);
+      stopTimer();
+      if (!chunk?.value) break;
+      for (const message of parser.push(chunk.value)) {
+        if (signal.aborted) return;
+        yield message;
+      }
+    }
+    if (!isWoken && !signal.aborted) transport.leave(reply.url);
+  } finally {
+    stopListening();
+    stopWaking();
+    hangUp();
+  }
+}
+
+export function dataOf({ event, data }: Message): unknown {
+  try {
+    return data === undefined ? undefined : parse(data);
+  } catch (cause) {
+    throw new PhalanxError("unexpected-response", `a stream's "${event}" message is not JSON`, { cause });
   }
 }

@@ -1,10 +1,13 @@
 // Requests with retries, failover and token refresh. Every request of the library goes through `Call.send`.
 
+import { Credentials, type Token, subjectOf } from "./credentials.js";
 import { PhalanxError, isProblem, messageOf, notify, problemError } from "./errors.js";
 import { parse, refuseBigInts, trapBigInts } from "./json.js";
 import type { Settings, TokenSource } from "./options.js";
+import { PendingCommands, type Turn } from "./pending.js";
 import type { Session } from "./session.js";
 import { abortable, backoffMs, onAbort, sleep, startTimer } from "./time.js";
+import { isCrossOrigin } from "./url.js";
 
 export interface Request {
   method?: "POST";
@@ -31,6 +34,8 @@ export interface CallSettings {
   retryForMs?: number;
   timeoutMs?: number;
   token?: TokenSource;
+  /** The call stays that of the user who has made it. */
+  isWrite?: boolean;
 }
 
 interface Failure {
@@ -50,6 +55,10 @@ const IS_BROWSER = "document" in globalThis || "WorkerGlobalScope" in globalThis
 export class Transport {
   readonly settings: Settings;
   readonly session: Session;
+  readonly credentials: Credentials;
+  readonly pending: PendingCommands;
+  /** The URLs whose responses this client could read. */
+  readonly reached = new Set<string>();
   /** Called after each accepted write, once the session has its positions. */
   readonly writeListeners = new Set<() => void>();
   #current = 0;
@@ -57,6 +66,8 @@ export class Transport {
   constructor(settings: Settings, session: Session) {
     this.settings = settings;
     this.session = session;
+    this.credentials = new Credentials(settings.token);
+    this.pending = new PendingCommands(this.credentials);
   }
 
   get url(): string {
@@ -94,7 +105,7 @@ export class Transport {
   isTransient(error: unknown): error is PhalanxError {
     if (!(error instanceof PhalanxError)) return false;
     const isOfGateway = error.code === "unexpected-response" && (error.status ?? 0) >= 500;
-    return error.retryable || isOfGateway || (error.status === 401 && typeof this.settings.token === "function");
+    return error.retryable || isOfGateway || (error.status === 401 && typeof this.credentials.source === "function");
   }
 
   announceWrite(): void {
@@ -119,7 +130,10 @@ export class Call {
   onRetry: ((error: PhalanxError) => void) | undefined;
   readonly #transport: Transport;
   readonly #settings: CallSettings;
-  readonly #deadline: number;
+  #source: Token;
+  /** Of a write's first token, if that is a JWT. */
+  #subject: string | undefined;
+  #deadline: number;
   #failures = 0;
   #hasSent = false;
   #token: "cached" | "refresh" | "refreshed" = "cached";
@@ -127,7 +141,18 @@ export class Call {
   constructor(transport: Transport, settings: CallSettings) {
     this.#transport = transport;
     this.#settings = settings;
+    this.#source = transport.credentials.source;
     this.#deadline = performance.now() + (settings.retryForMs ?? transport.settings.retryForMs);
+  }
+
+  /** Waits for the earlier calls, or until this one is cancelled. That time is not taken from the retry budget. */
+  async waitFor({ ready }: Turn): Promise<void> {
+    if (!ready) return;
+    const since = performance.now();
+    // Fixes the subject. A failure comes again in the first attempt.
+    this.#nextToken().catch(() => {});
+    await abortable(ready, this.#settings.signal).catch(() => {});
+    this.#deadline += performance.now() - since;
   }
 
   /** Returns the first success, or throws the last attempt's `PhalanxError`. */
@@ -142,7 +167,7 @@ export class Call {
       const { error } = result;
       this.isUncertain ||= result.isUncertain === true;
       if (result.movesOn) this.#transport.leave(url);
-      if (error.status === 401 && this.#token === "cached" && typeof this.#transport.settings.token === "function") {
+      if (error.status === 401 && this.#token === "cached" && typeof this.#source === "function") {
         this.#token = "refresh";
         continue;
       }
@@ -189,7 +214,7 @@ export class Call {
       const reason = (cause as { cause?: { code?: string } } | undefined)?.cause?.code;
       const error = attempt.signal.aborted
         ? new PhalanxError("timeout", `${url} did not answer in time`, { retryable: true })
-        : new PhalanxError("unreachable", `no answer from ${url}: ${reason ?? messageOf(cause)}`, { retryable: true, cause });
+        : new PhalanxError("unreachable", `no answer from ${url}: ${reason ?? messageOf(cause)}${this.#originHint(url)}`, { retryable: true, cause });
       return { error, isUncertain: !NOT_CONNECTED.has(reason ?? ""), movesOn: true };
     } finally {
       stopTimer();
@@ -197,9 +222,29 @@ export class Call {
     }
   }
 
+  /** A browser reports a refusal by CORS as it does an outage. */
+  #originHint(url: string): string {
+    if (!isCrossOrigin(url) || this.#transport.reached.has(url) || globalThis.navigator?.onLine === false) return "";
+    return `; if the node is running, its http.allowed_origins probably lacks ${location.origin}`;
+  }
+
+  async #nextToken(): Promise<string | undefined> {
+    const { credentials } = this.#transport;
+    const refresh = this.#token === "refresh";
+    if (this.#settings.token) return this.#settings.token({ refresh });
+    const { source } = credentials;
+    const isRenewed = typeof source === "string" && this.#subject !== undefined && subjectOf(source) === this.#subject;
+    if (!this.#settings.isWrite || isRenewed) this.#source = source;
+    const token = await credentials.tokenOf(this.#source, refresh);
+    const subject = this.#settings.isWrite ? subjectOf(token) : undefined;
+    if (subject !== undefined && subject !== (this.#subject ??= subject)) {
+      throw new PhalanxError("wrong-principal", "another user has signed in since this write began");
+    }
+    return token;
+  }
+
   async #headers(request: Request): Promise<Headers> {
-    const source = this.#settings.token ?? this.#transport.settings.token;
-    const token = typeof source === "function" ? await source({ refresh: this.#token === "refresh" }) : source;
+    const token = await this.#nextToken();
     if (this.#token === "refresh") this.#token = "refreshed";
     // The error of `Headers` would quote the token.
     if (token && !/^[ -~]+$/.test(token)) throw new PhalanxError("token-failed", "the token has a line break or is not ASCII");
@@ -214,6 +259,7 @@ export class Call {
 
   async #read(url: string, request: Request, response: Response, before: string | undefined): Promise<Reply | Failure> {
     const { status, ok, headers } = response;
+    this.#transport.reached.add(url);
     const named = headers.get("Phalanx-Timeline");
     const timeline = named ?? "0";
     const isStream = ok && request.streams && headers.get("Content-Type")?.startsWith(request.streams);

@@ -1,6 +1,6 @@
 // Paths and query strings.
 
-import { checkNumber } from "./json.js";
+import { checkDate, checkNumber } from "./json.js";
 
 type Scalar = string | number | bigint | boolean | Date;
 
@@ -34,11 +34,17 @@ export function withQuery(path: string, query: Query): string {
   return text ? `${path}?${text}` : path;
 }
 
+/** Whether this is a page or a worker, and needs CORS for the URL. */
+export function isCrossOrigin(url: string): boolean {
+  return typeof location !== "undefined" && new URL(url).origin !== location.origin;
+}
+
 export function timestamp(time: Date | string | undefined): string | undefined {
   return time instanceof Date ? time.toISOString() : time;
 }
 
 function textOf(name: string, value: Scalar): string {
+  if (value instanceof Date) checkDate(name, value);
   if (value instanceof Date) return value.toISOString();
   if (typeof value === "number") checkNumber(name, value);
   if (["string", "number", "bigint", "boolean"].includes(typeof value)) return String(value);

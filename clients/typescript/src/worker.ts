@@ -4,6 +4,7 @@
 // other aggregates meanwhile. The node then splits the batch, and finally parks the aggregate that fails.
 
 import { PhalanxError, hasCode, messageOf } from "./errors.js";
+import { Handle } from "./handle.js";
 import type { CallOptions } from "./options.js";
 import { backoffMs, checkAtLeast, duration, sleep, startTimer } from "./time.js";
 import type { CallSettings, Transport } from "./transport.js";
@@ -38,12 +39,13 @@ interface Batch {
 
 const PULL_WAIT_MS = 20_000;
 
-export class Subscription {
+export class Subscription extends Handle {
   readonly #transport: Transport;
   readonly #path: string;
 
   /** @internal */
   constructor(transport: Transport, name: string) {
+    super();
     this.#transport = transport;
     this.#path = `/v1/subscriptions/${segment(name)}`;
   }

@@ -3,6 +3,7 @@
 import { NotAppliedError, PhalanxError, type Problem, UnknownOutcomeError } from "./errors.js";
 import { randomId, stringify } from "./json.js";
 import type { CallOptions } from "./options.js";
+import type { Outgoing } from "./pending.js";
 import type { Session, Version } from "./session.js";
 import { checkAtLeast, duration } from "./time.js";
 import { Call, type Reply, type Transport } from "./transport.js";
@@ -14,6 +15,8 @@ export interface WriteOptions extends CallOptions {
   key?: string | undefined;
   /** Another client or process may have sent this `key`, so only an acceptance is certain. */
   resend?: boolean | undefined;
+  /** Waits for the outcomes of this client's earlier ordered writes to the same aggregates. Default: the client's option. */
+  ordered?: boolean | undefined;
   /** When it happened in the world. */
   occurredAt?: Date | string | undefined;
   /** Waits up to this long for the effects. Once they are `settled`, views reflect every step. */
@@ -62,6 +65,10 @@ export interface Write {
   headers?: Record<string, string | undefined>;
   /** A member of the reply. */
   expects: string;
+  /** Those that the client knows it to touch. */
+  aggregates: readonly { type: string; id: string }[];
+  /** What it stores at once, for optimistic rows. */
+  commands?: Omit<Outgoing, "key">[];
 }
 
 export function keyOf(key: string | undefined, isResend = false): string {
@@ -92,21 +99,28 @@ export async function write<T extends object, R>(
   const path = withQuery(request.path, { ...request.query, wait: duration(waitMs), dry_run: dryRun || undefined });
   const headers = { ...request.headers, "Idempotency-Key": key, "Phalanx-Occurred-At": occurredAt };
 
-  const call = new Call(transport, { signal });
-  call.isUncertain = options.resend === true || transport.session.isInDoubt(key);
-  let reply: Reply;
+  const call = new Call(transport, { signal, isWrite: true });
+  const turn = transport.pending.turn((options.ordered ?? transport.settings.ordered) ? request.aggregates : []);
+  const commands = dryRun ? [] : (request.commands ?? []);
+  const pending = commands.map((command, index) => transport.pending.add({ ...command, key: `${key} ${index}` }));
   try {
-    reply = await call.send({ method: "POST", path, headers, body: request.body, waitMs, expects: request.expects });
+    await call.waitFor(turn);
+    call.isUncertain = options.resend === true || transport.session.isInDoubt(key);
+    const reply = await call.send({ method: "POST", path, headers, body: request.body, waitMs, expects: request.expects });
+    const replayed = reply.response.headers.get("Idempotent-Replay") === "true";
+    const accepted = read(reply);
+    for (const each of pending) transport.pending.settle(each, (reply.body as { position: string }).position);
+    if (!dryRun) transport.announceWrite();
+    return transport.trapped({ ...accepted, ok: true, status: "accepted", key, replayed });
   } catch (error) {
     if (!(error instanceof PhalanxError)) throw error;
     const result = unaccepted<R>(transport, key, error, call.isUncertain && !dryRun);
     if (result instanceof Error) throw result;
     return transport.trapped(result);
+  } finally {
+    for (const each of pending) transport.pending.settle(each);
+    turn.end();
   }
-  const replayed = reply.response.headers.get("Idempotent-Replay") === "true";
-  const accepted = read(reply);
-  if (!dryRun) transport.announceWrite();
-  return transport.trapped({ ...accepted, ok: true, status: "accepted", key, replayed });
 }
 
 /** The outcome of a write whose last attempt ended with `error`. */

@@ -7,7 +7,7 @@ import { type BatchResult, itemText, sendBatch } from "../batch.js";
 import { PhalanxError } from "../errors.js";
 import { stringify } from "../json.js";
 import type { TokenSource } from "../options.js";
-import type { QueueStore, StoredCommand } from "./store.js";
+import type { QueueStore, Receipt, StoredCommand } from "./store.js";
 import type { Transport } from "../transport.js";
 
 const MAX_COMMANDS = 1000;
@@ -17,6 +17,8 @@ export const MAX_BYTES = (1 << 20) - 64;
 export interface Flush {
   transport: Transport;
   store: QueueStore;
+  /** The queue's own part of the store. */
+  ledger: { cluster: string[]; load(): Promise<StoredCommand[]>; accept(receipts: Receipt[]): Promise<void> };
   principal: string;
   signal: AbortSignal;
   /** Called once the store shows these outcomes. */
@@ -58,22 +60,23 @@ export function nextBatch(commands: StoredCommand[], limit: number): StoredComma
 }
 
 /** Resolves when nothing is left to send. Throws if a command has no outcome yet, which stops all later ones. */
-export async function flush({ transport, store, principal, signal, onOutcomes }: Flush): Promise<void> {
+export async function flush({ transport, store, ledger, principal, signal, onOutcomes }: Flush): Promise<void> {
   const token = tokenOf(transport, principal, signal);
-  const load = async (): Promise<StoredCommand[]> => sendable((await store.load()).filter((it) => it.principal === principal));
+  const load = async (): Promise<StoredCommand[]> => sendable(await ledger.load());
+  const asSent = (command: StoredCommand): StoredCommand => ({ ...command, isSent: true, cluster: command.cluster ?? ledger.cluster });
   let limit = MAX_COMMANDS;
   let waiting = await load();
   while (waiting.length > 0) {
     signal.throwIfAborted();
     const batch = nextBatch(waiting, limit);
-    const unsent = batch.filter((command) => !command.isSent);
-    if (unsent.length > 0) await store.update(unsent.map((command) => ({ ...command, isSent: true })));
+    const unsent = batch.filter((command) => !command.isSent || !command.cluster);
+    if (unsent.length > 0) await store.update(unsent.map(asSent));
     const results = await sendBatch<never>(transport, batch, { lasting: true, isQueued: true, signal, token });
 
     const outcomes = results.map((result, index) => [batch[index], result] as [StoredCommand, BatchResult]);
     const accepted = outcomes.filter(([, result]) => result.status === "accepted");
     if (accepted.length > 0) {
-      await store.remove(accepted.map(([command]) => command.entryId));
+      await ledger.accept(outcomes.flatMap(receiptsOf));
       onOutcomes(accepted);
     }
     const [command, result] = outcomes[accepted.length] ?? [];
@@ -89,11 +92,15 @@ export async function flush({ transport, store, principal, signal, onOutcomes }:
       waiting = waiting.slice(accepted.length);
       continue;
     }
-    await store.update([{ ...command, isSent: true, failure: failureOf(command, result) }]);
+    await store.update([{ ...asSent(command), failure: failureOf(command, result) }]);
     onOutcomes([[command, result]]);
     limit = MAX_COMMANDS;
     waiting = await load();
   }
+}
+
+function receiptsOf([{ entryId }, result]: [StoredCommand, BatchResult]): Receipt[] {
+  return result.status === "accepted" ? [{ entryId, position: result.position, timeline: result.version.split("@")[1] ?? "0" }] : [];
 }
 
 /** Whether the command itself is refused, and not the caller or the moment. */
@@ -117,10 +124,10 @@ function failureOf(command: StoredCommand, result: Exclude<BatchResult, { status
 
 /** The client's tokens, each checked with the node, so that no command is sent in another user's name. */
 function tokenOf(transport: Transport, principal: string, signal: AbortSignal): TokenSource {
-  const source = transport.settings.token;
+  const { credentials } = transport;
   let checked: { token: string | undefined } | undefined;
   return async (request) => {
-    const token = typeof source === "function" ? await source(request) : source;
+    const token = await credentials.tokenOf(credentials.source, request.refresh);
     if (checked && checked.token === token) return token;
     // Its failure counts as that of the batch's attempt, and is retried as such.
     const reply = await transport.request({ path: "/v1/whoami", expects: "principal" }, { signal, retryForMs: 0, token: () => token });

@@ -3,7 +3,9 @@
 import { type BatchResult, type ItemOptions, itemOf } from "../batch.js";
 import { PhalanxError, type Problem, messageOf, notify } from "../errors.js";
 import { MAX_BYTES, aggregateOf, flush, sendable, sizeOf } from "./flush.js";
+import { Handle } from "../handle.js";
 import { parse, randomId } from "../json.js";
+import { Ledger } from "./ledger.js";
 import { type QueueStore, type StoredCommand, indexedDbStore } from "./store.js";
 import type { Transport } from "../transport.js";
 import type { AggregateType, Command, RejectionOf } from "../types.js";
@@ -17,6 +19,11 @@ export interface QueueOptions<Api = unknown> {
    * sends only this principal's commands, and only with this principal's token.
    */
   principal: string;
+  /**
+   * Your name for the cluster. Without it, a command is sent only by a client that shares a URL with the one that has
+   * added it. Set it if all URLs may change, or if one URL leads to different clusters.
+   */
+  cluster?: string | undefined;
   /** Default `indexedDbStore()`. */
   store?: QueueStore | undefined;
   /** If false, commands are sent only by `flush()`. */
@@ -38,10 +45,11 @@ export type QueueEntry<Api = unknown> = Command<Api> & {
   uncertain?: boolean;
 };
 
-export class Queue<Api = unknown> {
+export class Queue<Api = unknown> extends Handle {
   readonly #transport: Transport;
   readonly #options: QueueOptions<Api>;
   readonly #store: QueueStore;
+  readonly #ledger: Ledger;
   readonly #closing = new AbortController();
   readonly #listeners = new Set<() => void>();
   readonly #stopWatching: (() => void) | undefined;
@@ -54,10 +62,12 @@ export class Queue<Api = unknown> {
 
   /** @internal */
   constructor(transport: Transport, options: QueueOptions<Api>) {
+    super();
     if (typeof options?.principal !== "string") throw new TypeError("a queue needs the principal whose commands it holds");
     this.#transport = transport;
     this.#options = options;
     this.#store = options.store ?? indexedDbStore();
+    this.#ledger = new Ledger(transport, this.#store, options.principal, options.cluster);
     this.#stopWatching = this.#store.watch?.(() => this.#onChange());
     this.#onChange();
   }
@@ -76,16 +86,19 @@ export class Queue<Api = unknown> {
   /** Resolves once the command is in the store. `occurredAt` is now by default. */
   async add(item: Command<Api> & ItemOptions): Promise<QueueEntry<Api>> {
     const { occurredAt = new Date().toISOString(), ...rest } = itemOf(this.#transport.session, item as Command & ItemOptions);
-    const stored: StoredCommand = { ...rest, occurredAt, entryId: randomId(), principal: this.#options.principal };
+    const stored: StoredCommand = { ...rest, occurredAt, entryId: randomId(), principal: this.#options.principal, cluster: this.#ledger.cluster };
     if (sizeOf(stored) > MAX_BYTES) throw new RangeError("the command does not fit a request of 1 MiB");
-    await this.#change(() => this.#store.append(stored));
+    await this.#change(async () => {
+      await this.#store.append(stored);
+      this.#ledger.note(stored, true);
+    });
     return this.#entryOf(stored, false);
   }
 
   /** The commands that are not accepted yet, in order. */
   async entries(): Promise<QueueEntry<Api>[]> {
     await this.#changed;
-    const commands = await this.#load();
+    const commands = await this.#ledger.load();
     const free = new Set(sendable(commands));
     return commands.map((command) => this.#entryOf(command, !free.has(command)));
   }
@@ -99,7 +112,7 @@ export class Queue<Api = unknown> {
     if (!["continue", "drop", "retry"].includes(action)) throw new TypeError("the action is continue, drop or retry");
     if (typeof entry?.entryId !== "string") throw new TypeError("resolve takes an entry of the queue");
     await this.#change(async () => {
-      const commands = await this.#load();
+      const commands = await this.#ledger.load();
       const index = commands.findIndex((command) => command.entryId === entry.entryId);
       const failed = commands[index];
       if (!failed) return;
@@ -123,10 +136,15 @@ export class Queue<Api = unknown> {
         notify(this.#options.onResult, this.#entryOf(command, false), this.#transport.trapped(result as BatchResult<never>));
       }
     };
-    const task = () => flush({ transport: this.#transport, store: this.#store, principal: this.#options.principal, signal, onOutcomes });
+    const { principal } = this.#options;
+    const parts = { transport: this.#transport, store: this.#store, ledger: this.#ledger, principal, onOutcomes };
+    // A store may hand the task to a lock library, which passes an argument of its own.
+    const task = (held?: unknown) => flush({ ...parts, signal: held instanceof AbortSignal ? held : signal });
+    // A queue whose cluster is down must not hold up the others.
+    const scope = JSON.stringify([principal, this.#ledger.cluster.reduce((a, b) => (a < b ? a : b))]);
     const flushed = Promise.all([this.#flushed, this.#changed]).then(() => {
       signal.throwIfAborted();
-      return this.#store.exclusive ? this.#store.exclusive(task, signal) : task();
+      return this.#store.exclusive ? this.#store.exclusive(task, signal, scope) : task();
     });
     this.#flushed = flushed.catch(() => {});
     return flushed;
@@ -136,11 +154,8 @@ export class Queue<Api = unknown> {
   async close(): Promise<void> {
     this.#closing.abort(new PhalanxError("cancelled", "the queue is closed"));
     this.#stopWatching?.();
+    this.#ledger.close();
     await Promise.all([this.#flushed, this.#changed]);
-  }
-
-  async #load(): Promise<StoredCommand[]> {
-    return (await this.#store.load()).filter((command) => command.principal === this.#options.principal);
   }
 
   async #change(change: () => Promise<void>): Promise<void> {
@@ -157,7 +172,7 @@ export class Queue<Api = unknown> {
   }
 
   async #publish(): Promise<void> {
-    if (this.#listeners.size === 0 || this.#closing.signal.aborted) return;
+    if ((this.#listeners.size === 0 && !this.#store.receipts) || this.#closing.signal.aborted) return;
     try {
       this.#snapshot = await this.entries();
       for (const listener of this.#listeners) listener();

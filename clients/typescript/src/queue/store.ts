@@ -1,12 +1,15 @@
 // Where the offline queue keeps its commands, and the store for browsers.
 
 import type { Expected } from "../session.js";
+import { withLock } from "./lock.js";
 
 /** A command in a store. It is plain JSON. */
 export interface StoredCommand {
   /** Unique in the store. */
   entryId: string;
   principal: string;
+  /** The name or the URLs of its cluster. Release 0.3.0 stored none; the first queue that sends such a command adds its own. */
+  cluster?: string[] | undefined;
   type: string;
   id: string;
   command: string;
@@ -21,6 +24,13 @@ export interface StoredCommand {
   failure?: { problem: string; uncertain: boolean } | undefined;
 }
 
+/** Where the cluster has stored a command. */
+export interface Receipt {
+  entryId: string;
+  position: string;
+  timeline: string;
+}
+
 /** Each change must be atomic, and durable when its promise resolves. */
 export interface QueueStore {
   /** All commands, in the order of `append`. */
@@ -28,14 +38,23 @@ export interface QueueStore {
   append(command: StoredCommand): Promise<void>;
   /** Replaces the commands with these `entryId`s in their places, and ignores those that are gone. */
   update(commands: StoredCommand[]): Promise<void>;
-  remove(entryIds: string[]): Promise<void>;
-  /** For a store that tabs or processes share: runs `task` while no other does. */
-  exclusive?(task: () => Promise<void>, signal: AbortSignal): Promise<void>;
+  /** Accepted commands come with receipts, which only a shared store needs to keep. */
+  remove(entryIds: string[], receipts?: Receipt[]): Promise<void>;
+  /**
+   * For a store that tabs or processes share: runs `task` while no other of this `scope` does. If the lock can be lost,
+   * pass the task a signal that aborts then, and with `signal`.
+   */
+  exclusive?(task: (held?: AbortSignal) => Promise<void>, signal: AbortSignal, scope?: string): Promise<void>;
+  /** For such a store: the latest receipts, through which a client's reads include the commands that another has sent. */
+  receipts?(): Promise<Receipt[]>;
   /** For such a store: calls `listener` after a change by another, until the returned function is called. */
   watch?(listener: () => void): () => void;
 }
 
 const TABLE = "commands";
+/** The key of one record beside the numbered commands. It has no principal, so a tab of 0.3.0 passes over it. */
+const RECEIPTS = "receipts";
+const MAX_RECEIPTS = 1000;
 
 /** Keeps the queue in the IndexedDB database `name`, which all tabs of an origin share. */
 export function indexedDbStore(name = "phalanx-queue"): QueueStore {
@@ -83,18 +102,21 @@ export function indexedDbStore(name = "phalanx-queue"): QueueStore {
   };
 
   return {
-    load: async () => (await transact("readonly", (table) => table.getAll())).result as StoredCommand[],
+    load: async () => (await transact("readonly", (table) => table.getAll(IDBKeyRange.upperBound(Infinity)))).result as StoredCommand[],
+    receipts: async () => ((await transact("readonly", (table) => table.get(RECEIPTS))).result ?? []) as Receipt[],
     append: (command) => transact("readwrite", (table) => void table.add(command)),
     update: (commands) =>
       transact("readwrite", (table) => {
         for (const command of commands) withPlace(table, command.entryId, (place) => table.put(command, place));
       }),
-    remove: (entryIds) =>
+    remove: (entryIds, receipts = []) =>
       transact("readwrite", (table) => {
         for (const entryId of entryIds) withPlace(table, entryId, (place) => table.delete(place));
+        const earlier = table.get(RECEIPTS);
+        earlier.addEventListener("success", () => table.put([...(earlier.result ?? []), ...receipts].slice(-MAX_RECEIPTS), RECEIPTS));
       }),
     // Pages over plain HTTP have no locks. Two tabs may then send the same commands, which their keys make harmless.
-    exclusive: async (task, signal) => await (navigator.locks ? navigator.locks.request(name, { signal }, task) : task()),
+    exclusive: (task, signal, scope = "") => (navigator.locks ? withLock(`${name} ${scope}`, task, signal) : task()),
     watch(listener) {
       const listening = (channel ??= new BroadcastChannel(name));
       listening.addEventListener("message", listener);

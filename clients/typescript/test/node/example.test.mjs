@@ -1,22 +1,16 @@
 // The example page in Chromium. With EXAMPLE_SCREENSHOTS, it saves pictures into that folder.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { test } from "node:test";
-import { chromium } from "playwright-core";
 import { connect } from "../../dist/index.js";
-import { TIMEOUT_MS, servePackage, startNode, until } from "./harness.mjs";
+import { TIMEOUT_MS, openBrowser, servePackage, startNode, until } from "./harness.mjs";
 
 const OWNER = "<b>Ada</b>";
 
 test("the example goes offline, queues, reloads and comes back", { timeout: TIMEOUT_MS }, async (t) => {
   const site = await servePackage(t);
   const node = await startNode(t, { HTTP__ALLOWED_ORIGINS: site.url });
-  const browser = await chromium.launch({
-    executablePath: execFileSync("sh", ["-c", "command -v chromium"]).toString().trim(),
-    args: ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
-  });
-  t.after(() => browser.close());
+  const browser = await openBrowser(t);
   const context = await browser.newContext({ viewport: { width: 760, height: 560 } });
   const errors = [];
   context.on("weberror", (error) => errors.push(error.error()));

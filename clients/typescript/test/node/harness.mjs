@@ -1,7 +1,7 @@
-// Starts the stock node that PHALANX_NODE names, and a server for the package's files. Both end with the test.
+// Starts the stock node that PHALANX_NODE names, Chromium, and a server for the package's files. All end with the test.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readFile, rmSync } from "node:fs";
 import { createServer } from "node:http";
@@ -9,6 +9,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { chromium } from "playwright-core";
 
 export const PACKAGE = fileURLToPath(new URL("../..", import.meta.url));
 export const TIMEOUT_MS = 120_000;
@@ -49,16 +50,25 @@ export async function startNode(t, settings = {}) {
 }
 
 /** While `isDown` is set, it breaks every connection. */
-export async function servePackage(t) {
+export async function servePackage(t, root = PACKAGE) {
   const site = { isDown: false };
   const server = createServer((request, response) => {
     if (site.isDown) return response.destroy();
     const path = new URL(request.url, site.url).pathname.replace(/\/$/, "/index.html");
     const headers = { "Content-Type": path.endsWith(".js") ? "text/javascript" : "text/html", "Cache-Control": "no-store" };
-    readFile(join(PACKAGE, path), (error, body) => response.writeHead(error ? 404 : 200, headers).end(body));
+    readFile(join(root, path), (error, body) => response.writeHead(error ? 404 : 200, headers).end(body));
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => server.close().closeAllConnections());
   site.url = `http://127.0.0.1:${server.address().port}`;
   return site;
+}
+
+export async function openBrowser(t) {
+  const browser = await chromium.launch({
+    executablePath: execFileSync("sh", ["-c", "command -v chromium"]).toString().trim(),
+    args: ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
+  });
+  t.after(() => browser.close());
+  return browser;
 }

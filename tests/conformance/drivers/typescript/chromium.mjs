@@ -4,13 +4,13 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { copyFileSync, cpSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
-import { dirname, join, resolve } from "node:path";
+import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 
 const require = createRequire(`${resolve(process.env.CONFORMANCE_NPM)}/`);
 const [www, profile] = ["www", "profile"].map((name) => join(process.env.CONFORMANCE_DIR, name));
 
-cpSync(dirname(require.resolve("phalanx-client")), join(www, "phalanx-client"), { recursive: true });
+cpSync(join(process.env.CONFORMANCE_NPM, "node_modules/phalanx-client/dist"), join(www, "phalanx-client"), { recursive: true });
 copyFileSync(new URL("driver.mjs", import.meta.url), join(www, "driver.js"));
 writeFileSync(join(www, "index.html"), '<!doctype html><title>Conformance</title><link rel="icon" href="data:,">');
 // A killed browser leaves its lock behind.

@@ -1,7 +1,8 @@
 // Turns the calls of the conformance suite into calls of the library. It runs in Node and in a page.
 
-const CAPABILITIES = ["cancel", "watch", "live", "queue", "worker", "bigint_option"];
+const CAPABILITIES = ["cancel", "watch", "live", "live_push", "live_refetch", "ordered", "pages", "queue", "worker", "bigint_option"];
 const OWN_CODES = new Set(["unsafe-integer", "cancelled"]);
+const UNFIT = { collection: new Map([["a", 1]]), object: new FormData(), time: new Date(NaN), nan: NaN };
 
 const decode = (line) => JSON.parse(line, (_, value) => (typeof value?.$int === "string" ? BigInt(value.$int) : value));
 const encode = (answer) => JSON.stringify(answer, (_, value) => (typeof value === "bigint" ? { $int: String(value) } : value));
@@ -49,7 +50,7 @@ export function createDriver(library, platform) {
       const { done, value } = await iterator.next();
       return done ? { done } : show(value);
     };
-    handles.set(call.handle, { client: call.client, next, close: () => iterator.return() });
+    handles.set(call.handle, { client: call.client, iterable, next, close: () => iterator.return() });
   }
 
   async function close(name) {
@@ -96,6 +97,7 @@ export function createDriver(library, platform) {
         silenceMs: call.silence_ms,
         viewWaitMs: call.view_wait_ms,
         bigint: call.bigint,
+        ordered: call.ordered,
       });
       clients.set(call.client, client);
     },
@@ -110,7 +112,10 @@ export function createDriver(library, platform) {
       }
       clients.delete(call.client);
     },
-    set_token: (call) => void (clients.get(call.client).token = call.token),
+    set_token(call) {
+      clients.get(call.client).token = call.token;
+      if (call.announce) db(call).setToken(call.token);
+    },
     export: (call) => ({ positions: db(call).exportPositions() }),
     cancel: (call) => cancellable.get(call.target)?.abort(),
     wake: () => platform.wake(),
@@ -119,7 +124,8 @@ export function createDriver(library, platform) {
       const cancelling = new AbortController();
       cancellable.set(call.call, cancelling);
       const options = { key: call.key, resend: call.resend, ifMatch: call.if_match, waitMs: call.wait_ms, signal: cancelling.signal };
-      return written(db(call).aggregate(call.type, call.id).send(call.command, call.body, options)).finally(() => cancellable.delete(call.call));
+      const body = call.unfit ? { ...call.body, reference: UNFIT[call.unfit] } : call.body;
+      return written(db(call).aggregate(call.type, call.id).send(call.command, body, options)).finally(() => cancellable.delete(call.call));
     },
     batch: async (call) => ({ results: (await db(call).batch(call.items.map(itemOf))).map(resultOf) }),
     transaction(call) {
@@ -133,6 +139,11 @@ export function createDriver(library, platform) {
     },
     row: async (call) => ({ row: (await db(call).view(call.view).get(call.key, lagOf(call))) ?? null }),
     list: (call) => db(call).view(call.view).list(call.where, lagOf(call)),
+    async all(call) {
+      const rows = [];
+      for await (const row of db(call).view(call.view).rows([call.where, { limit: call.page_size }].flat())) rows.push(row);
+      return { rows };
+    },
     group: (call) => db(call).view(call.view).group(pick(call, "where", "by", "select", "zone", "sort", "limit"), lagOf(call)),
     walk: (call) => db(call).view(call.view).walk(pick(call, "where", "edge", "from", "depth", "limit"), lagOf(call)),
     async csv(call) {
@@ -145,7 +156,12 @@ export function createDriver(library, platform) {
       open(call, stream, (event) => ({ event, cursor: stream.cursor }));
     },
     watch: (call) => open(call, db(call).aggregate(call.type, call.id).watch(), ({ state }) => ({ state })),
-    live: (call) => open(call, db(call).view(call.view).live(call.where), (rows) => ({ rows })),
+    live(call) {
+      const view = db(call).view(call.view);
+      if (call.by || call.select) open(call, view.liveGroups(pick(call, "where", "by", "select")), (groups) => ({ groups }));
+      else open(call, view.live(call.where), (rows) => ({ rows }));
+    },
+    snapshot: (call) => pick(handles.get(call.handle).iterable.getSnapshot(), "status", "lag", "rows"),
     next: (call) => handles.get(call.handle).next(),
     close: (call) => close(call.handle),
 
@@ -160,7 +176,7 @@ export function createDriver(library, platform) {
     },
 
     queue_open(call) {
-      const opened = db(call).queue({ principal: call.principal, store: platform.storeOf(call.name) });
+      const opened = db(call).queue({ principal: call.principal, cluster: call.cluster, store: platform.storeOf(call.name) });
       handles.set(call.handle, { client: call.client, queue: opened, close: () => opened.close() });
     },
     queue_add: async (call) => ({ key: (await queue(call).add(itemOf(call))).key }),

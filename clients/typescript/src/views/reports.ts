@@ -1,9 +1,9 @@
 // Groupings, walks and CSV: what they take, and what they return for a view's generated types.
 
 import { filtersOf } from "./filters.js";
-import type { Page } from "./live.js";
-import type { Choice, Fields, Numbers, Row, Typed, ViewQuery } from "./types.js";
-import type { Query } from "./url.js";
+import type { Page } from "../live/query.js";
+import type { Choice, Fields, Numbers, Row, Typed, ViewQuery } from "../types.js";
+import type { Query } from "../url.js";
 
 /** A row must match all filters, also those of an array that name the same column. */
 export type Where<Api, V extends string> = Filters<Api, V> | readonly Filters<Api, V>[];

@@ -1,19 +1,21 @@
 // A read model. Its reads include the client's own writes, or fail.
 
-import { type Feed, type ViewChange, changesOf } from "./changes.js";
 import { download } from "./download.js";
-import { hasCode } from "./errors.js";
+import { hasCode } from "../errors.js";
 import { filtersOf } from "./filters.js";
-import { type FetchPage, LiveQuery, type Page } from "./live.js";
-import type { CallOptions } from "./options.js";
+import { Handle } from "../handle.js";
+import { type ViewChange, changesOf } from "../live/changes.js";
+import type { Hub } from "../live/hub.js";
+import { type LiveGroups, LiveQuery, type Page } from "../live/query.js";
+import type { CallOptions } from "../options.js";
 import type { CsvQuery, Group, GroupKey, GroupQuery, Groups, Measure, Walk, WalkQuery } from "./reports.js";
 import { csvParameters, groupParameters, walkParameters } from "./reports.js";
-import { Positions } from "./session.js";
-import { ResumingStream, type Stream, type StreamOptions } from "./stream.js";
-import { checkAtLeast, duration } from "./time.js";
-import { Call, type Reply, type Request, type Transport } from "./transport.js";
-import type { Row, ViewName, ViewQuery } from "./types.js";
-import { type Query, segment, withQuery } from "./url.js";
+import { Positions } from "../session.js";
+import { ResumingStream, type Stream, type StreamOptions } from "../stream.js";
+import { checkAtLeast, duration } from "../time.js";
+import type { Reply, Request, Transport } from "../transport.js";
+import type { Row, ViewName, ViewQuery } from "../types.js";
+import { type Query, segment, withQuery } from "../url.js";
 
 export interface ViewOptions extends CallOptions {
   /** Further positions that the answer must include, such as those of an event or a change. */
@@ -29,7 +31,7 @@ type Queries<Api, V extends string> = ViewQuery<Api, V> | readonly ViewQuery<Api
 type Expected = Pick<Request, "expects" | "streams">;
 
 export interface LiveOptions<Api> extends CallOptions {
-  /** The views that `"page[with]"` leads to. Their changes repeat the query too. */
+  /** The views that `"page[with]"` leads to. On a node before 0.4, their changes repeat the query too. */
   linked?: readonly ViewName<Api>[] | undefined;
 }
 
@@ -38,18 +40,19 @@ export interface ChangesOptions extends StreamOptions {
   where?: Query | undefined;
 }
 
-export class View<Api, V extends string> {
+export class View<Api, V extends string> extends Handle {
   readonly #transport: Transport;
   readonly #name: string;
   readonly #path: string;
-  readonly #feedOf: (view: string) => Feed;
+  readonly #hub: Hub;
 
   /** @internal */
-  constructor(transport: Transport, name: V, feedOf: (view: string) => Feed) {
+  constructor(transport: Transport, name: V, hub: Hub) {
+    super();
     this.#transport = transport;
     this.#name = name;
     this.#path = `/v1/views/${segment(name)}`;
-    this.#feedOf = feedOf;
+    this.#hub = hub;
   }
 
   /** One row, or `undefined` if there is none. */
@@ -69,6 +72,22 @@ export class View<Api, V extends string> {
   /** One page of rows. Pass its `next_cursor` as `cursor` for the next, until that is `null`. */
   async list(query?: Queries<Api, V>, options: ViewOptions = {}): Promise<Page<Row<Api, V>>> {
     return this.#pageOf<Page<Row<Api, V>>>(await this.#read(this.#path, filtersOf(query), { expects: "rows" }, options));
+  }
+
+  /** All pages, each fetched when the loop asks for it. `limit` is the size of a page. */
+  async *pages(query?: Queries<Api, V>, options: ViewOptions = {}): AsyncGenerator<Page<Row<Api, V>>, void> {
+    for (let filters = filtersOf(query); ; ) {
+      const page = this.#pageOf<Page<Row<Api, V>>>(await this.#read(this.#path, filters, { expects: "rows" }, options));
+      const cursor = page.next_cursor;
+      yield page;
+      if (!cursor) return;
+      filters = { ...filters, cursor, "page[offset]": undefined };
+    }
+  }
+
+  /** The rows of all pages. `limit` is the size of a page. */
+  async *rows(query?: Queries<Api, V>, options: ViewOptions = {}): AsyncGenerator<Row<Api, V>, void> {
+    for await (const page of this.pages(query, options)) yield* page.rows;
   }
 
   /** Counts, sums and the like of the matching rows, for each combination of the values in `by`. */
@@ -94,19 +113,23 @@ export class View<Api, V extends string> {
     return download(reply, this.#transport.settings.timeoutMs, options.signal);
   }
 
-  /** One page of rows, again after each change of the view. */
+  /** One page of rows, again whenever it changes. */
   live(query?: Queries<Api, V>, options: LiveOptions<Api> = {}): LiveQuery<Row<Api, V>> {
     const filters = filtersOf(query);
     if (filters["page[with]"] !== undefined && !options.linked) {
       throw new TypeError('a live query with "page[with]" needs the option linked, or it would miss the changes of those views');
     }
-    const fetchPage: FetchPage<Row<Api, V>> = async (after, signal, onRetry) => {
-      const call = new Call(this.#transport, { signal });
-      call.onRetry = onRetry;
-      return this.#pageOf<Page<Row<Api, V>>>(await call.send(this.#request(this.#path, filters, { expects: "rows" }, after)));
-    };
-    const feeds = Array.from(new Set([this.#name, ...(options.linked ?? [])]), (view) => this.#feedOf(view));
-    return new LiveQuery(this.#transport, feeds, fetchPage, options.signal);
+    const spec = { view: this.#name, linked: options.linked ?? [], path: this.#path, query: filters, items: "rows" } as const;
+    return new LiveQuery(this.#hub, spec, options.signal);
+  }
+
+  /** The result of `group`, again whenever it changes. */
+  liveGroups<K extends GroupKey<Api, V> = never, M extends Measure<Api, V> = "count">(
+    query: GroupQuery<Api, V, K, M> = {},
+    options: CallOptions = {},
+  ): LiveGroups<Group<Api, V, K, M>> {
+    const spec = { view: this.#name, linked: [], path: this.#path, query: groupParameters(query), items: "groups" } as const;
+    return new LiveQuery(this.#hub, spec, options.signal);
   }
 
   /** The keys of changed rows, over a connection of its own. */

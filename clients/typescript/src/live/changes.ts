@@ -1,11 +1,10 @@
-// The change streams of views. Live queries of one view share one, because a browser allows six HTTP/1.1
-// connections to a host.
+// The change streams of views. On a node without `/v1/live`, the live queries of one view share one.
 
-import type { PhalanxError } from "./errors.js";
-import { Positions } from "./session.js";
-import { ResumingStream, type Source, type Stream } from "./stream.js";
-import type { Transport } from "./transport.js";
-import { segment } from "./url.js";
+import type { PhalanxError } from "../errors.js";
+import { Positions } from "../session.js";
+import { ResumingStream, type Source, type Stream } from "../stream.js";
+import type { Transport } from "../transport.js";
+import { segment } from "../url.js";
 
 /** After a `reset`, read all rows again with `positions` as `after`; after a `change`, those rows with `position`. */
 export type ViewChange =
@@ -15,6 +14,7 @@ export type ViewChange =
 export function changesOf(view: string): Source<ViewChange> {
   return {
     path: `/v1/views/${segment(view)}/changes`,
+    isOfOneToken: true,
     read: (kind, data) => (kind === "reset" || kind === "change" ? ({ ...(data as object), kind } as ViewChange) : undefined),
   };
 }

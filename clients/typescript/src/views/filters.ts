@@ -1,7 +1,8 @@
 // Merges the parts of a view's query so that every filter holds. A node reads a repeated `[in]` as a union, and a
 // name with the prefix `andN.` as a filter of its own.
 
-import type { Query } from "./url.js";
+import { hidesContent, kindOf } from "../json.js";
+import type { Query } from "../url.js";
 
 const PAGING = /^(sort|limit|cursor|page\[(offset|count|fields|with)\])$/;
 const OF_REPORTS = /^(group\[(by|select|zone)\]|walk\[(edge|from|depth)\])$/;
@@ -22,9 +23,11 @@ export function filtersOf(...queries: unknown[]): Query {
   return merged;
 }
 
-/** `Object.entries` would find no filter in these two. */
+/** `Object.entries` would find no filter in a collection, and the answer would cover all rows. */
 function entriesOf(query: unknown): [string, Query[string]][] {
-  return query instanceof URLSearchParams || query instanceof Map ? [...query] : Object.entries(query ?? {});
+  if (query instanceof URLSearchParams || query instanceof Map) return [...query];
+  if (hidesContent(query)) throw new TypeError(`a query is a plain object, not of the type ${kindOf(query)}`);
+  return Object.entries(query ?? {});
 }
 
 function addFilter(query: Query, name: string, value: Query[string]): void {

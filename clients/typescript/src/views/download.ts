@@ -1,8 +1,8 @@
 // A long response as a stream that ends only if the response is whole.
 
-import { PhalanxError, messageOf } from "./errors.js";
-import { onAbort, startTimer } from "./time.js";
-import type { Reply } from "./transport.js";
+import { PhalanxError, messageOf } from "../errors.js";
+import { onAbort, startTimer } from "../time.js";
+import type { Reply } from "../transport.js";
 
 /** `timeoutMs` limits the wait for each chunk, so a slow consumer never times out. */
 export function download({ response, url }: Reply, timeoutMs: number, signal: AbortSignal | undefined): ReadableStream<Uint8Array> {

@@ -1,0 +1,87 @@
+// The client's token, and the moments at which it begins to stand for other permissions or another user.
+
+import type { TokenSource } from "./options.js";
+
+export type Token = string | TokenSource | undefined;
+
+export class Credentials {
+  /** Counts the changes of the token. A JWT that differs only in its times and id is no change. */
+  version = 0;
+  /** Counts the changes after which the earlier answers may be another user's. */
+  user = 0;
+  readonly #listeners = new Set<() => void>();
+  #source: Token;
+  /** Absent until a function has answered. */
+  #seen: { token: string | undefined } | undefined;
+
+  constructor(source: Token) {
+    this.#source = source;
+    if (typeof source !== "function") this.#seen = { token: source };
+  }
+
+  get source(): Token {
+    return this.#source;
+  }
+
+  /** Calls `listener` after each new `version`. Returns the function that unsubscribes. */
+  readonly subscribe = (listener: () => void): (() => void) => {
+    this.#listeners.add(listener);
+    return () => void this.#listeners.delete(listener);
+  };
+
+  set(source: Token): void {
+    if (source && typeof source !== "string" && typeof source !== "function") throw new TypeError("a token is a string or a function");
+    if (source === this.#source && typeof source !== "function") return;
+    this.#source = source;
+    this.#change(typeof source === "function" ? undefined : { token: source });
+  }
+
+  /** The token of `source`, which is the current one or that with which a write began. */
+  async tokenOf(source: Token, refresh: boolean): Promise<string | undefined> {
+    if (typeof source !== "function") return source;
+    const token = await source({ refresh });
+    const isNew = (): boolean => source === this.#source && !grantsTheSame((this.#seen ??= { token }).token, token);
+    // Asked twice, because a slow answer may be outdated, and a new token for each request would restart streams for ever.
+    if (isNew() && grantsTheSame(await source({ refresh: false }), token) && isNew()) this.#change({ token });
+    return token;
+  }
+
+  /** Looks for a change. A failure of the function is left to the next request, which reports it. */
+  async check(): Promise<void> {
+    await this.tokenOf(this.#source, false).catch(() => {});
+  }
+
+  #change(next: { token: string | undefined } | undefined): void {
+    const wasSignedOut = this.#seen !== undefined && !this.#seen.token;
+    const subject = subjectOf(this.#seen?.token);
+    if (!wasSignedOut && (subject === undefined || subject !== subjectOf(next?.token))) this.user++;
+    this.version++;
+    this.#seen = next;
+    for (const listener of Array.from(this.#listeners)) listener();
+  }
+}
+
+/** The issuer and subject of a JWT. Other tokens do not tell whose they are. */
+export function subjectOf(token: string | undefined): string | undefined {
+  const claims = claimsOf(token);
+  return claims?.sub === undefined ? undefined : JSON.stringify([claims.iss, claims.sub]);
+}
+
+function grantsTheSame(one: string | undefined, other: string | undefined): boolean {
+  return one === other || grantOf(one) === grantOf(other);
+}
+
+function grantOf(token: string | undefined): string | undefined {
+  const claims = claimsOf(token);
+  return claims ? JSON.stringify({ ...claims, iat: 0, nbf: 0, exp: 0, jti: 0 }) : token;
+}
+
+/** Not verified, so they serve only to compare tokens. */
+function claimsOf(token: string | undefined): Record<string, unknown> | undefined {
+  try {
+    const payload = token?.split(".")[1];
+    return payload ? JSON.parse(atob(payload.replaceAll("-", "+").replaceAll("_", "/"))) : undefined;
+  } catch {
+    return undefined;
+  }
+}

@@ -1,0 +1,170 @@
+// One stream of `POST /v1/live`. The node keeps nothing, so other queries, another token or another node mean a new
+// stream with the cursors of the old one. While the route is missing, the queries are fetched after each change.
+
+import { PhalanxError, type Problem, hasCode, problemError } from "../errors.js";
+import { refusesPositions } from "../session.js";
+import { dataOf, messagesOf } from "../stream.js";
+import { backoffMs, sleep } from "../time.js";
+import { Call, type Reply, type Transport } from "../transport.js";
+import { isCrossOrigin, withQuery } from "../url.js";
+import type { Entry, Floors } from "./entry.js";
+import type { Refetcher } from "./refetch.js";
+
+/** The statuses with which an older node, or a gateway that lists the routes, refuses the stream as a whole. */
+const NO_ROUTE = new Set([403, 404, 405, 413, 501]);
+const MAX_ROUTE_CHECK_INTERVAL_MS = 60_000;
+
+interface LiveMessage {
+  name: string;
+  result?: unknown;
+  cursor?: string;
+  lag?: unknown;
+  following?: boolean;
+  problem?: Problem;
+  final?: boolean;
+}
+
+/** An entry on one connection. Its index is its name. */
+interface Slot {
+  entry: Entry;
+  after: string;
+  isAnswered: boolean;
+}
+
+export class Channel {
+  readonly #transport: Transport;
+  readonly #floors: Floors;
+  readonly #refetcher: Refetcher;
+  /** Empty unless the route is missing. */
+  readonly #refetching = new Map<Entry, AbortController>();
+  #entries: Entry[] = [];
+  #running: AbortController | undefined;
+
+  constructor(transport: Transport, floors: Floors, refetcher: Refetcher) {
+    this.#transport = transport;
+    this.#floors = floors;
+    this.#refetcher = refetcher;
+  }
+
+  /** Replaces the entries. Without any, it holds no connection. */
+  carry(entries: Entry[]): void {
+    if (entries.length === this.#entries.length && entries.every((entry, index) => entry === this.#entries[index])) return;
+    this.#entries = entries;
+    this.#running?.abort();
+    const { signal } = (this.#running = new AbortController());
+    if (this.#refetching.size > 0) this.#refetch(entries);
+    if (entries.length === 0) return;
+    this.#run(signal).catch((error: unknown) => {
+      if (signal.aborted) return;
+      this.#refetch([]);
+      for (const entry of entries) entry.fail(error);
+    });
+  }
+
+  async #run(signal: AbortSignal): Promise<void> {
+    for (let failures = 0; !signal.aborted; ) {
+      // From about three seconds on.
+      if (this.#refetching.size > 0) await sleep(backoffMs(failures + 5, MAX_ROUTE_CHECK_INTERVAL_MS), signal);
+      const slots = this.#entries.map((entry): Slot => {
+        const after = entry.cursor ? this.#floors.own() : String(this.#floors.of(entry.spec.view));
+        return { entry, after, isAnswered: false };
+      });
+      try {
+        const reply = await this.#open(slots, signal);
+        if (!signal.aborted) this.#refetch(reply ? [] : this.#entries);
+        const openedAt = performance.now();
+        if (reply) await this.#read(reply, slots, signal);
+        if (performance.now() - openedAt > 1000) failures = 0;
+      } catch (error) {
+        if (signal.aborted || !this.#transport.isTransient(error)) throw error;
+        this.#interrupt(error);
+        this.#transport.report(error);
+      }
+      await this.#transport.pause(++failures, signal);
+    }
+  }
+
+  /** Returns nothing if the route is missing. */
+  async #open(slots: Slot[], signal: AbortSignal): Promise<Reply | undefined> {
+    const byName = (valueOf: (slot: Slot) => unknown): object => Object.fromEntries(slots.map(valueOf).entries());
+    const queries = byName(({ entry: { spec }, after }) => withQuery(spec.path, { ...spec.query, after: after || undefined }));
+    const body = JSON.stringify({ queries, cursors: byName(({ entry }) => entry.cursor) });
+    const { timeoutMs, liveSilenceMs, urls } = this.#transport.settings;
+    const settings = { signal, timeoutMs: Math.min(timeoutMs, liveSilenceMs) };
+    // An older node fails the preflight, which a page cannot tell from an outage, except that other routes answer.
+    const mayBePreflight = (error: unknown): boolean => hasCode(error, "unreachable") && urls.some(isCrossOrigin);
+    for (let suspicions = 0; suspicions < 3; suspicions++) {
+      const call = new Call(this.#transport, settings);
+      call.onRetry = (error) => {
+        if (mayBePreflight(error)) throw error;
+        this.#interrupt(error);
+      };
+      try {
+        return await call.send({ method: "POST", path: "/v1/live", body, streams: "text/event-stream" });
+      } catch (error) {
+        if (error instanceof PhalanxError && NO_ROUTE.has(error.status ?? 0)) break;
+        if (!mayBePreflight(error)) throw error;
+      }
+      if (this.#refetching.size > 0) break;
+      const probe = new Call(this.#transport, settings);
+      probe.onRetry = (error) => this.#interrupt(error);
+      await probe.send({ path: "/v1/whoami", expects: "principal" });
+    }
+    return undefined;
+  }
+
+  async #read(reply: Reply, slots: Slot[], signal: AbortSignal): Promise<void> {
+    for await (const message of messagesOf(this.#transport, reply, signal, this.#transport.settings.liveSilenceMs)) {
+      if (!["result", "status", "error"].includes(message.event)) continue;
+      const data = dataOf(message) as LiveMessage | undefined;
+      const slot = slots[Number(data?.name)];
+      if (!data || !slot) continue;
+      if (message.event === "status") {
+        this.#onStatus(slot, data);
+        continue;
+      }
+      slot.isAnswered = true;
+      if (data.problem) this.#onProblem(slots, slot, problemError(data.problem), data.final === true);
+      else slot.entry.showResult(data.result, data.cursor ?? "", reply.timeline);
+    }
+    if (!signal.aborted) this.#interrupt(new PhalanxError("unreachable", `the live stream of ${reply.url} ended or fell silent`, { retryable: true }));
+  }
+
+  #onStatus({ entry, isAnswered }: Slot, { lag, cursor, following }: LiveMessage): void {
+    entry.showLag(lag, cursor);
+    if (isAnswered || following !== false) return;
+    const detail = `the view ${entry.spec.view} has not reached what this client has written or seen`;
+    entry.interrupt(problemError({ code: "view-behind", detail, retryable: true, lag }));
+  }
+
+  /** Throws a retryable error if the query needs a new stream. */
+  #onProblem(slots: Slot[], { entry, after }: Slot, error: PhalanxError, isFinal: boolean): void {
+    if (isFinal && (entry.cursor || (after && refusesPositions(error)))) {
+      this.#floors.forget();
+      for (const slot of slots) slot.entry.cursor = undefined;
+      throw new PhalanxError(error.code, error.message, { ...error, retryable: true });
+    }
+    if (isFinal || !error.retryable) return entry.fail(error);
+    entry.interrupt(error);
+    this.#transport.report(error);
+  }
+
+  #interrupt(error: PhalanxError): void {
+    if (this.#refetching.size > 0) return;
+    for (const entry of this.#entries) if (entry.state.status !== "failed") entry.interrupt(error);
+  }
+
+  /** Has exactly these entries fetched. New ones start first, so that a view's change stream stays open. */
+  #refetch(entries: Entry[]): void {
+    for (const entry of entries.filter((it) => !this.#refetching.has(it))) {
+      const following = new AbortController();
+      this.#refetching.set(entry, following);
+      this.#refetcher.follow(entry, following);
+    }
+    for (const [entry, following] of this.#refetching) {
+      if (entries.includes(entry)) continue;
+      following.abort();
+      this.#refetching.delete(entry);
+    }
+  }
+}

@@ -1,0 +1,132 @@
+// What the client knows of one query. Equal live queries share an entry.
+
+import type { PhalanxError } from "../errors.js";
+import { stringify } from "../json.js";
+import { Positions, type Session } from "../session.js";
+import type { Transport } from "../transport.js";
+import { type Query, withQuery } from "../url.js";
+
+export interface Spec {
+  view: string;
+  linked: readonly string[];
+  path: string;
+  query: Query;
+  /** The member of a result that holds its items. */
+  items: "rows" | "groups";
+}
+
+export interface EntryState {
+  status: "loading" | "live" | "reconnecting" | "failed";
+  /** `null` once the caller may not see the earlier one. */
+  result?: object | null | undefined;
+  error?: unknown;
+}
+
+export function keyOf({ path, query, linked }: Spec): string {
+  return `${withQuery(path, query)} ${linked.join(",")}`;
+}
+
+/** What results must include: the client's writes, and what it has seen of each view, so that no list goes back. */
+export class Floors {
+  readonly #session: Session;
+  readonly #seen = new Map<string, Positions>();
+  /** The client's positions as of the last refusal. They stay in the session, so that the next read is told of the loss. */
+  #refused: string | undefined;
+
+  constructor(session: Session) {
+    this.#session = session;
+  }
+
+  own(): string {
+    const own = this.#session.after();
+    return own === this.#refused ? "" : own;
+  }
+
+  of(view: string): Positions {
+    return new Positions().add(this.own()).add(String(this.#seen.get(view) ?? ""));
+  }
+
+  raise(view: string, positions: string): void {
+    this.#seen.set(view, (this.#seen.get(view) ?? new Positions()).add(positions));
+  }
+
+  /** The cluster does not know these positions, as after a restore. */
+  forget(): void {
+    this.#refused = this.#session.after();
+    this.#seen.clear();
+  }
+}
+
+export class Entry {
+  readonly spec: Spec;
+  readonly key: string;
+  readonly user: number;
+  readonly listeners = new Set<() => void>();
+  state: EntryState = { status: "loading" };
+  /** The node's cursor for the result. */
+  cursor: string | undefined;
+  /** The result includes these. Before the first one, they are those that it will include. */
+  positions: Positions;
+  readonly #transport: Transport;
+  readonly #floors: Floors;
+  /** The result without its lag, to recognise it on a new connection. */
+  #text: string | undefined;
+
+  constructor(transport: Transport, floors: Floors, spec: Spec) {
+    this.spec = spec;
+    this.key = keyOf(spec);
+    this.user = transport.credentials.user;
+    this.positions = floors.of(spec.view);
+    this.#transport = transport;
+    this.#floors = floors;
+  }
+
+  showResult(body: unknown, cursor: string, timeline: string): void {
+    const { lag, ...page } = body as { lag: unknown; rows?: object[]; groups?: object[]; truncated?: boolean };
+    try {
+      this.#transport.checked(page);
+    } catch (error) {
+      return this.fail(error);
+    }
+    const fresh = this.spec.items === "rows" ? page : { groups: page.groups, truncated: page.truncated };
+    const text = stringify([timeline, fresh], false);
+    const result = (text === this.#text && this.state.result) || fresh;
+    this.#text = text;
+    for (const row of page.rows ?? []) this.#transport.session.gaveRow(row, timeline);
+    this.#advance(cursor);
+    this.#set({ status: "live", result: withLag(result, lag) });
+  }
+
+  /** With a cursor, the result still holds there. */
+  showLag(lag: unknown, cursor: string | undefined): void {
+    if (cursor !== undefined) this.#advance(cursor);
+    this.#set({ ...this.state, result: this.state.result && withLag(this.state.result, lag) });
+  }
+
+  /** `undefined` ends the interruption. */
+  interrupt(error: PhalanxError | undefined): void {
+    const { result } = this.state;
+    this.#set({ status: error ? "reconnecting" : result ? "live" : "loading", result, error });
+  }
+
+  fail(error: unknown): void {
+    const isForbidden = (error as PhalanxError | undefined)?.status === 403;
+    this.#set({ status: "failed", result: isForbidden ? null : this.state.result, error });
+  }
+
+  #advance(cursor: string): void {
+    const [positions = ""] = cursor.split("/");
+    this.cursor = cursor || undefined;
+    this.positions = new Positions().add(positions);
+    this.#floors.raise(this.spec.view, positions);
+  }
+
+  #set(state: EntryState): void {
+    this.state = state;
+    for (const listener of this.listeners) listener();
+  }
+}
+
+function withLag(result: object, lag: unknown): object {
+  return stringify((result as { lag?: unknown }).lag, false) === stringify(lag, false) ? result : { ...result, lag };
+}

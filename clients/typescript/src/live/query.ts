@@ -1,0 +1,181 @@
+// A live query as the application holds it: snapshots for a UI framework, and an iterator.
+
+import { notify } from "../errors.js";
+import { Handle } from "../handle.js";
+import type { Positions } from "../session.js";
+import { onAbort, watchVisibility } from "../time.js";
+import { type Entry, type Spec, keyOf } from "./entry.js";
+import type { Hub } from "./hub.js";
+
+export interface Page<R> {
+  rows: R[];
+  next_cursor: string | null;
+  /** `dead_letters` counts the aggregates whose events the view has set aside; nodes before 0.4 omit it. */
+  lag: { events: number; seconds: number; dead_letters?: number };
+  /** With `"page[count]": true`. */
+  total?: number;
+  total_capped?: boolean;
+}
+
+interface LiveStatus {
+  /**
+   * While `live`, the result is as current as its `lag` says; otherwise it may be out of date. A hidden tab is `paused`.
+   * `failed` is a refusal, which only another token, permission or deployment ends.
+   */
+  status: "loading" | "live" | "reconnecting" | "paused" | "failed";
+  /** The cause of `reconnecting` or `failed`. */
+  error?: unknown;
+}
+
+/** A new object after each change, and the same one until then. */
+export interface LiveSnapshot<R> extends LiveStatus, Partial<Page<R>> {}
+
+export interface LiveGroupsSnapshot<G> extends LiveStatus {
+  groups?: G[];
+  truncated?: boolean;
+  lag?: Page<G>["lag"];
+}
+
+export type LiveGroups<G> = LiveQuery<G, LiveGroupsSnapshot<G>>;
+
+/** Runs while it has a subscriber or an iterator, and its tab is visible. */
+export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle implements AsyncIterable<R[]> {
+  /** @internal Equal for equal queries. */
+  readonly key: string;
+  /** @internal What the snapshot includes. */
+  positions: Positions | undefined;
+  readonly #hub: Hub;
+  readonly #spec: Spec;
+  readonly #signal: AbortSignal | undefined;
+  readonly #listeners = new Set<() => void>();
+  #snapshot = { status: "loading" } as S;
+  /** The result in the snapshot, and the user for whom it was read. */
+  #result: object | null = null;
+  #user: number;
+  #running: AbortController | undefined;
+
+  /** @internal */
+  constructor(hub: Hub, spec: Spec, signal: AbortSignal | undefined) {
+    super();
+    this.#hub = hub;
+    this.#spec = spec;
+    try {
+      this.key = keyOf(spec);
+      this.#signal = signal;
+    } catch (error) {
+      // A filter's value may come from a form, so it fails the query, not the render.
+      this.key = String(error);
+      this.#signal = AbortSignal.abort(error);
+    }
+    this.#user = hub.transport.credentials.user;
+  }
+
+  /** With `subscribe`, this fits React's `useSyncExternalStore`. Both are bound. */
+  readonly getSnapshot = (): S => {
+    const { user } = this.#hub.transport.credentials;
+    if (user !== this.#user) {
+      this.#user = user;
+      this.#result = null;
+      this.#snapshot = (this.#signal?.aborted ? { status: "failed", error: this.#signal.reason } : { status: "loading" }) as S;
+    }
+    return this.#snapshot;
+  };
+
+  /** Calls `listener` after each new snapshot. Returns the function that unsubscribes. */
+  readonly subscribe = (listener: (snapshot: S) => void): (() => void) => {
+    let told = this.getSnapshot();
+    return this.observe(() => {
+      if (told !== this.getSnapshot()) notify(listener, (told = this.#snapshot));
+    });
+  };
+
+  /** @internal Like `subscribe`, but `listener` is also called when only `positions` advance. */
+  observe(listener: () => void): () => void {
+    this.#listeners.add(listener);
+    if (!this.#running) this.#start();
+    return () => {
+      if (!this.#listeners.delete(listener) || this.#listeners.size > 0) return;
+      this.#running?.abort();
+      this.#running = undefined;
+      this.#publish("loading");
+    };
+  }
+
+  /** Yields the newest rows or groups; a slow loop skips those in between. It throws once the query has `failed`. */
+  [Symbol.asyncIterator](): AsyncIterableIterator<R[]> {
+    const member = this.#spec.items;
+    let isClosed = false;
+    let wake: (() => void) | undefined;
+    const { subscribe, getSnapshot } = this;
+    const items = (async function* (): AsyncGenerator<R[], undefined> {
+      const unsubscribe = subscribe(() => wake?.());
+      try {
+        for (let yielded: R[] | undefined; ; ) {
+          const { status, [member]: rows, error } = getSnapshot() as LiveSnapshot<R> & LiveGroupsSnapshot<R>;
+          if (isClosed) return;
+          if (status === "failed") throw error;
+          if (status === "live" && rows && rows !== yielded) yield (yielded = rows);
+          else await new Promise<void>((resolve) => (wake = resolve));
+        }
+      } finally {
+        unsubscribe();
+      }
+    })();
+    return {
+      [Symbol.asyncIterator]() {
+        return this;
+      },
+      next: () => items.next(),
+      // A generator's own `return` would wait behind a pending `next`.
+      return() {
+        isClosed = true;
+        wake?.();
+        return items.return(undefined);
+      },
+    };
+  }
+
+  /** Without a `result`, the last one stays. */
+  #publish(status: S["status"], error?: unknown, result?: object | null): void {
+    const last = this.getSnapshot();
+    const next = result === undefined ? this.#result : result;
+    if (status !== last.status || error !== last.error || next !== this.#result) {
+      this.#result = next;
+      this.#snapshot = { ...next, status, ...(error !== undefined && { error }) } as S;
+    }
+    for (const listener of this.#listeners) listener();
+  }
+
+  /** All tabs share a browser's six HTTP/1.1 connections to a host, so a hidden one gives up its stream. */
+  #start(): void {
+    const { signal } = (this.#running = new AbortController());
+    const { credentials } = this.#hub.transport;
+    let entry: Entry | undefined;
+    let isHidden = false;
+    const show = (): void => {
+      if (entry?.user !== credentials.user) return;
+      const { status, error, result } = entry.state;
+      if (result) this.positions = entry.positions;
+      this.#publish(status, error, result);
+    };
+    const update = (): void => {
+      const isWanted = !signal.aborted && !this.#signal?.aborted && !isHidden;
+      if (entry && (!isWanted || entry.user !== credentials.user || entry.state.status === "failed")) {
+        this.#hub.leave(entry, show);
+        entry = undefined;
+      }
+      if (signal.aborted || entry) return;
+      if (this.#signal?.aborted) return this.#publish("failed", this.#signal.reason);
+      if (isHidden) return this.#publish("paused");
+      entry = this.#hub.join(this.#spec, show);
+      // A shared entry may have rows, and a listener may need what `subscribe` is about to return.
+      queueMicrotask(show);
+      this.#publish("loading");
+    };
+    watchVisibility(signal, (hidden) => {
+      isHidden = hidden;
+      update();
+    });
+    for (const stop of [update, credentials.subscribe(update), onAbort(this.#signal, update)]) onAbort(signal, stop);
+  }
+}
