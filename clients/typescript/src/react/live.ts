@@ -1,0 +1,77 @@
+// Hooks for live queries. A query connects when React subscribes, so rendering, also on a server, sends nothing.
+
+import { useMemo, useState, useSyncExternalStore } from "react";
+import type { Client } from "../client.js";
+import type { LiveGroupsSnapshot, LiveSnapshot, Page } from "../live/query.js";
+import type { Group, GroupKey, GroupQuery, Measure } from "../views/reports.js";
+import type { Command, Row, ViewName, ViewQuery } from "../types.js";
+import { type Overlaid, Overlay, applyCommands } from "./overlay.js";
+
+export interface UseLiveGroupsOptions {
+  /** If false, there is no query, and the status is `loading`. */
+  enabled?: boolean | undefined;
+}
+
+export interface UseLiveOptions<Api, R> extends UseLiveGroupsOptions {
+  /** Returns the rows as they will be after a command of this client that they do not include yet. It must not change a row. */
+  optimistic?: ((rows: R[], command: Command<Api>) => R[]) | undefined;
+  /** The view's key column, by which an optimistic row gives way to the real one. Default `id`. */
+  key?: (keyof R & string) | undefined;
+  /** The views that `"page[with]"` leads to. */
+  linked?: readonly ViewName<Api>[] | undefined;
+  /** A page from the server, shown until the first result. It counts for the first query and the client's first user. */
+  initial?: Page<R> | undefined;
+}
+
+export interface UseLiveResult<R> extends LiveSnapshot<R> {
+  /** Whether `optimistic` has added or replaced this row. */
+  isOptimistic(row: R): boolean;
+}
+
+const LOADING = { status: "loading" } as const;
+const NO_ROWS: Overlaid<never> = { live: LOADING, commands: [] };
+const subscribeToNothing = () => (): void => {};
+
+/** One page of a view's rows, kept current. The arguments are compared by value. */
+export function useLive<Api, V extends ViewName<Api>>(
+  client: Client<Api>,
+  view: V,
+  query?: ViewQuery<Api, V> | readonly ViewQuery<Api, V>[],
+  options: UseLiveOptions<Api, Row<Api, V>> = {},
+): UseLiveResult<Row<Api, V>> {
+  type R = Row<Api, V>;
+  const { enabled = true, optimistic, key = "id" as keyof R, linked } = options;
+  const wanted = enabled ? client.view(view).live(query, { linked }) : undefined;
+  const isOptimistic = optimistic !== undefined;
+  const overlay = useMemo(() => wanted && new Overlay(client.transport, wanted, isOptimistic), [client, wanted?.key, isOptimistic]);
+  const { live, commands } = useStore<Overlaid<R>>(overlay, NO_ROWS);
+
+  const [first] = useState({ client, key: wanted?.key });
+  const isFirst = first.client === client && first.key === wanted?.key && client.transport.credentials.user === 0;
+  const initial = isFirst && !live.rows && live.status !== "failed" ? options.initial : undefined;
+  const real = live.rows ?? initial?.rows;
+  // An inline `optimistic` is new in each render. Rows that followed it would rerun every effect that depends on them.
+  const rows = useMemo(() => (real && optimistic ? applyCommands(real, commands, optimistic, key) : real), [real, commands, key]);
+  return useMemo(() => {
+    const stored = new Set(real);
+    return { ...initial, ...live, ...(rows && { rows }), isOptimistic: (row: R) => !stored.has(row) };
+  }, [initial, live, real, rows]);
+}
+
+/** A view's groups, kept current. The arguments are compared by value. */
+export function useLiveGroups<Api, V extends ViewName<Api>, K extends GroupKey<Api, V> = never, M extends Measure<Api, V> = "count">(
+  client: Client<Api>,
+  view: V,
+  query: GroupQuery<Api, V, K, M> = {},
+  { enabled = true }: UseLiveGroupsOptions = {},
+): LiveGroupsSnapshot<Group<Api, V, K, M>> {
+  const wanted = enabled ? client.view(view).liveGroups(query) : undefined;
+  const live = useMemo(() => wanted, [client, wanted?.key]);
+  return useStore<LiveGroupsSnapshot<Group<Api, V, K, M>>>(live, LOADING);
+}
+
+/** `empty` is the snapshot without a store, on a server and during hydration. */
+function useStore<S>(store: { subscribe(listener: () => void): () => void; getSnapshot(): S } | undefined, empty: S): S {
+  const getEmpty = (): S => empty;
+  return useSyncExternalStore(store?.subscribe ?? subscribeToNothing, store?.getSnapshot ?? getEmpty, getEmpty);
+}

@@ -1,0 +1,140 @@
+// Live queries over `/v1/live`, with a node whose messages and their order the test decides.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Overlay, applyCommands } from "../dist/react/overlay.js";
+import { STORED, changes, fakeClient, jwt, problem, until } from "./fake.mjs";
+
+function setUp(t, options) {
+  const node = { streams: [], replies: [], isOlder: false, feeds: 0 };
+  const fetch = async (url, { method, body, headers }) => {
+    if (url.includes("/changes")) return (node.feeds++, changes(() => void node.feeds--));
+    if (method === "GET") return Response.json({ rows: [{ id: "fetched" }] });
+    if (!url.endsWith("/v1/live")) return new Promise((resolve) => node.replies.push(() => resolve(Response.json(STORED))));
+    if (node.isOlder) return problem(404, "not-found");
+    const stream = { ...JSON.parse(body), token: headers.get("Authorization"), isOpen: true };
+    const start = (sink) => {
+      stream.send = (event, data) => sink.enqueue(Buffer.from(`event: ${event}\ndata: ${JSON.stringify({ name: "0", ...data })}\n\n`));
+      stream.push = (rows, cursor = "0:1") => stream.send("result", { result: { rows }, cursor });
+    };
+    node.streams.push(stream);
+    return new Response(new ReadableStream({ start, cancel: () => void (stream.isOpen = false) }), { headers: { "Content-Type": "text/event-stream" } });
+  };
+  const db = fakeClient(undefined, { fetch, silenceMs: 600_000, ...options });
+  const follow = (query) => {
+    const live = db.view("accounts").live(query);
+    t.after(live.subscribe(() => {}));
+    return live;
+  };
+  const stream = (index) => until(() => node.streams[index]).then(() => node.streams[index]);
+  return { db, node, follow, stream };
+}
+
+const is = (live, status) => until(() => live.getSnapshot().status === status);
+
+test("equal queries are sent once, and each hundred gets a stream", async (t) => {
+  const { node, follow, stream } = setUp(t);
+  for (let index = 0; index < 202; index++) follow({ owner: index % 101 });
+  await stream(1);
+  assert.deepEqual(node.streams.map(({ queries }) => Object.keys(queries).length), [100, 1]);
+});
+
+test("a new query begins no earlier than the client's writes and what it has seen", async (t) => {
+  const { db, node, follow, stream } = setUp(t);
+  const first = follow();
+  (await stream(0)).push([], "0:1,1:4");
+  await is(first, "live");
+  await Promise.all([db.aggregate("account", "a").send("Deposit"), until(() => node.replies[0]).then(() => node.replies[0]())]);
+  const second = follow();
+  assert.equal(decodeURIComponent((await stream(1)).queries[1]), "/v1/views/accounts?after=0:7,1:4");
+  assert.deepEqual([second.getSnapshot(), node.streams[0].isOpen], [{ status: "loading" }, false]);
+});
+
+test("a value that no URL can hold fails only its own query", async (t) => {
+  const { follow, stream } = setUp(t);
+  const [unfit] = [follow({ opened_at: new Date(NaN) }), follow()];
+  assert.deepEqual((await stream(0)).queries, { 0: "/v1/views/accounts" });
+  assert.match(unfit.getSnapshot().error.message, /"opened_at" is an invalid Date/);
+});
+
+test("a 403 takes the rows away until the next result", async (t) => {
+  const { follow, stream } = setUp(t);
+  const live = follow();
+  const { push, send } = await stream(0);
+  push([{ id: "a" }]);
+  send("error", { problem: { code: "forbidden", detail: "", status: 403 }, final: false });
+  await is(live, "failed");
+  assert.equal(live.getSnapshot().rows, undefined);
+  push([{ id: "a" }]);
+  await is(live, "live");
+  assert.deepEqual(live.getSnapshot().rows, [{ id: "a" }]);
+});
+
+test("a renewed JWT keeps the rows, and another subject's drops them, also without a subscriber", async (t) => {
+  const { db, stream } = setUp(t, { token: jwt({ sub: "ada", exp: 1 }) });
+  const live = db.view("accounts").live();
+  const unsubscribe = live.subscribe(() => {});
+  t.after(unsubscribe);
+  (await stream(0)).push([{ id: "a" }]);
+  await is(live, "live");
+  const before = live.getSnapshot();
+  db.setToken(jwt({ sub: "ada", exp: 2 }));
+  assert.equal((await stream(1)).token, `Bearer ${jwt({ sub: "ada", exp: 2 })}`);
+  assert.equal(live.getSnapshot(), before);
+  unsubscribe();
+  db.setToken(jwt({ sub: "bob" }));
+  assert.deepEqual(live.getSnapshot(), { status: "loading" });
+});
+
+test("a token function's other user is noticed without a call", async (t) => {
+  let token = "ada";
+  const { follow, stream } = setUp(t, { token: () => token });
+  const live = follow();
+  (await stream(0)).push([{ id: "a" }]);
+  await is(live, "live");
+  token = "bob";
+  assert.equal((await stream(1)).token, "Bearer bob");
+  assert.deepEqual(live.getSnapshot(), { status: "loading" });
+});
+
+test("a new token for each request is no change of user", async (t) => {
+  let count = 0;
+  const { db, follow, stream } = setUp(t, { token: () => `token-${count++}` });
+  const live = follow();
+  (await stream(0)).push([]);
+  await is(live, "live");
+  await db.view("accounts").list();
+  assert.equal(live.getSnapshot().status, "live");
+});
+
+test("after an upgrade, the stream takes over from fetching", async (t) => {
+  const { node, follow, stream } = setUp(t);
+  node.isOlder = true;
+  const live = follow();
+  await is(live, "live");
+  node.isOlder = false;
+  (await stream(0)).push([{ id: "pushed" }]);
+  await until(() => live.getSnapshot().rows[0].id === "pushed" && node.feeds === 0);
+  assert.deepEqual(node.streams[0].cursors, { 0: "0:1" });
+});
+
+test("rows that overtake a command's reply do not count it twice", async (t) => {
+  const { db, node, stream } = setUp(t);
+  const live = db.view("accounts").live();
+  const overlay = new Overlay(db.transport, live, true);
+  const counts = new Set();
+  const draw = () => {
+    const { live: { rows }, commands } = overlay.getSnapshot();
+    if (rows) counts.add(applyCommands(rows, commands, ([{ count }]) => [{ count: count + 1 }], "id")[0].count);
+  };
+  t.after(overlay.subscribe(draw));
+  const { push } = await stream(0);
+  push([{ count: 0 }]);
+  await is(live, "live");
+  const sending = db.aggregate("account", "a").send("Deposit");
+  await until(() => node.replies[0]);
+  t.after(live.subscribe(node.replies[0]));
+  push([{ count: 1 }], STORED.position);
+  await sending;
+  assert.deepEqual([[...counts], overlay.getSnapshot().commands], [[0, 1], []]);
+});
