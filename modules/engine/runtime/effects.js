@@ -83,6 +83,6 @@ function replies({ done, rejected }) {
  */
 function time(value, subject) {
   if (typeof value === "number" && value >= MIN_TIME && value <= MAX_TIME) return Math.ceil(value);
-  const found = typeof value === "number" ? value : kindOf(value);
+  const found = typeof value === "number" ? `${value}, which is outside the years 1 to 9998` : kindOf(value);
   throw new ContractError(`${subject} must be a time in epoch milliseconds, but is ${found}`);
 }

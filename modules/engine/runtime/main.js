@@ -1,5 +1,6 @@
 // Answers the node's requests to one module, each a JSON text. `actors/src/modules/request.rs` is the other side.
 
+import { withClock } from "./clock.js";
 import { seal } from "./json.js";
 import { describe } from "./manifest.js";
 import { Runner } from "./runner.js";
@@ -54,7 +55,7 @@ const NOT_CACHED = { notCached: true };
  */
 export function start(module, cacheBytes, nextEvent) {
   const manifest = JSON.stringify(describe(module));
-  const runner = new Runner(module);
+  const runner = new Runner(module, { replaysWithZones: true });
   const cache = new StateCache(cacheBytes);
 
   /** @type {Record<string, (request: any) => object>} */
@@ -92,7 +93,7 @@ export function start(module, cacheBytes, nextEvent) {
       if (request.state !== undefined && request.op !== "publish") request.state = seal(request.state, "the state");
       nextEvent();
       const operation = /** @type {(request: any) => object} */ (operations[request.op]);
-      return JSON.stringify(operation(request));
+      return JSON.stringify(withClock(null, () => operation(request)));
     },
     place: () => runner.place,
     step: () => runner.step,

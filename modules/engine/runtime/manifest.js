@@ -20,17 +20,20 @@ const MAX_VERSION = 60_000;
 export function describe(definition) {
   if (definition === undefined) throw new ContractError("the module needs `export default {api: 1, ...}`");
   const module = fields(definition, "the default export", ["api", "description", "aggregates", "views", "publications", "accepts"]);
-  if (module.api !== 1) throw new ContractError("the default export needs `api: 1`, the only version that this release runs");
+  if (module.api !== 1 && module.api !== 2) throw new ContractError("the default export needs `api: 2` or `api: 1`, the versions that this release runs");
   const aggregates = each(module.aggregates, "aggregates", TYPE, aggregate);
   const views = each(module.views, "views", SQL, view);
   for (const type of aggregates) {
     type.views = views.filter((it) => it.sources.some((/** @type {any} */ source) => source.name === type.name)).map((it) => it.name);
+    if (module.api > 1 && type.isErasable) for (const it of views) checkErasure(it, type.name);
   }
   const publications = each(module.publications, "publications", TYPE, publication);
   const readsMeta = aggregates.some((type) => type.events.some((/** @type {any} */ it) => it.readsMeta));
   return {
     // First, because the log tells by this beginning which releases can read the manifest.
     ...((views.some((it) => it.isScoped || it.store) || readsMeta || publications.some((it) => it.previousSequence)) && { format: 4 }),
+    ...(views.some((it) => it.links || it.tables || "keepsErased" in it) && { format: 4 }),
+    ...(module.api > 1 && { format: 4, api: module.api }),
     description: description(module, "the default export"),
     aggregates,
     views,
@@ -149,7 +152,7 @@ function event(value, path) {
  */
 function view(value, path) {
   const keys = ["description", "version", "key", "columns", "indexes", "from", "row", "scope", "onDemand", "store", "on", "onErased"];
-  const it = fields(value, path, keys);
+  const it = fields(value, path, [...keys, "keepsErased", "links", "tables"]);
   const indexes = it.indexes ?? [];
   if (!Array.isArray(indexes) || !indexes.every(Array.isArray)) {
     throw new ContractError(`${path}.indexes must be an array of arrays of column names, such as [["guest"]]`);
@@ -163,7 +166,41 @@ function view(value, path) {
     key: text(it.key, `${path}.key`),
     columns: each(it.columns, `${path}.columns`, SQL, column),
     indexes: indexes.map((index) => index.map((name) => text(name, `a column in ${path}.indexes`))),
+    ...(it.keepsErased !== undefined && { keepsErased: flag(it.keepsErased, `${path}.keepsErased`) }),
+    ...(it.links !== undefined && { links: each(it.links, `${path}.links`, SQL, link) }),
+    ...(it.tables !== undefined && { tables: each(it.tables, `${path}.tables`, SQL, privateTable) }),
   };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function link(value, path) {
+  const it = fields(value, path, ["column", "view"]);
+  return { column: text(it.column, `${path}.column`), view: text(it.view, `${path}.view`) };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function privateTable(value, path) {
+  const it = fields(value, path, ["key", "columns"]);
+  return { key: text(it.key, `${path}.key`), columns: each(it.columns, `${path}.columns`, SQL, column) };
+}
+
+/**
+ * A deployment checks the same for the types of other code.
+ * @param {Record<string, any>} it A view in the manifest.
+ * @param {string} type An erasable one.
+ */
+function checkErasure(it, type) {
+  if (it.isScoped || it.keepsErased || !it.sources.some((/** @type {any} */ source) => source.name === type && !source.handlesErasure)) return;
+  throw new ContractError(
+    `the view \`${it.name}\` would keep the rows of an erased \`${type}\` until a purge; ` +
+      `give it \`scope: "aggregate"\`, \`onErased.${type}\` or \`keepsErased: true\``,
+  );
 }
 
 /**
@@ -195,6 +232,9 @@ function scope(it, path, sources) {
   if (it.scope === undefined && !isOfState && !isOnDemand) return {};
   if (it.scope !== undefined && it.scope !== "aggregate") throw new ContractError(`${path}.scope must be "aggregate"`);
   if (it.onErased !== undefined) throw new ContractError(`the rows of ${path} are deleted with their aggregate, so remove \`onErased\``);
+  if (it.keepsErased) throw new ContractError(`the rows of ${path} are deleted with their aggregate, so remove \`keepsErased\``);
+  if (isOfState && it.tables !== undefined) throw new ContractError(`${path} shows a state with \`from\`, so it has no \`tables\``);
+  if (isOnDemand && it.links !== undefined) throw new ContractError(`${path} has no lists, which alone follow \`links\`, because it is \`onDemand\``);
   if (sources > 1) throw new ContractError(`each row of ${path} belongs to one aggregate, so \`on\` must name only one type`);
   return { isScoped: true, isOnDemand, isOfState, hasRow: it.row !== undefined };
 }

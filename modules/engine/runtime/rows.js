@@ -1,11 +1,12 @@
 // The rows of a view, as its handlers see them during one call.
 //
 // A row that was put reads back as it would from the store, so that no result depends on how events are batched.
+// A row's *address* is its key, or `[table, key]` in a private table.
 
 import { ContractError, kindOf, seal, sealObject } from "./json.js";
 
 /** @typedef {Record<string, any>} Row */
-/** @typedef {{put: Row, delete?: undefined} | {put?: undefined, delete: unknown}} Change */
+/** @typedef {{put?: Row, putIn?: [string, Row], delete?: unknown}} Change It has one of them. `delete` is an address. */
 
 /** For one event. A handler may have to run again for each. */
 export const MAX_ROWS_READ = 250;
@@ -24,12 +25,13 @@ export function nullableColumns(view) {
  * A checked copy of a row, in which a nullable column that was left out is null.
  * @param {unknown} given
  * @param {string[]} nullable
+ * @param {number} api
  * @returns {Row}
  */
-export function storedRow(given, nullable) {
+export function storedRow(given, nullable, api) {
   const row = { ...sealObject(given, "a row") };
   for (const column in row) {
-    if (typeof row[column] === "object") row[column] = sortedCopy(row[column]);
+    if (typeof row[column] === "object") row[column] = storedCopy(row[column], api);
   }
   for (let at = 0; at < nullable.length; at++) row[/** @type {string} */ (nullable[at])] ??= null;
   return row;
@@ -37,16 +39,26 @@ export function storedRow(given, nullable) {
 
 /**
  * @param {any} value
+ * @param {number} api
  * @returns {any}
  */
-function sortedCopy(value) {
+function storedCopy(value, api) {
   if (typeof value !== "object" || value === null) return value;
-  if (Array.isArray(value)) return value.map(sortedCopy);
-  const keys = Object.keys(value).sort();
-  return Object.fromEntries(keys.map((key) => [key, sortedCopy(value[key])]));
+  if (Array.isArray(value)) return value.map((item) => storedCopy(item, api));
+  const keys = Object.keys(value);
+  if (api === 1) keys.sort();
+  return Object.fromEntries(keys.map((key) => [key, storedCopy(value[key], api)]));
 }
 
-export class Table {
+/**
+ * @param {unknown} address
+ * @returns {[string | undefined, unknown]} The private table, if any, and the key.
+ */
+export function splitAddress(address) {
+  return Array.isArray(address) ? [address[0], address[1]] : [undefined, address];
+}
+
+export class Tables {
   /**
    * Those of the running event.
    * @type {Change[]}
@@ -54,38 +66,62 @@ export class Table {
   changes = [];
   /**
    * The first row that it has read and was not given.
-   * @type {{key: unknown} | null}
+   * @type {{address: unknown} | null}
    */
   lacked = null;
   /**
-   * Keys and the rows that they had before it, in turns.
-   * @type {unknown[]}
+   * The rows that it has replaced, each after its table's cache and its key.
+   * @type {[Map<unknown, any>, unknown, unknown][]}
    */
   #before = [];
   /** @type {unknown[]} */
   #read = [];
   #id = "";
-  #cache;
   #isScoped;
+  #api;
 
   /**
    * @param {Record<string, any>} view
-   * @param {[unknown, unknown][]} known Keys with their rows, or with `null`.
+   * @param {[unknown, unknown][]} known Addresses with their rows, or with `null`.
+   * @param {number} api
    */
-  constructor(view, known) {
-    const cache = (this.#cache = /** @type {Map<unknown, any>} */ (new Map(known)));
-    const [columns, nullable] = [Object.keys(view.columns).sort(), nullableColumns(view)];
+  constructor(view, known, api) {
     this.#isScoped = view.scope !== undefined || view.onDemand === true;
+    this.#api = api;
+    const tables = new Map(Object.entries(view.tables ?? {}).map(([name, it]) => [name, Object.freeze(this.#open(name, it, known))]));
+    /** @param {string} name */
+    const table = (name) => {
+      if (!tables.has(name)) throw new ContractError(`\`${name}\` is not declared in \`tables\``);
+      return tables.get(name);
+    };
     /** What handlers get. They may take it apart. */
-    this.rows = Object.freeze({
+    this.rows = Object.freeze({ ...this.#open(undefined, view, known), table });
+  }
+
+  /**
+   * @param {string | undefined} name That of a private table.
+   * @param {Record<string, any>} table
+   * @param {[unknown, unknown][]} known
+   */
+  #open(name, table, known) {
+    /** @type {Map<unknown, any>} */
+    const cache = new Map();
+    for (const entry of known) {
+      const place = splitAddress(entry[0]);
+      if (place[0] === name) cache.set(place[1], entry[1]);
+    }
+    const [columns, nullable] = [Object.keys(table.columns).sort(), nullableColumns(table)];
+    const addressOf = (/** @type {unknown} */ key) => (name === undefined ? key : [name, key]);
+    return {
       /** @param {unknown} key */
       get: (key) => {
-        if (!this.#read.includes(this.#checked(key))) this.#read.push(key);
+        const read = name === undefined ? this.#checked(key) : `${name}\0${this.#checked(key)}`;
+        if (!this.#read.includes(read)) this.#read.push(read);
         if (this.#read.length > MAX_ROWS_READ) this.endHandler();
         const row = cache.get(key);
         if (row === null) return null;
         if (row === undefined) {
-          this.lacked ??= { key };
+          this.lacked ??= { address: addressOf(key) };
           throw ROW_NEEDED;
         }
         // The handler may change it.
@@ -94,22 +130,22 @@ export class Table {
         for (let at = 0; at < columns.length; at++) {
           const column = /** @type {string} */ (columns[at]);
           const value = row[column];
-          copy[column] = typeof value === "object" ? sortedCopy(value) : value;
+          copy[column] = typeof value === "object" ? storedCopy(value, this.#api) : value;
         }
         return copy;
       },
       /** @param {unknown} given */
       put: (given) => {
-        const row = storedRow(given, nullable);
-        this.#set(row[view.key], row);
-        this.changes.push({ put: row });
+        const row = storedRow(given, nullable, this.#api);
+        this.#set(cache, row[table.key], row);
+        this.changes.push(name === undefined ? { put: row } : { putIn: [name, row] });
       },
       /** @param {unknown} key */
       delete: (key) => {
-        this.#set(key, null);
-        this.changes.push({ delete: key });
+        this.#set(cache, key, null);
+        this.changes.push({ delete: addressOf(key) });
       },
-    });
+    };
   }
 
   /** @param {string} id The aggregate of the next event. */
@@ -132,19 +168,17 @@ export class Table {
 
   /** Rolls back the running event. */
   undo() {
-    while (this.#before.length > 0) {
-      const row = this.#before.pop();
-      this.#cache.set(this.#before.pop(), row);
-    }
+    for (const [cache, key, row] of this.#before.toReversed()) cache.set(key, row);
   }
 
   /**
+   * @param {Map<unknown, any>} cache
    * @param {unknown} key
    * @param {Row | null} row
    */
-  #set(key, row) {
-    this.#before.push(this.#checked(key), this.#cache.get(key));
-    this.#cache.set(key, row);
+  #set(cache, key, row) {
+    this.#before.push([cache, this.#checked(key), cache.get(key)]);
+    cache.set(key, row);
   }
 
   /** @param {unknown} key */

@@ -1,9 +1,10 @@
 // Runs the functions of a module whose form has been checked. The node and the SDK's test kit both use it, so
 // that a test sees what a cluster does.
 
+import { withAnyClock, withClock } from "./clock.js";
 import { readEffects } from "./effects.js";
 import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
-import { Table, nullableColumns, storedRow } from "./rows.js";
+import { Tables, nullableColumns, storedRow } from "./rows.js";
 import { conform, validate } from "./schema.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
@@ -12,6 +13,7 @@ import { conform, validate } from "./schema.js";
  * @typedef {Event & {meta?: object, pins?: Record<string, Record<string, number>>}} StoredEvent
  */
 /** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
+/** @typedef {{id: string, time: number}} Meta */
 /** @typedef {import("./rows.js").Change} Change */
 
 const EVENT_KEYS = ["type", "data"];
@@ -33,9 +35,14 @@ export class Runner {
   /** The index of the event that is being folded. */
   step = 0;
 
-  /** @param {Record<string, any>} module */
-  constructor(module) {
+  /**
+   * A node replays `evolve` with time zones, because what was accepted must replay: a library may have answered it
+   * from offsets that it had cached in `decide`.
+   * @param {Record<string, any>} module
+   */
+  constructor(module, { replaysWithZones = false } = {}) {
     this.module = module;
+    this.replaysWithZones = replaysWithZones;
   }
 
   /** Names the function that has failed. */
@@ -76,6 +83,11 @@ export class Runner {
    * @returns {Record<string, any>} `invalid`; or `rejection`; or `events`, `effects` and `state`.
    */
   decide(type, state, name, body, context) {
+    return withClock(context.now, () => this.#decide(type, state, name, body, context));
+  }
+
+  /** @type {Runner["decide"]} */
+  #decide(type, state, name, body, context) {
     const aggregate = this.module.aggregates[type];
     const checked = this.check(type, "commands", name, body);
     if (checked.invalid) return checked;
@@ -134,9 +146,9 @@ export class Runner {
    * @param {unknown} data
    * @returns {unknown}
    */
-  #evolve(type, state, name, data) {
+  #evolve(type, state, name, data, allowsZones = false) {
     this.#enter(type, name, "evolve");
-    const next = this.module.aggregates[type].events[name].evolve(state, data);
+    const next = withClock(null, () => this.module.aggregates[type].events[name].evolve(state, data), allowsZones);
     if (next === undefined) throw new ContractError("it must return the next state, but returned undefined");
     return seal(next, "the state");
   }
@@ -172,7 +184,7 @@ export class Runner {
   replacement(type, stored) {
     const data = this.#currentData(type, stored);
     this.#enter(type, stored.type, "replace");
-    const parts = this.module.aggregates[type].events[stored.type].replace(data, stored.meta);
+    const parts = withClock(null, () => this.module.aggregates[type].events[stored.type].replace(data, stored.meta));
     if (!Array.isArray(parts)) throw new ContractError(`it must return an array of events, but returned ${kindOf(parts)}`);
     return parts.map((returned) => {
       const part = fields(returned, "an event", [...EVENT_KEYS, "version"]);
@@ -192,7 +204,7 @@ export class Runner {
     let data = seal(stored.data, "the event");
     for (let version = stored.version ?? current; version < current; version++) {
       this.#enter(type, stored.type, `upcast[${version}]`);
-      const next = definition.upcast[version](data, stored.meta);
+      const next = withClock(null, () => definition.upcast[version](data, stored.meta));
       if (next === undefined) throw new ContractError("it must return the event's data, but returned undefined");
       data = sealObject(next, "the result");
     }
@@ -213,9 +225,9 @@ export class Runner {
         const definition = this.module.aggregates[type].events[name];
         if (reconsiders && definition.reconsider !== undefined) {
           this.#enter(type, name, "reconsider");
-          data = sealObject(definition.reconsider(state, data) ?? data, "the result");
+          data = sealObject(withAnyClock(() => definition.reconsider(state, data)) ?? data, "the result");
         }
-        state = this.#evolve(type, state, name, data);
+        state = this.#evolve(type, state, name, data, this.replaysWithZones);
       }
     }
     return state;
@@ -229,7 +241,7 @@ export class Runner {
    */
   erase(type, state, context) {
     this.#enter(type, "", "erase");
-    const outcome = this.module.aggregates[type].erase(state, Object.freeze(context));
+    const outcome = withClock(context.now, () => this.module.aggregates[type].erase(state, Object.freeze(context)));
     if (isPlain(outcome) && outcome.rejection !== undefined) return { refusal: text(outcome.detail ?? outcome.rejection, "`rejection`") };
     // A forgotten `return` must not erase.
     if (outcome === undefined) throw new ContractError("it must return an array of effects or {rejection}, but returned undefined");
@@ -240,14 +252,14 @@ export class Runner {
    * Runs a view's handlers over the rows that they were given. From the first event that lacks one, the others run
    * only to tell which they lack. A handler's error is thrown only where there is one event.
    * @param {string} name
-   * @param {{type: string, parts: Event[], meta: {id: string}}[]} events No parts stand for the aggregate's erasure.
-   * @param {[unknown, unknown][]} known Keys with their rows, or with `null`.
+   * @param {{type: string, parts: Event[], meta: Meta}[]} events No parts stand for the aggregate's erasure.
+   * @param {[unknown, unknown][]} known Addresses with their rows, or with `null`.
    * @param {() => boolean} nextEvent
    * @returns {{done: Change[][], needs: [number, unknown][], failed?: true}}
    */
   project(name, events, known, nextEvent) {
     const view = this.module.views[name];
-    const table = new Table(view, known);
+    const tables = new Tables(view, known, this.module.api);
     const owner = `the view ${name}`;
     /** @type {Change[][]} */
     const done = [];
@@ -255,23 +267,24 @@ export class Runner {
     const needs = [];
     for (let index = 0; index < events.length && (index === 0 || nextEvent()); index++) {
       const { type, parts, meta } = /** @type {(typeof events)[number]} */ (events[index]);
-      table.begin(meta.id);
+      tables.begin(meta.id);
       try {
         for (let at = 0; at === 0 || at < parts.length; at++) {
           const part = parts[at];
           if (events.length === 1) this.#enter(owner, "", part ? `on.${type}.${part.type}` : `onErased.${type}`);
-          const result = part ? view.on[type][part.type](part.data, meta, table.rows) : view.onErased[type](meta, table.rows);
+          const handle = () => (part ? view.on[type][part.type](part.data, meta, tables.rows) : view.onErased[type](meta, tables.rows));
+          const result = withClock(meta.time, handle);
           if (result instanceof Promise) throw new ContractError("it returned a promise, but a module does no I/O");
-          table.endHandler();
+          tables.endHandler();
         }
       } catch (error) {
-        if (!table.lacked && events.length === 1) throw error;
-        if (!table.lacked && needs.length === 0) return { done, needs, failed: true };
-        if (table.lacked) needs.push([index, table.lacked.key]);
-        table.undo();
+        if (!tables.lacked && events.length === 1) throw error;
+        if (!tables.lacked && needs.length === 0) return { done, needs, failed: true };
+        if (tables.lacked) needs.push([index, tables.lacked.address]);
+        tables.undo();
         continue;
       }
-      if (needs.length === 0) done.push(table.changes);
+      if (needs.length === 0) done.push(tables.changes);
     }
     return { done, needs };
   }
@@ -280,28 +293,33 @@ export class Runner {
    * The row that a view's `row` makes of a state.
    * @param {string} name
    * @param {unknown} state It must be sealed.
-   * @param {{id: string}} meta
+   * @param {Meta} meta
    * @returns {Record<string, unknown> | null}
    */
   row(name, state, meta) {
     const view = this.module.views[name];
     this.#enter(`the view ${name}`, "", "row");
-    const row = view.row(state, meta);
+    const row = withClock(meta.time, () => view.row(state, meta));
     if (row === null) return null;
     // A forgotten `return` would empty the view silently.
     if (row === undefined) throw new ContractError("it must return a row or null, but returned undefined");
-    return { [view.key]: meta.id, ...storedRow(row, nullableColumns(view)) };
+    return { [view.key]: meta.id, ...storedRow(row, nullableColumns(view), this.module.api) };
   }
 
   /**
    * @param {string} name
    * @param {string} type
    * @param {Event | null} event `null` for the aggregate's erasure.
-   * @param {object} meta
+   * @param {Meta} meta
    * @param {unknown} state
    * @returns {Event | null}
    */
   publish(name, type, event, meta, state) {
+    return withClock(meta.time, () => this.#publish(name, type, event, meta, state));
+  }
+
+  /** @type {Runner["publish"]} */
+  #publish(name, type, event, meta, state) {
     const publication = this.module.publications[name];
     this.#enter(`the publication ${name}`, "", event ? `on.${type}.${event.type}` : `onErased.${type}`);
     const result = event ? publication.on[type][event.type](event.data, meta, state) : publication.onErased[type](meta);

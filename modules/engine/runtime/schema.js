@@ -1,5 +1,6 @@
 // Schemas: a Standard Schema validates here, and a JSON Schema in the node.
 
+import { withAnyClock } from "./clock.js";
 import { ContractError, isPlain, kindOf } from "./json.js";
 
 const EMPTY = { type: "object", properties: {}, additionalProperties: false };
@@ -60,7 +61,8 @@ export function describeFields(schema, side, path) {
 export function validate(schema, value) {
   const standard = schema?.["~standard"];
   if (!standard) return { value };
-  const result = standard.validate(value);
+  // Schemas also check pending commands and imports, which have no time, and luxon cannot parse without one.
+  const result = withAnyClock(() => standard.validate(value));
   if (result instanceof Promise) {
     // zod answers so when a refinement throws, too.
     result.catch(() => {});

@@ -6,23 +6,27 @@ use std::time::{Duration, Instant};
 
 use rquickjs::convert::Coerced;
 use rquickjs::{
-    CatchResultExt as _, CaughtError, Context, Ctx, Function, Module, Object, Persistent, Runtime,
-    Value,
+    CatchResultExt as _, CaughtError, Context, Ctx, Exception, Function, Module, Object,
+    Persistent, Runtime, Value,
 };
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::console::Console;
 use crate::location::SourceFile;
 use crate::protocol::{Limits, Loaded, MAX_MESSAGE_CHARS, Printed, ScriptFailure};
+use crate::zones::{self, Zones};
 
 /// The files of `runtime/`, each after those that it imports.
 macro_rules! runtime_files {
     ($($name:literal),*) => {
-        [$((concat!("phalanx:/", $name), include_str!(concat!("../runtime/", $name)))),*]
+        &[$((concat!("phalanx:/", $name), include_str!(concat!("../runtime/", $name)))),*]
     };
 }
-const GLOBALS: [(&str, &str); 1] = runtime_files!("globals.js");
-const RUNTIME: [(&str, &str); 7] = runtime_files!(
+const GLOBALS: &[(&str, &str)] = runtime_files!("clock.js", "globals.js");
+/// What `api: 2` adds to them.
+const GLOBALS_2: &[(&str, &str)] =
+    runtime_files!("intl.js", "search-params.js", "sort.js", "globals2.js");
+const RUNTIME: &[(&str, &str)] = runtime_files!(
     "json.js",
     "schema.js",
     "manifest.js",
@@ -96,6 +100,24 @@ impl Budget {
     }
 }
 
+/// Why a module does not load under one `api`.
+pub(crate) struct LoadFailure {
+    detail: String,
+    pub(crate) api: u8,
+    /// Its own `api`, if its top level has run. An invalid one counts as 1.
+    pub(crate) declared: Option<u8>,
+    pub(crate) is_over_limit: bool,
+}
+
+impl From<LoadFailure> for ScriptFailure {
+    fn from(failure: LoadFailure) -> Self {
+        Self {
+            api: Some(failure.api),
+            ..Self::new(failure.detail)
+        }
+    }
+}
+
 /// A loaded module.
 pub(crate) struct Instance {
     /// What `start` of `runtime/main.js` has returned. It must be dropped before the context.
@@ -111,7 +133,8 @@ impl Instance {
         name: &str,
         source: &str,
         limits: Limits,
-    ) -> Result<(Self, Loaded), ScriptFailure> {
+        api: u8,
+    ) -> Result<(Self, Loaded), LoadFailure> {
         let began = cpu_time(ClockId::ThreadCPUTime);
         // The module is not at fault here, so the engine ends.
         let runtime = Runtime::new().expect("there is memory for QuickJS");
@@ -130,15 +153,22 @@ impl Instance {
             console: Rc::default(),
         };
         let (exports, manifest) = context.with(|ctx| {
-            let started = start(&ctx, &reporter, source)
+            let mut declared = None;
+            let started = start(&ctx, &reporter, source, api, &mut declared)
                 .and_then(|exports| Ok((exports.get("manifest")?, exports)));
             match started.catch(&ctx) {
                 Ok((manifest, exports)) => Ok((Persistent::save(&ctx, exports), manifest)),
-                Err(error) => Err(ScriptFailure::new(reporter.explain(&error))),
+                Err(error) => Err(LoadFailure {
+                    detail: reporter.explain(&error),
+                    api,
+                    declared,
+                    is_over_limit: reporter.budget.is_exceeded.get() || is_out_of_memory(&error),
+                }),
             }
         })?;
         let loaded = Loaded {
             manifest,
+            api,
             cpu: cpu_time(ClockId::ThreadCPUTime).saturating_sub(began),
             heap_bytes: u64::try_from(runtime.memory_usage().malloc_size).unwrap_or(0),
         };
@@ -192,8 +222,14 @@ impl Instance {
     }
 }
 
-/// Evaluates the runtime and the module.
-fn start<'js>(ctx: &Ctx<'js>, reporter: &Reporter, source: &str) -> rquickjs::Result<Object<'js>> {
+/// Evaluates the runtime and the module, and notes the `api` that it has `declared`.
+fn start<'js>(
+    ctx: &Ctx<'js>,
+    reporter: &Reporter,
+    source: &str,
+    api: u8,
+    declared: &mut Option<u8>,
+) -> rquickjs::Result<Object<'js>> {
     let (file, limits) = (&*reporter.file.name, reporter.limits);
     let host = Object::new(ctx.clone())?;
     host.set("parseUrl", Function::new(ctx.clone(), parse_url)?)?;
@@ -208,10 +244,25 @@ fn start<'js>(ctx: &Ctx<'js>, reporter: &Reporter, source: &str) -> rquickjs::Re
         console.print(&text, level, stack);
     };
     host.set("print", Function::new(ctx.clone(), print)?)?;
-    let install: Function<'_> = evaluate(ctx, &GLOBALS)?.get("install")?;
+    let mut globals = evaluate(ctx, GLOBALS)?;
+    if api > 1 {
+        let zones = Zones::default();
+        let offset = move |name: String, time_ms: i64| zones.offset(&name, time_ms);
+        host.set("zoneOffset", Function::new(ctx.clone(), offset)?)?;
+        host.set("zoneName", Function::new(ctx.clone(), zones::name)?)?;
+        host.set("parseQuery", Function::new(ctx.clone(), parse_query)?)?;
+        globals = evaluate(ctx, GLOBALS_2)?;
+    }
+    let install: Function<'_> = globals.get("install")?;
     install.call::<_, ()>((host,))?;
-    let start: Function<'_> = evaluate(ctx, &RUNTIME)?.get("start")?;
+    let start: Function<'_> = evaluate(ctx, RUNTIME)?.get("start")?;
     let module: Value<'_> = evaluate(ctx, &[(file, source)])?.get("default")?;
+    let stated = module.as_object().map(|it| it.get::<_, Value<'_>>("api"));
+    let is_second = stated.transpose()?.and_then(|it| it.as_number()) == Some(2.0);
+    *declared = Some(if is_second { 2 } else { 1 });
+    if *declared != Some(api) {
+        return Err(Exception::throw_type(ctx, "`api` must be a constant"));
+    }
     let budget = Rc::clone(&reporter.budget);
     let next_event = Function::new(ctx.clone(), move || budget.next_event())?;
     let exports = start.call((module, limits.heap_bytes / CACHE_SHARE, next_event))?;
@@ -252,6 +303,12 @@ fn parse_url(text: String, base: Option<String>) -> Option<Vec<String>> {
         quirks::hash(&url),
     ];
     Some(parts.map(str::to_owned).into())
+}
+
+/// Pairs of a name and a value.
+fn parse_query(query: String) -> Vec<Vec<String>> {
+    let pairs = url::form_urlencoded::parse(query.as_bytes()).into_owned();
+    pairs.map(|(name, value)| vec![name, value]).collect()
 }
 
 /// QuickJS throws `null` where it cannot even allocate the error.

@@ -13,6 +13,7 @@ mod location;
 mod pool;
 mod protocol;
 mod server;
+mod zones;
 
 pub use self::pool::{Call, EngineError, Engines, Host, Output, Program};
 pub use self::protocol::{Limits, Loaded, Printed, ScriptFailure};

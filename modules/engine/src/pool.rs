@@ -40,6 +40,7 @@ pub struct Program {
     id: u64,
     name: String,
     source: Arc<str>,
+    api: Option<u8>,
 }
 
 impl Program {
@@ -50,7 +51,15 @@ impl Program {
             id,
             name: name.to_owned(),
             source,
+            api: None,
         }
+    }
+
+    /// Gives it the `api` of its manifest. Without that, an engine finds out by trying.
+    #[must_use]
+    pub fn with_api(mut self, api: u8) -> Self {
+        self.api = Some(api);
+        self
     }
 
     /// The module's name.
@@ -192,6 +201,7 @@ impl Engines {
             name: program.name.as_str().into(),
             source: (&*program.source).into(),
             limits: self.limits,
+            api: program.api,
         };
         // The source exceeds the socket's buffer, so even writing it may block.
         blocking(|| {

@@ -40,6 +40,8 @@ pub(crate) enum Request<'a> {
         name: Cow<'a, str>,
         source: Cow<'a, str>,
         limits: Limits,
+        /// `None` if the module has yet to tell.
+        api: Option<u8>,
     },
     Call {
         id: u64,
@@ -62,6 +64,8 @@ pub(crate) enum Reply {
 pub struct Loaded {
     /// Its description, as JSON.
     pub manifest: String,
+    /// The `api` that it declares.
+    pub api: u8,
     /// The CPU time that loading took.
     pub cpu: Duration,
     /// What it holds afterwards.
@@ -87,6 +91,8 @@ pub struct ScriptFailure {
     pub detail: String,
     /// Of a fold: the index of the event.
     pub step: usize,
+    /// Of a load: the `api` under which it has failed.
+    pub api: Option<u8>,
     /// What the call had printed.
     pub printed: Vec<Printed>,
 }
@@ -96,6 +102,7 @@ impl ScriptFailure {
         Self {
             detail,
             step: 0,
+            api: None,
             printed: Vec::new(),
         }
     }

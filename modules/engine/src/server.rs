@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use rustix::time::ClockId;
 
-use crate::instance::{Instance, cpu_time};
-use crate::protocol::{self, EXIT_CPU_LIMIT, Limits, Reply, Request, ScriptFailure};
+use crate::instance::{Instance, LoadFailure, cpu_time};
+use crate::protocol::{self, EXIT_CPU_LIMIT, Limits, Loaded, Reply, Request, ScriptFailure};
 
 const STACK_BYTES: usize = 8 << 20;
 /// Loaded versions of one module: the active one, the one before, and a candidate.
@@ -110,6 +110,7 @@ struct Module {
     id: u64,
     name: String,
     limits: Limits,
+    api: u8,
     instance: Instance,
     was_called: bool,
     /// Kept in development, to load it afresh.
@@ -130,7 +131,8 @@ impl Server {
                 name,
                 source,
                 limits,
-            } => self.load(id, &name, &source, limits),
+                api,
+            } => self.load(id, &name, &source, limits, api),
             Request::Call {
                 id,
                 input,
@@ -147,9 +149,21 @@ impl Server {
         name: &str,
         source: &str,
         limits: Limits,
+        api: Option<u8>,
     ) -> Result<Reply, ScriptFailure> {
-        let load = || Instance::load(name, source, limits);
-        let (instance, loaded) = Watchdog::watch(&mut self.watchdog, limits.cpu_of(true), load)?;
+        let mut load = |limits: Limits, api| {
+            let load = || Instance::load(name, source, limits, api);
+            Watchdog::watch(&mut self.watchdog, limits.cpu_of(true), load)
+        };
+        let mut attempt = match api {
+            Some(api) => load(limits, api),
+            None => under_its_api(|api| load(quiet(limits), api)),
+        };
+        if api.is_none() && limits.is_development {
+            // Only the attempt that counts may print.
+            attempt = load(limits, attempt.map_or_else(|it| it.api, |(_, it)| it.api));
+        }
+        let (instance, loaded) = attempt?;
         self.modules.retain(|module| module.id != id);
         let mut versions = (self.modules.iter().enumerate()).filter(|(_, it)| it.name == name);
         let oldest = versions
@@ -163,6 +177,7 @@ impl Server {
             id,
             name: name.to_owned(),
             limits,
+            api: loaded.api,
             instance,
             was_called: false,
             source: limits.is_development.then(|| source.to_owned()),
@@ -213,13 +228,30 @@ impl Server {
     }
 }
 
+type Attempt = Result<(Instance, Loaded), LoadFailure>;
+
+/// A module names its `api` only once its top level has run, which may need the globals of that `api`.
+fn under_its_api(mut load: impl FnMut(u8) -> Attempt) -> Attempt {
+    let first = match load(1) {
+        Err(first) if !first.is_over_limit && first.declared != Some(1) => first,
+        settled => return settled,
+    };
+    load(2).map_err(|second| match second.declared {
+        Some(1) => first,
+        _ => second,
+    })
+}
+
+fn quiet(limits: Limits) -> Limits {
+    Limits {
+        is_development: false,
+        ..limits
+    }
+}
+
 /// Makes a call once more, in a fresh instance that prints nothing.
 fn repeat(module: &Module, source: &str, input: &str) -> Result<String, ScriptFailure> {
-    let limits = Limits {
-        is_development: false,
-        ..module.limits
-    };
-    Instance::load(&module.name, source, limits)?
+    Instance::load(&module.name, source, quiet(module.limits), module.api)?
         .0
         .call(input, false)
 }

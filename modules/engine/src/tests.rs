@@ -126,3 +126,35 @@ fn only_development_exposes_a_module_variable() {
     assert_eq!(first, Ok(json!(1)));
     assert!(second.unwrap_err().contains("depends on a variable"));
 }
+
+#[test]
+fn the_first_api_keeps_its_globals_and_its_order() {
+    let program = module(
+        "[typeof Intl, typeof URLSearchParams, Reflect.set(globalThis, Symbol(), 1), \
+         [0, 1, 2].sort(() => 1), String(new Date(0)).includes('(')]",
+    );
+    assert_eq!(
+        decide(&engines(false), &program),
+        Ok(json!(["undefined", "undefined", false, [2, 1, 0], false]))
+    );
+}
+
+#[test]
+fn a_module_loads_or_fails_under_the_api_that_it_names() {
+    for is_development in [false, true] {
+        let load =
+            |source: &str| engines(is_development).load(&Program::new(1, "m", source.into()));
+        let loaded = load("export default {api: 2, description: `at ${Date.now()}`}").unwrap();
+        let start = r#"{"format":4,"api":2,"description":"at 0""#;
+        assert!(loaded.manifest.starts_with(start), "{}", loaded.manifest);
+        for (source, expected) in [
+            ("Date.now(); export default {api: 1}", "the current time"),
+            ("Date.now(); export default {api: 2, vews: {}}", "`vews`"),
+            ("Date.now(); typo; export default {api: 2}", "typo"),
+            ("export default {api: globalThis.Intl ? 1 : 2}", "constant"),
+        ] {
+            let failure = load(source).unwrap_err().to_string();
+            assert!(failure.contains(expected), "{source}: {failure}");
+        }
+    }
+}

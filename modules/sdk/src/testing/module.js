@@ -27,7 +27,7 @@ export class LoadedModule {
         for (const kind of ["commands", "events", "rejections"]) {
           for (const part of owner[kind] ?? []) {
             const written = definition[group][owner.name][kind][part.name];
-            this.#validators.set(part, validator(part, written, `${group}.${owner.name}.${kind}.${part.name}`));
+            this.#validators.set(part, validator(part, written, `${group}.${owner.name}.${kind}.${part.name}`, definition.api));
           }
         }
       }
@@ -46,7 +46,7 @@ export class LoadedModule {
    */
   run(call) {
     try {
-      return sandboxed(() => call(this.#runner));
+      return sandboxed(() => call(this.#runner), this.#manifest.api);
     } catch (error) {
       if (!(error instanceof Error)) throw error;
       const explained = new Error(`${error.message} (in ${this.#runner.place})`, { cause: error });
@@ -55,9 +55,9 @@ export class LoadedModule {
     }
   }
 
-  /** @param {string} type */
-  has(type) {
-    return this.#manifest.aggregates.some((/** @type {Described} */ it) => it.name === type);
+  /** @param {string} name */
+  has(name, group = "aggregates") {
+    return this.#manifest[group].some((/** @type {Described} */ it) => it.name === name);
   }
 
   /**
@@ -143,12 +143,13 @@ export function violation({ pointer, detail }) {
  * @param {Described} part
  * @param {Record<string, any>} definition A schema, or a command or event with one.
  * @param {string} path
+ * @param {number} api
  * @returns {(value: unknown) => Mismatch | undefined}
  */
-function validator(part, definition, path) {
+function validator(part, definition, path, api) {
   if (!part.isStandard) return compile(part.schema, path);
   const schema = definition["~standard"] ? definition : definition.schema;
-  return (value) => sandboxed(() => validate(schema, value)).invalid;
+  return (value) => sandboxed(() => validate(schema, value), api).invalid;
 }
 
 /**

@@ -3,25 +3,16 @@
 import assert from "node:assert/strict";
 
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
+import { splitAddress } from "../../runtime/rows.js";
 import { expectedEvents } from "./aggregate.js";
+import { Table, checkLinks } from "./table.js";
 
 /** @typedef {import("./module.js").LoadedModule} LoadedModule */
 /** @typedef {import("./module.js").Described} Described */
 /** @typedef {import("../../runtime/runner.js").Event} Event */
 /** @typedef {import("../../types/testing.js").Recorded} Recorded */
 /** @typedef {{type: string, id: string, stored: Event | null, recorded: Recorded}} Entry No event stands for an erasure. */
-/** @typedef {{type: string, event: Event | null, meta: {id: string}, state: unknown}} Input What a handler gets. */
-
-/** @type {Record<string, (value: unknown) => boolean>} */
-const HOLDS = {
-  text: (value) => typeof value === "string",
-  integer: Number.isInteger,
-  float: (value) => typeof value === "number",
-  boolean: (value) => typeof value === "boolean",
-  time: Number.isInteger,
-  list: (value) => Array.isArray(value) && value.every((item) => typeof item === "string"),
-  json: () => true,
-};
+/** @typedef {{type: string, event: Event | null, meta: {id: string, time: number}, state: unknown}} Input What a handler gets. */
 
 /**
  * A state may hold a time as RFC 3339 text.
@@ -115,8 +106,9 @@ class ReaderTest {
 }
 
 export class ViewTest extends ReaderTest {
-  /** @type {Map<unknown, Record<string, any>>} */
-  #rows = new Map();
+  #view;
+  /** @type {Map<string, Table>} */
+  #private = new Map();
 
   /**
    * @param {LoadedModule} module
@@ -125,7 +117,9 @@ export class ViewTest extends ReaderTest {
    */
   constructor(module, view, entries = []) {
     super(module, view, entries);
-    for (const name of [view.key, ...view.indexes.flat()]) this.#column(name);
+    this.#view = new Table(view, `the view ${view.name}`);
+    for (const it of view.tables ?? []) this.#private.set(it.name, Table.private(it, view));
+    checkLinks(module, this.#view);
     for (const input of this.inputs()) {
       if (view.isScoped && !input.event) this.#erase(input.meta.id);
       else if (view.isOfState) this.#show(input);
@@ -134,20 +128,30 @@ export class ViewTest extends ReaderTest {
   }
 
   get rows() {
-    return this.#sorted([...this.#rows.values()]);
+    return this.#view.rows;
+  }
+
+  /** @param {string} name */
+  table(name) {
+    return this.#table(name).rows;
   }
 
   /** @param {unknown[]} rows */
   thenRows(...rows) {
-    assert.deepEqual(this.rows, this.#sorted(rows.map((row) => this.#complete(sealObject(row, "an expected row")))));
+    assert.deepEqual(this.rows, this.#view.sorted(rows.map((row) => this.#view.complete(sealObject(row, "an expected row")))));
     return this;
+  }
+
+  /** @param {string | undefined} name That of a private one. */
+  #table(name) {
+    const table = name === undefined ? this.#view : this.#private.get(name);
+    if (!table) throw new ContractError(`the view ${this.reader.name} has no table \`${name}\``);
+    return table;
   }
 
   /** @param {string} id */
   #erase(id) {
-    for (const key of this.#rows.keys()) {
-      if (key === id || String(key).startsWith(`${id}/`)) this.#rows.delete(key);
-    }
+    for (const table of [this.#view, ...this.#private.values()]) table.deleteOwned(id);
   }
 
   /** @param {Input} input */
@@ -158,8 +162,8 @@ export class ViewTest extends ReaderTest {
       ? this.module.run((runner) => runner.row(name, state, meta))
       : { ...Object.fromEntries(columns.map((/** @type {Described} */ it) => [it.name, fieldValue(it, fields[it.name])])), [key]: meta.id };
     if (row && row[key] !== meta.id) throw new ContractError(`the column \`${key}\` of the view ${name} must be the aggregate's id`);
-    if (row) this.#rows.set(meta.id, this.#complete(row));
-    else this.#rows.delete(meta.id);
+    if (row) this.#view.put(row);
+    else this.#view.delete(meta.id);
   }
 
   /**
@@ -167,53 +171,27 @@ export class ViewTest extends ReaderTest {
    * @param {Input} input
    */
   #apply({ type, event, meta }) {
-    const { name, key } = this.reader;
+    const { name } = this.reader;
     const events = [{ type, parts: event ? [event] : [], meta }];
     /** @type {[unknown, unknown][]} */
     const known = [];
     for (;;) {
       const { done, needs } = this.module.run((runner) => runner.project(name, events, known, () => true));
-      for (const [, needed] of needs) known.push([needed, this.#rows.get(this.#checked(key, needed)) ?? null]);
-      for (const change of done.flat()) {
-        if (change.put) this.#rows.set(change.put[key], this.#complete(change.put));
-        else this.#rows.delete(this.#checked(key, change.delete));
+      for (const [, address] of needs) {
+        const [table, key] = splitAddress(address);
+        known.push([address, this.#table(table).get(key)]);
       }
+      for (const change of done.flat()) this.#write(change);
       if (needs.length === 0) return;
     }
   }
 
-  /** @param {Record<string, any>} row */
-  #complete(row) {
-    /** @type {string[]} */
-    const names = [...this.reader.columns.map((/** @type {Described} */ it) => it.name), ...Object.keys(row)];
-    return Object.fromEntries(names.map((name) => [name, this.#checked(name, row[name] ?? null)]));
-  }
-
-  /**
-   * @param {string} name
-   * @param {unknown} value
-   */
-  #checked(name, value) {
-    const { type, isNullable } = this.#column(name);
-    if (value === null ? isNullable : HOLDS[type]?.(value)) return value;
-    const found = value === null ? "is not nullable" : `has the type ${type}, and cannot hold ${JSON.stringify(value)}`;
-    throw new ContractError(`the column \`${name}\` of the view ${this.reader.name} ${found}`);
-  }
-
-  /**
-   * @param {string} name
-   * @returns {Described}
-   */
-  #column(name) {
-    const column = this.reader.columns.find((/** @type {Described} */ it) => it.name === name);
-    if (!column) throw new ContractError(`the view ${this.reader.name} has no column \`${name}\``);
-    return column;
-  }
-
-  /** @param {Record<string, any>[]} rows */
-  #sorted(rows) {
-    const { key } = this.reader;
-    return rows.toSorted((a, b) => Number(a[key] > b[key]) - Number(a[key] < b[key]));
+  /** @param {import("../../runtime/rows.js").Change} change */
+  #write({ put, putIn, delete: address }) {
+    if (put) return this.#view.put(put);
+    if (putIn) return this.#table(putIn[0]).put(putIn[1]);
+    const [table, key] = splitAddress(address);
+    return this.#table(table).delete(key);
   }
 }
 

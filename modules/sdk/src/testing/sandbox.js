@@ -1,9 +1,12 @@
 // Gives a module's functions the engine's globals in place of Node's, for the length of one synchronous call.
 
 import process from "node:process";
-import { URL } from "node:url";
+import { URL, URLSearchParams } from "node:url";
 
-import { URL_PARTS, install } from "../../runtime/globals.js";
+import { withClock } from "../../runtime/clock.js";
+import { URL_PARTS, install as installFirst } from "../../runtime/globals.js";
+import { install as installSecond } from "../../runtime/globals2.js";
+import { NativeFormat, zoneName, zoneOffset } from "./zones.js";
 
 /** @typedef {{owner: object, key: string, descriptor: PropertyDescriptor | undefined}} Property */
 
@@ -12,22 +15,30 @@ const NODE_GLOBALS = (
   "Buffer Intl TextDecoder TextEncoder URL URLSearchParams WebAssembly console crypto fetch global navigator process " +
   "setImmediate setInterval setTimeout structuredClone"
 ).split(" ");
+/** The engine lacks these too. Hiding them under `api: 1` could fail tests that have passed. */
+const WEB_GLOBALS = (
+  "AbortController AbortSignal Blob BroadcastChannel CompressionStream CustomEvent DecompressionStream Event EventTarget File FormData " +
+  "Headers MessageChannel ReadableStream Request Response TransformStream WebSocket WritableStream clearImmediate clearInterval clearTimeout"
+).split(" ");
 
-/** @type {Property[] | undefined} */
-let engineProperties;
+/**
+ * By `api`.
+ * @type {Property[][]}
+ */
+const engineProperties = [];
 
 /**
  * @template T
  * @param {() => T} action
  * @returns {T}
  */
-export function sandboxed(action) {
-  engineProperties ??= findEngineProperties();
+export function sandboxed(action, api = 1) {
+  const properties = (engineProperties[api] ??= findEngineProperties(api));
   const zone = process.env.TZ;
-  const nodeProperties = engineProperties.map(swap);
+  const nodeProperties = properties.map(swap);
   process.env.TZ = "UTC";
   try {
-    return action();
+    return withClock(null, action);
   } finally {
     nodeProperties.forEach(swap);
     if (zone === undefined) delete process.env.TZ;
@@ -47,19 +58,46 @@ function swap({ owner, key, descriptor }) {
   return { owner, key, descriptor: former };
 }
 
-/** Installs the engine's globals, and undoes each change. */
-function findEngineProperties() {
-  const owners = [globalThis, Math, Date, Date.prototype, Number.prototype, String.prototype];
+/**
+ * Installs the engine's globals, and undoes each change.
+ * @param {number} api
+ */
+function findEngineProperties(api) {
+  const classes = [Date, Number, BigInt, String, Array, Object.getPrototypeOf(Int8Array), NativeFormat];
+  const owners = [globalThis, Math, Date, ...classes.map((it) => it.prototype)];
   const before = owners.flatMap((owner) =>
     Object.entries(Object.getOwnPropertyDescriptors(owner)).map(([key, descriptor]) => ({ owner, key, descriptor })),
   );
-  for (const name of NODE_GLOBALS) Reflect.deleteProperty(globalThis, name);
-  install({ print: (line) => process.stdout.write(`${line}\n`), parseUrl });
+  for (const name of [...NODE_GLOBALS, ...(api === 1 ? [] : WEB_GLOBALS)]) Reflect.deleteProperty(globalThis, name);
+  const host = { print: (/** @type {string} */ line) => process.stdout.write(`${line}\n`), parseUrl };
+  if (api === 1) {
+    installFirst(host);
+  } else {
+    installSecond({ ...host, zoneName, zoneOffset, parseQuery: (query) => [...new URLSearchParams(`?${query}`)], isLoaded: true });
+    redirectNativeFormats(Intl.DateTimeFormat);
+  }
   const changed = before.filter(({ owner, key, descriptor }) => {
     const now = Object.getOwnPropertyDescriptor(owner, key);
-    return !now || !Object.is(now.value, descriptor.value);
+    return !now || !Object.is(now.value, descriptor.value) || now.get !== descriptor.get;
   });
   return changed.map(swap);
+}
+
+/**
+ * A module is imported outside the sandbox, where it may keep Node's `Intl.DateTimeFormat`, as Temporal's polyfills do.
+ * @param {typeof NativeFormat} EngineFormat
+ */
+function redirectNativeFormats(EngineFormat) {
+  for (const name of ["format", "formatToParts", "formatRange", "formatRangeToParts"]) {
+    Object.defineProperty(NativeFormat.prototype, name, {
+      get() {
+        const options = this.resolvedOptions();
+        // Node.js 20 resolves `hour12: false` to a cycle that the engine lacks.
+        const format = new EngineFormat(options.locale, { ...options, hourCycle: options.hour12 ? options.hourCycle : undefined });
+        return Reflect.get(format, name)?.bind(format);
+      },
+    });
+  }
 }
 
 /**

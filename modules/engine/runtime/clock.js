@@ -1,0 +1,82 @@
+// What the running function may know of time under `api: 2`. Nothing reads this under `api: 1`.
+
+/**
+ * Epoch milliseconds, or `null` where the clock is forbidden. A module loads at 0.
+ * @type {number | null}
+ */
+let time = 0;
+let hasZones = true;
+/**
+ * Libraries catch such an error and go on with `NaN`, so it is thrown again when the function ends.
+ * @type {Error | undefined}
+ */
+let refusal;
+
+/**
+ * Runs a function at a time. `null` forbids the clock, and by default time zones too.
+ * @template T
+ * @param {number | null} at
+ * @param {() => T} action
+ * @returns {T}
+ */
+export function withClock(at, action, allowsZones = at !== null) {
+  const outerTime = time;
+  const outerHasZones = hasZones;
+  time = at;
+  hasZones = allowsZones;
+  const outerRefusal = takeRefusal();
+  try {
+    const result = action();
+    if (refusal) throw refusal;
+    return result;
+  } catch (error) {
+    throw refusal ?? error;
+  } finally {
+    time = outerTime;
+    hasZones = outerHasZones;
+    refusal = outerRefusal;
+  }
+}
+
+function takeRefusal() {
+  const taken = refusal;
+  refusal = undefined;
+  return taken;
+}
+
+/**
+ * Runs a function at the time at hand, or at 0 if there is none.
+ * @template T
+ * @param {() => T} action
+ */
+export function withAnyClock(action) {
+  return time === null ? withClock(0, action) : action();
+}
+
+export function now() {
+  if (time === null) throw refuseClock();
+  return time;
+}
+
+/**
+ * Gives a function the time, but fails only the caller of `withClock` if that is forbidden.
+ * @template T
+ * @param {(time: number) => T} action
+ */
+export function withNow(action) {
+  if (time === null) refuseClock();
+  return withAnyClock(() => action(now()));
+}
+
+export function checkZones() {
+  if (!hasZones) throw refuse("time zones are not available here, because their rules change and a replay or retry must give the same result");
+}
+
+function refuseClock() {
+  return refuse("the current time is not available here, because a replay or retry must give the same result");
+}
+
+/** @param {string} why */
+function refuse(why) {
+  return (refusal ??= new TypeError(`${why}; compute the value in \`decide\`, and store it in the event`));
+}

@@ -1,0 +1,39 @@
+// Time zones for the engine's `Intl.DateTimeFormat`, from the database of Node.js.
+
+export const NativeFormat = Intl.DateTimeFormat;
+const { formatToParts } = NativeFormat.prototype;
+
+/** What Node.js takes for a zone, although the IANA database lacks it. */
+const NOT_IANA = /^([^a-z].*|SystemV\/.*|US\/Pacific-New|Canada\/East-Saskatchewan|Factory|(?![CEMW]ET|[EHM]ST|PRC|RO[CK])[a-z]{3})$/i;
+
+/** @type {Map<string, Intl.DateTimeFormat>} */
+const formats = new Map();
+
+/** @param {string} timeZone */
+function formatOf(timeZone) {
+  const format = formats.get(timeZone) ?? new NativeFormat("en-US", { timeZone, timeZoneName: "longOffset" });
+  formats.set(timeZone, format);
+  return format;
+}
+
+/** @param {string} name */
+export function zoneName(name) {
+  if (NOT_IANA.test(name)) return undefined;
+  try {
+    // The engine does not resolve an alias.
+    const { timeZone } = formatOf(name).resolvedOptions();
+    return timeZone.toLowerCase() === name.toLowerCase() ? timeZone : name;
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * @param {string} name
+ * @param {number} time
+ */
+export function zoneOffset(name, time) {
+  const text = formatToParts.call(formatOf(name), time).at(-1)?.value ?? "";
+  const [hours = 0, minutes = 0, seconds = 0] = text.slice("GMT+".length).split(":").map(Number);
+  return (text.includes("-") ? -1 : 1) * (hours * 3600 + minutes * 60 + seconds);
+}

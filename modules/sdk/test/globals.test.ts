@@ -1,0 +1,85 @@
+// The globals of `api: 2`, compared with those of Node.js.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { testkit } from "phalanx-sdk/testing";
+
+function inModule<T>(code: () => T): T {
+  const results: T[] = [];
+  const lab = { commands: { Run: { decide: () => (results.push(code()), []) } } };
+  (testkit as any)({ api: 2, aggregates: { lab } }).aggregate("lab").when("Run");
+  return results[0] as T;
+}
+
+function seeded(seed: number) {
+  return (below: number) => (seed = (seed * 48_271) % 2_147_483_647) % below;
+}
+
+/** Every comparison of a sort, and its result. */
+function sortTrace(seed: number): string {
+  const random = seeded(seed * 7919);
+  const length = random(seed % 20 ? 150 : 4000);
+  const [noise, period, errors] = [1 + random(2 ** random(12)), 1 + random(length + 1), 1 + random(2 ** random(12))];
+  const keys = Array.from({ length }, (_, at) => (at % period >> 2) + random(noise));
+  const [tie, direction] = [random(3) - 1, random(2) ? 1 : -1];
+  const trace: number[] = [];
+  const sorted = [...keys.keys()].sort((a, b) => {
+    trace.push(a, b);
+    return random(errors) ? direction * (keys[a]! - keys[b]!) || tie : random(3) - 1;
+  });
+  return `${trace};${sorted}`;
+}
+
+test("sort makes the comparisons of V8, however inconsistent their answers are", () => {
+  const seeds = Array.from({ length: Number(process.env.SORT_CASES ?? 600) }, (_, at) => at + 1);
+  assert.notEqual(inModule(() => [].sort), [].sort);
+  for (const seed of seeds) assert.ok(inModule(() => sortTrace(seed)) === sortTrace(seed), `seed ${seed}`);
+});
+
+test("a format is that of Node.js, or is refused", () => {
+  const digits = ["numeric", "2-digit"];
+  const choices: Record<string, unknown[]> = {
+    weekday: [undefined, undefined, "long", "short"],
+    era: [undefined, undefined, undefined, "short"],
+    year: digits,
+    month: [...digits, "long", "short"],
+    day: digits,
+    hour: digits,
+    minute: digits,
+    second: digits,
+    fractionalSecondDigits: [undefined, undefined, 1, 3],
+    hourCycle: ["h12", "h23"],
+    timeZoneName: [undefined, "longOffset", "shortOffset"],
+  };
+  const times = [-7e13, -4e12, -1, Date.UTC(2021, 0, 5, 3, 34, 9, 7), Date.UTC(2005, 8, 30, 14, 30), 8.64e15];
+  const random = seeded(1);
+  let supported = 0;
+  for (let count = Number(process.env.FORMAT_CASES ?? 1000); count > 0; count--) {
+    const chosen = Object.entries(choices).filter(() => random(4));
+    const options = { ...Object.fromEntries(chosen.map(([name, all]) => [name, all[random(all.length)]])), timeZone: "America/St_Johns" };
+    const formatted = () => {
+      const format = new Intl.DateTimeFormat("en-US", options);
+      const results = times.map((time) => [format.format(time), format.formatToParts(time)]);
+      // Versions of Node.js differ in this space.
+      return [JSON.stringify(results).replaceAll("\u202f", " "), format.resolvedOptions(), options];
+    };
+    let found;
+    try {
+      found = inModule(formatted);
+    } catch (error) {
+      assert.match(String(error), /does not support the combination/);
+      continue;
+    }
+    assert.deepEqual(found, formatted());
+    supported++;
+  }
+  assert.ok(supported > 100);
+});
+
+test("a format that a library keeps works after the call, and Node's globals are back", () => {
+  const globals = () => [globalThis, Intl, Date.now, [].sort, Intl.DateTimeFormat.prototype.formatToParts, URLSearchParams, Headers];
+  const before = globals();
+  assert.equal(inModule(() => new Intl.DateTimeFormat("en", { timeZone: "America/Lima" })).format(0), "12/31/1969");
+  globals().forEach((it, at) => assert.equal(it, before[at]));
+});
