@@ -195,12 +195,12 @@ pub(super) fn of_readers(next: &Installed, types: &TypeRegistry) -> Vec<Reason> 
     reasons
 }
 
-/// The views whose rows are outdated by the manifests alone: by the text of a handler or an upcaster, or by a refold.
+/// The views whose rows are outdated by the manifests alone: by the text of a handler or an upcaster, by `api`, or by a refold.
 pub(super) fn changed_views(active: &Installed, next: &Installed) -> BTreeSet<String> {
     let mut changed = BTreeSet::new();
-    for (_, new) in next.views() {
+    for (new_module, new) in next.views() {
         let name = &new.reader.name;
-        let Some((_, old)) = active.views().find(|(_, it)| it.reader.name == *name) else {
+        let Some((old_module, old)) = active.views().find(|(_, it)| it.reader.name == *name) else {
             continue;
         };
         let has_changed = |source: &Source| {
@@ -215,7 +215,9 @@ pub(super) fn changed_views(active: &Installed, next: &Installed) -> BTreeSet<St
             let is_refolded = next.entry(module).refolded == Some(next.index.revision);
             (new.is_of_state && is_refolded) || changed_upcasters(before, after).any(is_read)
         };
+        let api = |modules: &Installed, name| Some(modules.module(name)?.manifest().api);
         if old.reader.code_hash != new.reader.code_hash
+            || api(active, old_module) != api(next, new_module)
             || new.reader.sources.iter().any(has_changed)
         {
             changed.insert(name.clone());

@@ -2,6 +2,7 @@
 
 mod checks;
 pub(crate) mod pins;
+mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

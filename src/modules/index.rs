@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use phalanx_actors::modules::ViewVersion;
-use phalanx_actors::modules::manifest::{Manifest, ViewManifest};
+use phalanx_actors::modules::manifest::{ColumnManifest, Manifest, ViewManifest};
 use serde::{Deserialize, Serialize};
 
 /// Versions of a module that are remembered as having led up to the active one.
@@ -279,19 +279,21 @@ impl Index {
     }
 }
 
+fn shape_of_columns(columns: &[ColumnManifest]) -> serde_json::Value {
+    let shape = |it: &ColumnManifest| {
+        serde_json::json!([
+            it.name,
+            it.column_type,
+            it.is_nullable,
+            it.is_hidden,
+            it.is_searchable
+        ])
+    };
+    columns.iter().map(shape).collect()
+}
+
 fn shape(view: &ViewManifest) -> String {
-    let columns = view.columns.iter();
-    let columns: Vec<_> = columns
-        .map(|it| {
-            (
-                &it.name,
-                it.column_type,
-                it.is_nullable,
-                it.is_hidden,
-                it.is_searchable,
-            )
-        })
-        .collect();
+    let columns = shape_of_columns(&view.columns);
     let mut sources: Vec<_> = view.reader.sources.iter().map(|it| &it.name).collect();
     sources.sort();
     let mut shape = serde_json::json!([
@@ -304,6 +306,12 @@ fn shape(view: &ViewManifest) -> String {
     // Any other view keeps the hash that earlier releases gave it.
     if view.is_scoped {
         shape = serde_json::json!([shape, view.is_on_demand, view.is_of_state, view.has_row]);
+    }
+    for it in &view.links {
+        shape = serde_json::json!([shape, it.name, it.column, it.view]);
+    }
+    for it in &view.tables {
+        shape = serde_json::json!([shape, it.name, it.key, shape_of_columns(&it.columns)]);
     }
     sha256(&shape.to_string())
 }

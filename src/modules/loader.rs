@@ -272,13 +272,13 @@ impl Loader {
                 active.insert(name.clone(), Arc::clone(same));
                 continue;
             }
+            let manifest: Arc<Manifest> = serde_json::from_str(&manifest)?;
             let script = InEngines {
                 engines: Arc::clone(&self.engines),
-                program: program(name, &source),
+                program: program(name, &source).with_api(manifest.api),
                 version: entry.active_number(),
                 logs: (!self.is_quiet).then(|| Arc::clone(&self.logs)),
             };
-            let manifest = serde_json::from_str(&manifest)?;
             let mut activation =
                 Activation::new(name.clone(), entry.revision, manifest, Arc::new(script));
             activation.lineage.clone_from(&entry.lineage);

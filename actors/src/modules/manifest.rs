@@ -22,6 +22,8 @@ pub struct Manifest {
     /// The data format that it needs, where that is later than 3.
     #[serde(default)]
     pub format: u32,
+    #[serde(default = "first_api")]
+    pub api: u8,
     /// By aggregate type. A deployment adds them.
     #[serde(default)]
     pub pins: BTreeMap<String, Pins>,
@@ -114,6 +116,10 @@ pub struct Variant {
     pub upcast_hash: Option<u32>,
 }
 
+fn first_api() -> u8 {
+    1
+}
+
 fn first_version() -> u16 {
     1
 }
@@ -173,6 +179,29 @@ pub struct ViewManifest {
     pub has_row: bool,
     #[serde(default)]
     pub store: Option<String>,
+    #[serde(default)]
+    pub keeps_erased: bool,
+    #[serde(default)]
+    pub links: Vec<LinkManifest>,
+    /// Its private ones.
+    #[serde(default)]
+    pub tables: Vec<TableManifest>,
+}
+
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct LinkManifest {
+    pub name: String,
+    pub column: String,
+    pub view: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct TableManifest {
+    pub name: String,
+    pub key: String,
+    pub columns: Vec<ColumnManifest>,
 }
 
 #[derive(Debug, Deserialize)]

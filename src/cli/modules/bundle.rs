@@ -6,13 +6,22 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use phalanx_engine::{EngineError, Engines, Limits, Program};
 use phalanx_modules::{InvalidName, check_name};
 
 use super::tool::ToolError;
 use super::{esbuild, imports};
 
 const TYPESCRIPT_EXTENSIONS: [&str; 4] = ["ts", "mts", "cts", "tsx"];
+
+/// For reading a bundle's `api`. They exceed a node's defaults.
+const PROBE_LIMITS: Limits = Limits {
+    cpu: Duration::from_millis(500),
+    heap_bytes: 1 << 30,
+    is_development: false,
+};
 
 /// A module as it is deployed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +63,8 @@ pub(crate) enum BundleError {
     Refused { file: PathBuf, messages: String },
     #[error("failed to use a temporary directory for esbuild, which TMPDIR changes: {0}")]
     Temporary(#[source] io::Error),
+    #[error("failed to read the module's `api`: {0}")]
+    Engine(#[source] EngineError),
 }
 
 /// Reads a module, and bundles it if it is TypeScript or has imports. `name` defaults to the file's
@@ -121,12 +132,26 @@ pub(super) fn build(file: &Path) -> Result<Bundle, BundleError> {
         });
     }
     let replacement = (decoded.as_bytes() != bytes).then_some(decoded.as_str());
-    let bundle = esbuild::bundle(file, replacement)?;
+    let mut bundle = esbuild::bundle(file, replacement, false)?;
+    // Under `api: 1`, stored events may hold the names that esbuild gives.
+    if api_of(&bundle.text)? > 1 {
+        bundle = esbuild::bundle(file, replacement, true)?;
+    }
     // esbuild would silently replace the bytes of another encoding in a string.
     for input in &bundle.inputs {
         decode(input, &read(input)?)?;
     }
     Ok(bundle)
+}
+
+/// Runs a bundle's top level. If that fails, the node will say why.
+fn api_of(text: &str) -> Result<u8, BundleError> {
+    let engines = Engines::new(crate::cli::this_program_as_engine(), 1, PROBE_LIMITS);
+    match engines.load(&Program::new(0, "module", text.into())) {
+        Ok(loaded) => Ok(loaded.api),
+        Err(EngineError::Script(failure)) => Ok(failure.api.unwrap_or(1)),
+        Err(error) => Err(BundleError::Engine(error)),
+    }
 }
 
 pub(super) fn is_typescript(file: &Path) -> bool {

@@ -45,7 +45,11 @@ struct Metafile {
 }
 
 /// Bundles a file. `replacement` stands for its content, because esbuild reads only UTF-8.
-pub(super) fn bundle(file: &Path, replacement: Option<&str>) -> Result<Bundle, BundleError> {
+pub(super) fn bundle(
+    file: &Path,
+    replacement: Option<&str>,
+    keeps_names: bool,
+) -> Result<Bundle, BundleError> {
     let entry = file.canonicalize();
     let entry = entry.map_err(|source| BundleError::Unreadable {
         file: file.into(),
@@ -60,6 +64,7 @@ pub(super) fn bundle(file: &Path, replacement: Option<&str>) -> Result<Bundle, B
     let directory = entry.parent().unwrap_or(&entry);
     let mut command = Command::new(native_binary(&program).unwrap_or(program));
     command.current_dir(directory).args(OPTIONS);
+    command.args(keeps_names.then_some("--keep-names"));
     command.arg(option("--outfile=", &scratch.join(CODE)));
     command.arg(option("--metafile=", &scratch.join(METAFILE)));
     add_entry(&mut command, &entry, replacement, &scratch).map_err(BundleError::Temporary)?;

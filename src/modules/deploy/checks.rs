@@ -9,7 +9,7 @@ use phalanx_actors::request::Failure;
 use phalanx_cluster::routing::calls::Limit;
 use phalanx_outbox::Outbox;
 
-use super::Deployment;
+use super::{Deployment, views};
 use crate::Modules;
 use crate::compatibility::{self, Reason, ReasonCode};
 use crate::error::{DeployError, LoadError, not_ready};
@@ -140,6 +140,13 @@ impl Modules {
                     reasons.extend(of_claims(deployment, &active, &revision));
                 }
                 check_tables(next, &revision)?;
+                let current = self.model.revisions().current();
+                reasons.extend(views::check(
+                    next,
+                    &revision,
+                    current.as_deref(),
+                    is_deployed,
+                )?);
                 reasons.extend(compatibility::of_readers(next, &revision.types));
             }
             Err(LoadError::Conflicts(conflicts)) => {

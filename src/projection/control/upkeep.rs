@@ -89,14 +89,17 @@ impl Shared {
     fn need_of_live(entry: &Entry) -> Option<(Arc<Build>, Need)> {
         let build = Some(entry.live()).filter(|live| live.definition.is_some())?;
         let notes = build.notes.lock().clone()?;
-        let need = match entry.definition().code() {
+        let definition = entry.definition();
+        let needs_rebuild =
+            notes.needs_rebuild || (definition.has_zones() && notes.has_older_zones());
+        let need = match definition.code() {
             Some(code) if notes.code != Some(code) => Need::RetryAll { code },
             _ if build.has_too_new_letters()
                 && !build.too_new.is_retried.load(Ordering::Relaxed) =>
             {
                 Need::RetryTooNew
             }
-            _ if notes.needs_rebuild && entry.rebuild.lock().is_none() => Need::Rebuild,
+            _ if needs_rebuild && entry.rebuild.lock().is_none() => Need::Rebuild,
             _ => return None,
         };
         Some((build, need))

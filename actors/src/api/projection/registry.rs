@@ -47,6 +47,7 @@ pub struct ProjectionDefinition {
     compiled_sources: CompiledSources,
     in_time_order: bool,
     is_of_module: bool,
+    has_zones: bool,
     scope: Option<Scope>,
     store: &'static str,
     code: Option<u64>,
@@ -92,6 +93,13 @@ impl ProjectionDefinition {
     #[must_use]
     pub fn is_of_module(&self) -> bool {
         self.is_of_module
+    }
+
+    /// Whether its code can read the program's database of time zones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_zones(&self) -> bool {
+        self.has_zones
     }
 
     /// The types in Rust whose events it handles.
@@ -291,6 +299,7 @@ impl ProjectionDefinition {
             compiled_sources: CompiledSources::default(),
             in_time_order: false,
             is_of_module: false,
+            has_zones: false,
             scope: None,
             store: DEFAULT_STORE,
             code: None,
@@ -303,7 +312,8 @@ impl ProjectionDefinition {
         self
     }
 
-    pub(crate) fn of_module(mut self) -> Self {
+    pub(crate) fn of_module(mut self, has_zones: bool) -> Self {
+        self.has_zones = has_zones;
         self.is_of_module = true;
         self
     }
@@ -440,7 +450,12 @@ impl ProjectionRegistry {
         Ok(())
     }
 
-    fn check_links(&self, definition: &ProjectionDefinition) -> Result<(), ProjectionError> {
+    /// The part of [`Self::check`] for the links of one view.
+    ///
+    /// # Errors
+    /// The first link that cannot be followed.
+    #[doc(hidden)]
+    pub fn check_links(&self, definition: &ProjectionDefinition) -> Result<(), ProjectionError> {
         let Some(table) = definition.tables.first() else {
             return Ok(());
         };

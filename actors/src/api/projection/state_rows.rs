@@ -85,11 +85,17 @@ pub(crate) trait RowOfState: Debug + Send + Sync {
 pub(crate) struct StateHandler {
     rules: Arc<dyn Rules>,
     row: Option<Arc<dyn RowOfState>>,
+    /// Whether JSON columns have the state's order of keys, and not a sorted one.
+    pub(crate) keeps_key_order: bool,
 }
 
 impl StateHandler {
     pub(crate) fn new(rules: Arc<dyn Rules>, row: Option<Arc<dyn RowOfState>>) -> Self {
-        Self { rules, row }
+        Self {
+            rules,
+            row,
+            keeps_key_order: false,
+        }
     }
 }
 
@@ -228,17 +234,23 @@ impl StateEvent {
         for column in field_columns(table) {
             let name = &column.name;
             let field = fields.get(&**name).map_or("null", |it| it.get());
-            let value =
-                value_of(table, column, field).filter(|it| column.nullable || *it != Value::Null);
-            let misfit = || match field {
+            let value = value_of(table, column, field, self.handler.keeps_key_order)
+                .filter(|it| column.nullable || *it != Value::Null);
+            let misfit = || {
+                match field {
                 "null" => table.misfit(
                     name,
                     "the state has no value for it, and it is not nullable",
+                ),
+                _ if column.column_type == ColumnType::Time => table.misfit(
+                    name,
+                    "the state's field has another type, or is out of range: times end at 9999-12-30T22:00:00Z",
                 ),
                 _ => table.misfit(
                     name,
                     "the state's field has another type, or is out of range",
                 ),
+            }
             };
             row.push(name.clone(), value.ok_or_else(misfit)?);
         }
@@ -270,10 +282,11 @@ fn keyed(mut row: Row, table: &Table, id: &str) -> Result<Row, HandlerError> {
 
 /// A field's JSON as a handler would write it. A time is RFC 3339, as Rust writes it, or epoch milliseconds.
 /// Numbers do not pass through `serde_json`, which may round their last digit.
-fn value_of(table: &Table, column: &Column, field: &str) -> Option<Value> {
+fn value_of(table: &Table, column: &Column, field: &str, keeps_key_order: bool) -> Option<Value> {
     let text = || serde_json::from_str::<String>(field).ok();
     match (table.kind(&column.name), column.column_type) {
         _ if field == "null" => Some(Value::Null),
+        (ColumnKind::Json, _) if keeps_key_order => Some(field.into()),
         (ColumnKind::List | ColumnKind::Json, _) => sorted(field).ok().map(Value::from),
         (ColumnKind::Float, _) => field.parse::<f64>().ok().map(Value::from),
         (_, ColumnType::Text) => text().map(Value::from),

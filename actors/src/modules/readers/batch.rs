@@ -33,16 +33,19 @@ const MAX_INPUT_BYTES: usize = 256 << 10;
 pub(super) struct Projected {
     /// The changes of the first events.
     pub(super) done: Vec<Vec<Change>>,
-    /// Keys by the index of their event.
+    /// Addresses of rows, by the index of their event.
     pub(super) needs: Vec<(usize, Json)>,
     /// The handler of the next event has thrown.
     failed: bool,
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "camelCase")]
 pub(super) enum Change {
     Put(Fields),
+    /// Into a private table.
+    PutIn(String, Fields),
+    /// By address.
     Delete(Json),
 }
 
@@ -109,7 +112,6 @@ impl ViewEvent {
         events: &[&'a DecodedEvent],
         rows: &mut Rows<'_>,
     ) -> (Vec<(&'a DecodedEvent, &'a Self)>, KnownRows) {
-        let (view, layout) = (self.view.name(), &self.view.layout);
         let (mut batch, mut known) = (Vec::new(), KnownRows::new());
         let (mut seen, mut bytes) = (HashSet::new(), 0);
         for event in events {
@@ -129,9 +131,9 @@ impl ViewEvent {
                 .chain(learned.keys.iter().cloned())
             {
                 // A row that is not loaded is noted as wanted.
-                if let Ok(key) = layout.key(&json)
-                    && seen.insert(key.clone())
-                    && let Ok(row) = rows.get(view, key)
+                if let Ok((layout, key)) = self.view.layouts.locate(&json)
+                    && seen.insert((layout.table, key.clone()))
+                    && let Ok(row) = rows.get(layout.table, key)
                     && let Ok(row) = row.map(|row| layout.json(&row)).transpose()
                 {
                     bytes += row.as_ref().map_or(0, |row| row.get().len());
@@ -153,7 +155,7 @@ impl ViewEvent {
 
     /// Notes a key that its handler lacked. Only the key of the event at which a call has ended is certain.
     fn learn(&self, event: &DecodedEvent, key: Json, is_certain: bool) -> Handled {
-        let is_valid = self.view.layout.key(&key);
+        let is_valid = self.view.layouts.locate(&key);
         let mut learned = self.learned.lock();
         if is_certain {
             is_valid?;
@@ -172,10 +174,17 @@ impl ViewEvent {
     }
 
     fn write(&self, changes: &[Change], rows: &mut Rows<'_>) -> Handled {
-        let (view, layout) = (self.view.name(), &self.view.layout);
+        let layouts = &self.view.layouts;
         changes.iter().try_for_each(|change| match change {
-            Change::Put(fields) => rows.put(view, layout.row(fields)?),
-            Change::Delete(key) => rows.delete(view, layout.key(key)?),
+            Change::Put(fields) => rows.put(layouts.view.table, layouts.view.row(fields)?),
+            Change::PutIn(table, fields) => {
+                let layout = layouts.private(table)?;
+                rows.put(layout.table, layout.row(fields)?)
+            }
+            Change::Delete(address) => {
+                let (layout, key) = layouts.locate(address)?;
+                rows.delete(layout.table, key)
+            }
         })
     }
 }

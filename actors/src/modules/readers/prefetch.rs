@@ -1,13 +1,17 @@
 //! Predicts the rows that a view's handler will read, because each row that it lacks costs another call.
 
+use std::collections::BTreeMap;
+
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 
+use super::rows::split_address;
+
 const MAX_PATTERNS: usize = 3;
 
-/// What one handler has read for earlier events. A wrong prediction changes no result.
+/// What one handler has read for earlier events, by private table. A wrong prediction changes no result.
 #[derive(Debug, Default)]
-pub(super) struct Prefetch(Mutex<Learned>);
+pub(super) struct Prefetch(Mutex<BTreeMap<Option<String>, Learned>>);
 
 #[derive(Debug, Default)]
 struct Learned {
@@ -18,16 +22,25 @@ struct Learned {
 }
 
 impl Prefetch {
-    /// The likely keys for an event of this aggregate.
+    /// The likely addresses for an event of this aggregate.
     pub(super) fn keys(&self, id: &str) -> Vec<Json> {
-        let Learned { patterns, other } = &*self.0.lock();
         let around = |(before, after): &(String, String)| [before, id, after].concat().into();
-        patterns.iter().map(around).chain(other.clone()).collect()
+        let mut addresses = Vec::new();
+        for (table, Learned { patterns, other }) in &*self.0.lock() {
+            let keys = patterns.iter().map(around).chain(other.clone());
+            addresses.extend(keys.map(|key| match table {
+                Some(table) => Json::Array(vec![table.as_str().into(), key]),
+                None => key,
+            }));
+        }
+        addresses
     }
 
-    /// Notes a key that was not predicted.
-    pub(super) fn learn(&self, id: &str, key: &Json) {
-        let mut learned = self.0.lock();
+    /// Notes an address that was not predicted.
+    pub(super) fn learn(&self, id: &str, address: &Json) {
+        let (table, key) = split_address(address);
+        let mut tables = self.0.lock();
+        let learned = tables.entry(table.map(str::to_owned)).or_default();
         let Some((before, after)) = key.as_str().and_then(|key| key.rsplit_once(id)) else {
             learned.other = Some(key.clone());
             return;

@@ -1,4 +1,4 @@
-//! A view's table, and its rows as a module's handlers see them: JSON, with times in epoch milliseconds.
+//! A view's tables, and their rows as a module's handlers see them: JSON, with times in epoch milliseconds.
 //!
 //! Invariant: a row reads back exactly as it was put, because within a call the engine reads its own copy. So numbers
 //! do not pass through `serde_json`, which may round their last digit.
@@ -12,23 +12,56 @@ use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
 use crate::api::projection::{HandlerError, Row, Table, Value};
-use crate::modules::manifest::{DeclaredType, ViewManifest};
+use crate::modules::manifest::{ColumnManifest, DeclaredType, ViewManifest};
 use crate::modules::names::intern;
+
+const TIME_RANGE: &str =
+    "a time from -9999-01-02T01:59:59Z to 9999-12-30T22:00:00Z; for \"never\", use null";
 
 /// A row as a module has written it.
 pub(super) type Fields = BTreeMap<String, Box<RawValue>>;
 
-/// The columns of a view.
+/// The columns of a table.
 #[derive(Debug)]
 pub(super) struct Layout {
-    view: &'static str,
+    pub(super) table: &'static str,
     key: &'static str,
     columns: Vec<(&'static str, DeclaredType)>,
 }
 
-pub(super) fn table(view: &ViewManifest) -> Table {
-    let mut table = Table::new(intern(&view.reader.name), intern(&view.key));
-    for column in &view.columns {
+/// Those of all tables of a view.
+#[derive(Debug)]
+pub(super) struct Layouts {
+    pub(super) view: Layout,
+    private: Vec<Layout>,
+}
+
+/// A row's *address* is its key, or `[table, key]` in a private table.
+pub(super) fn split_address(address: &Json) -> (Option<&str>, &Json) {
+    match address.as_array().map(Vec::as_slice) {
+        Some([Json::String(table), key]) => (Some(table), key),
+        _ => (None, address),
+    }
+}
+
+/// The view's own table, and then the private ones.
+pub(super) fn tables(view: &ViewManifest) -> Vec<Table> {
+    let mut first = table(&view.reader.name, &view.key, &view.columns);
+    // A name that starts with `#` would be taken for a declaration.
+    let name = |name: &String| name.replace('#', "_").into();
+    for index in &view.indexes {
+        first.indexes.push(index.iter().map(name).collect());
+    }
+    for link in &view.links {
+        first = first.link(intern(&link.name), intern(&link.column), intern(&link.view));
+    }
+    let private = (view.tables.iter()).map(|it| table(&it.name, &it.key, &it.columns));
+    std::iter::once(first).chain(private).collect()
+}
+
+fn table(name: &str, key: &str, columns: &[ColumnManifest]) -> Table {
+    let mut table = Table::new(intern(name), intern(key));
+    for column in columns {
         let name = intern(&column.name);
         table = match column.column_type {
             DeclaredType::Text => table.text(name),
@@ -49,32 +82,40 @@ pub(super) fn table(view: &ViewManifest) -> Table {
             table = table.searchable([name]);
         }
     }
-    // A name that starts with `#` would be taken for a declaration.
-    let name = |name: &String| name.replace('#', "_").into();
-    (table.indexes).extend(
-        view.indexes
-            .iter()
-            .map(|index| index.iter().map(name).collect()),
-    );
     table
 }
 
-impl Layout {
+impl Layouts {
     pub(super) fn new(view: &ViewManifest) -> Self {
+        let private = (view.tables.iter()).map(|it| Layout::new(&it.name, &it.key, &it.columns));
         Self {
-            view: intern(&view.reader.name),
-            key: intern(&view.key),
-            columns: (view
-                .columns
-                .iter()
-                .map(|it| (intern(&it.name), it.column_type)))
-            .collect(),
+            view: Layout::new(&view.reader.name, &view.key, &view.columns),
+            private: private.collect(),
         }
     }
 
-    pub(super) fn key(&self, key: &Json) -> Result<Value, HandlerError> {
+    pub(super) fn private(&self, table: &str) -> Result<&Layout, HandlerError> {
+        let found = self.private.iter().find(|it| it.table == table);
+        found.ok_or_else(|| HandlerError::refused(format!("there is no table `{table}`")))
+    }
+
+    /// The table and the key of an address.
+    pub(super) fn locate(&self, address: &Json) -> Result<(&Layout, Value), HandlerError> {
+        let (table, key) = split_address(address);
+        let layout = table.map_or(Ok(&self.view), |table| self.private(table))?;
         let key = serde_json::value::to_raw_value(key).map_err(unwritable)?;
-        Ok(self.value(self.key, &key)?.1)
+        Ok((layout, layout.value(layout.key, &key)?.1))
+    }
+}
+
+impl Layout {
+    fn new(table: &str, key: &str, columns: &[ColumnManifest]) -> Self {
+        let columns = columns.iter().map(|it| (intern(&it.name), it.column_type));
+        Self {
+            table: intern(table),
+            key: intern(key),
+            columns: columns.collect(),
+        }
     }
 
     pub(super) fn row(&self, fields: &Fields) -> Result<Row, HandlerError> {
@@ -88,7 +129,7 @@ impl Layout {
 
     fn value(&self, name: &str, json: &RawValue) -> Result<(&'static str, Value), HandlerError> {
         let misfit = |why: &str| {
-            HandlerError::refused(format!("column `{name}` of table `{}`: {why}", self.view))
+            HandlerError::refused(format!("column `{name}` of table `{}`: {why}", self.table))
         };
         let column = self.columns.iter().find(|(column, _)| *column == name);
         let &(column, declared) = column.ok_or_else(|| misfit("there is no such column"))?;
@@ -98,13 +139,13 @@ impl Layout {
             DeclaredType::Text => (parse::<String>(text).map(Value::from), "a string"),
             DeclaredType::Integer => (text.parse::<i64>().ok().map(Value::from), "a whole number"),
             DeclaredType::Boolean => (text.parse::<bool>().ok().map(Value::from), "a boolean"),
-            DeclaredType::Time => {
-                let time = text
-                    .parse()
-                    .ok()
-                    .and_then(|ms| Timestamp::from_millisecond(ms).ok());
-                (time.map(Value::from), "a time in whole epoch milliseconds")
-            }
+            DeclaredType::Time => match text.parse() {
+                Ok(ms) => (
+                    Timestamp::from_millisecond(ms).ok().map(Value::from),
+                    TIME_RANGE,
+                ),
+                Err(_) => (None, "a time in whole epoch milliseconds"),
+            },
             DeclaredType::Float => (text.parse::<f64>().ok().map(Value::from), "a number"),
             DeclaredType::List => (
                 parse::<Vec<String>>(text).map(Value::list),

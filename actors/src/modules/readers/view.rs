@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::batch::ViewEvent;
 use super::check_exact;
 use super::prefetch::Prefetch;
-use super::rows::{self, Fields, Layout};
+use super::rows::{self, Fields, Layouts};
 use crate::api::names::ShardId;
 use crate::api::projection::{
     Body, DecodedEvent, EventMeta, Handled, Handler, HandlerError, Origin, ProjectionDefinition,
@@ -32,7 +32,7 @@ pub(in crate::modules) struct ViewCode {
     index: usize,
     /// Without handlers or a scope.
     definition: ProjectionDefinition,
-    pub(super) layout: Layout,
+    pub(super) layouts: Layouts,
     /// By type and event.
     pub(super) prefetch: BTreeMap<(&'static str, &'static str), Prefetch>,
 }
@@ -54,10 +54,10 @@ impl ViewCode {
                 name,
                 reader.version.into(),
                 description,
-                vec![rows::table(manifest)],
+                rows::tables(manifest),
             )?
             .in_store(manifest.store.as_deref().map(intern))?,
-            layout: Layout::new(manifest),
+            layouts: Layouts::new(manifest),
             prefetch: handlers.collect(),
         };
         view.scoped(None)?;
@@ -130,8 +130,12 @@ impl ViewCode {
             .map(|it| it.with_compiled_sources(compiled.collect()))
             .expect("the scope was checked with the module");
         definition.version = version;
-        (definition.of_module().with_handlers(handlers.collect()))
-            .with_code(revisions.fold(self.code.revision, u64::max))
+        let has_code = !self.manifest().is_of_state || self.manifest().has_row;
+        let has_zones = has_code && self.code.manifest.api > 1;
+        (definition
+            .of_module(has_zones)
+            .with_handlers(handlers.collect()))
+        .with_code(revisions.fold(self.code.revision, u64::max))
     }
 }
 
@@ -185,7 +189,11 @@ impl Handler for ViewHandler {
                 let (view, rules) = (Arc::clone(code), Arc::clone(&rules));
                 Arc::new(ScriptedRow { view, rules }) as Arc<dyn RowOfState>
             });
-            return StateHandler::new(rules, row).decode(shard, record, from, out);
+            let mut handler = StateHandler::new(rules, row);
+            // A state in Rust may have a `HashMap`, whose order differs between nodes.
+            handler.keeps_key_order =
+                code.code.manifest.api > 1 && known.rules.revision().is_some();
+            return handler.decode(shard, record, from, out);
         }
         let mut events = match types.events(shard, record) {
             Ok(events) => events,
@@ -280,6 +288,7 @@ impl RowOfState for ScriptedRow {
             meta: &ScriptMeta::from(meta),
         };
         let MadeRow { row } = request.send(&*self.view.code.script)?;
-        row.map(|fields| self.view.layout.row(&fields)).transpose()
+        row.map(|fields| self.view.layouts.view.row(&fields))
+            .transpose()
     }
 }

@@ -1,0 +1,53 @@
+//! Checks what views need of other code: the targets of their links, and that they heed erasures.
+//!
+//! Only a deployment checks this, so that a program with other views or types still loads the stored modules.
+
+use phalanx_actors::modules::Revision;
+use phalanx_actors::modules::manifest::{Manifest, ViewManifest};
+
+use crate::compatibility::{Reason, ReasonCode};
+use crate::error::DeployError;
+use crate::loader::Installed;
+
+/// Fails for a view of a deployed module. Returns how the deployment would break those of others.
+pub(super) fn check(
+    next: &Installed,
+    revision: &Revision,
+    current: Option<&Revision>,
+    is_deployed: impl Fn(&str) -> bool,
+) -> Result<Vec<Reason>, DeployError> {
+    let mut reasons = Vec::new();
+    for (module, manifest) in next.manifests() {
+        for view in &manifest.views {
+            let Some(found) = problem(manifest, view, revision) else {
+                continue;
+            };
+            if is_deployed(module) {
+                return Err(DeployError::Invalid(found));
+            }
+            if current.and_then(|it| problem(manifest, view, it)).as_ref() != Some(&found) {
+                reasons
+                    .push(ReasonCode::InUse.because(format!("in the module `{module}`, {found}")));
+            }
+        }
+    }
+    Ok(reasons)
+}
+
+fn problem(manifest: &Manifest, view: &ViewManifest, revision: &Revision) -> Option<String> {
+    let (name, views) = (&view.reader.name, &revision.projections);
+    if let Err(error) = views.check_links(views.get(name)?) {
+        return Some(error.to_string());
+    }
+    if manifest.api == 1 || view.is_scoped || view.keeps_erased {
+        return None;
+    }
+    let mut unheeded = view.reader.sources.iter().filter(|it| !it.handles_erasure);
+    let kind = &unheeded
+        .find(|it| revision.types.is_erasable(&it.name))?
+        .name;
+    Some(format!(
+        "the view `{name}` would keep the rows of an erased `{kind}` until a purge; give it \
+         `scope: \"aggregate\"`, `onErased.{kind}` or `keepsErased: true`"
+    ))
+}
