@@ -1,6 +1,7 @@
 //! `phalanx deploy`, `phalanx modules` and `phalanx dev`, in a project directory as a user has one.
 
 mod dev;
+mod libraries;
 mod typescript;
 
 use std::fs;

@@ -29,8 +29,10 @@ mod replay_limits;
 mod restored_effects;
 mod routes;
 mod scopes;
+mod second_api;
 mod shared_rows;
 mod stores;
+mod tables;
 mod views;
 mod warnings;
 

@@ -1,0 +1,84 @@
+//! Popular libraries give the same results in a node, in the test kit and in plain Node.js.
+
+use std::process::Command;
+
+use harness::http::Request;
+use harness::{repository, tools};
+
+use super::{Project, greeter, greeting};
+use crate::cases::Fixture;
+
+const PAGE: &str = include_str!("../../../../docs/modules/libraries.md");
+/// It has summer time, and an offset of no whole hours.
+const HOST_ZONE: &str = "Pacific/Chatham";
+
+fn project(test: &str) -> Option<Project> {
+    let home = tools::installed(test, "node", "libraries/package-lock.json", |home| {
+        let pins = repository().join("tests/clients/libraries/.");
+        tools::try_run(Command::new("cp").arg("-R").arg(pins).arg(home))?;
+        let mut npm = Command::new("npm");
+        npm.args(["ci", "--ignore-scripts", "--no-audit", "--fetch-retries=1"]);
+        tools::try_run(npm.current_dir(home))
+    })?;
+    let project = Project::new();
+    std::os::unix::fs::symlink(home.join("node_modules"), project.path("node_modules")).unwrap();
+    project.write("package.json", r#"{"type": "module"}"#);
+    Some(project)
+}
+
+#[test]
+fn results_and_refusals_agree_with_the_kit_and_with_node_js() {
+    let Some(project) = project("libraries in modules") else {
+        return;
+    };
+    let mut copy = Command::new("cp");
+    copy.args(["-RL", "tests/api/modules/js/libraries/.", "modules/sdk"]);
+    tools::run(copy.arg(project.path(".")).current_dir(repository()));
+    // One engine, so that all commands share the caches of the libraries.
+    let fixture = Fixture::with(|setup| {
+        (setup.variable("TZ", HOST_ZONE).set("MODULES__ENGINES", 1))
+            .set("MODULES__CPU_LIMIT_MS", 10_000)
+    });
+    project.run(&fixture, "deploy module.js").ok();
+
+    let mut compare = Command::new("node");
+    compare.args(["compare.js", &format!("http://{}", fixture.node.address)]);
+    tools::run(compare.env("TZ", HOST_ZONE).current_dir(project.path(".")));
+}
+
+#[test]
+fn only_the_second_api_keeps_names_in_a_bundle() {
+    let Some(project) = Project::with_packages("names in a bundle") else {
+        return;
+    };
+    let fixture = Fixture::new();
+    project.write("other.js", "export class Door {}");
+    let classes = "import {Door as Other} from './other.js'; class Door extends Other {}";
+    for (api, name) in [("api: 1", "Door2"), ("api: 2", "Door")] {
+        let module = greeter("Door.name").replace("api: 1", api);
+        project.write("doors.js", format!("{classes}\n{module}"));
+        project.run(&fixture, "deploy doors.js").ok();
+        assert_eq!(greeting(fixture.node.address), name);
+    }
+}
+
+#[test]
+fn the_example_of_the_manual_gives_what_it_says() {
+    let Some(project) = project("docs/modules/libraries.md") else {
+        return;
+    };
+    let (code, rest) = PAGE
+        .split_once("```js\n")
+        .unwrap()
+        .1
+        .split_once("```")
+        .unwrap();
+    let quoted: Vec<_> = rest.split('`').skip(1).step_by(2).collect();
+    let fixture = Fixture::new();
+    project.write("plans.js", code);
+    project.run(&fixture, "deploy plans.js").ok();
+    let start = Request::command("plan", "p", quoted[0], quoted[1])
+        .header("Prefer", "return=representation");
+    let reply = fixture.node.client().send_until_answered(&start).json();
+    assert_eq!(reply["events"][0]["data"]["renews"], quoted[2]);
+}

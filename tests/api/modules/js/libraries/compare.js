@@ -1,0 +1,39 @@
+// Compares the node at the URL in its argument with the test kit and with plain Node.js.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+
+import { cases, refusals } from "./cases.js";
+import module from "./module.js";
+import { testkit } from "./sdk/src/testing.js";
+
+const lab = testkit(module).aggregate("lab");
+
+async function inNode(name) {
+  const headers = { "Content-Type": "application/json", Prefer: "return=representation" };
+  for (;;) {
+    const response = await fetch(`${process.argv[2]}/v1/aggregates/lab/${name}/commands/Run`, { method: "POST", headers, body: JSON.stringify({ name }) });
+    const body = await response.json();
+    if (![503, 504].includes(response.status)) return body;
+  }
+}
+
+// First, so that the cases show what a refusal leaves in a library's caches.
+for (const [name, [, , words]] of Object.entries(refusals)) {
+  const { detail } = await inNode(name);
+  assert.ok(detail?.includes(words), `${name} in the node: ${detail}`);
+  assert.throws(() => lab.when("Run", { name }), (error) => error.message.includes(words), `${name} in the kit`);
+}
+
+const [times, results] = [{}, {}];
+for (const name of Object.keys(cases)) {
+  const { events, detail } = await inNode(name);
+  assert.ok(events, `${name}: ${detail}`);
+  ({ now: times[name], value: results[name] } = events[0].data);
+}
+for (const [name, now] of Object.entries(times)) {
+  assert.deepEqual(lab.when("Run", { name }, { now }).events[0].data, { name, now, value: results[name] });
+}
+// Another process, because libraries keep the formats that they have made.
+const plain = execFileSync(process.execPath, ["plain.js", JSON.stringify(times)], { env: { TZ: "UTC", LC_ALL: "en_US.UTF-8" } });
+assert.deepEqual(results, JSON.parse(plain));
