@@ -80,8 +80,8 @@ pub mod settings {
         ExtraHttpSettings, ExtraProjectionSettings, ExtraSettings, HttpSettings, HttpTlsSettings,
         InboxSettings, IssuerSettings, JournalSettings, LoadedSettings, LogFormat, LogSettings,
         ModuleSettings, NodeSettings, Origin, Peer, Problem, ProblemKind, ProjectionSettings,
-        PublicUrl, RaftSettings, ReadMode, SaslMechanism, Settings, SettingsError, SinkKind,
-        SinkSettings, StoreText, TlsSettings, TracingSettings, TransportSettings, values,
+        PublicUrl, RaftSettings, ReadMode, SaslMechanism, Settings, SettingsError, SignatureScheme,
+        SinkKind, SinkSettings, StoreText, TlsSettings, TracingSettings, TransportSettings, values,
     };
 }
 

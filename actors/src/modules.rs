@@ -6,6 +6,7 @@
 mod commands;
 mod effects;
 mod fences;
+mod inboxes;
 pub mod manifest;
 mod module;
 mod names;
@@ -15,13 +16,16 @@ mod request;
 mod revision;
 mod rules;
 mod state;
+mod transactions;
 
 pub(crate) use self::effects::check_targets;
 pub use self::fences::{EventFilter, Fences};
+pub(crate) use self::inboxes::InboxCode;
 pub use self::module::{Activation, InvalidModule, Module};
 pub use self::replay::Replay;
 pub use self::request::{Script, ScriptCall, ScriptError};
 pub(crate) use self::revision::not_installed;
 pub use self::revision::{Conflict, Revision, Revisions, ViewVersion};
 pub(crate) use self::rules::Scripted;
+pub(crate) use self::transactions::TransactionCode;
 pub use crate::replay::fold::is_unavailable;

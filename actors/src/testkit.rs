@@ -32,7 +32,7 @@ use crate::format::payload::{self, Encoding};
 
 pub use self::command::command;
 pub use self::erasure::Erasure;
-pub use self::inbox::{Received, Receiving, receiving};
+pub use self::inbox::{Received, Receiving, receiving, receiving_json};
 pub use self::projection::{Projecting, projecting};
 pub use self::publication::{Publishing, publishing};
 pub use self::shapes::shapes;

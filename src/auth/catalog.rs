@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use phalanx_actors::projection::{ColumnKind, ProjectionDefinition, ProjectionRegistry};
-use phalanx_actors::runtime::inboxes::InboxRegistry;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
 use phalanx_base::claim_source::ClaimSource;
 use serde_json::Value;
@@ -63,7 +62,6 @@ impl Catalog {
     pub fn new(
         types: &TypeRegistry,
         projections: &ProjectionRegistry,
-        inboxes: &InboxRegistry,
         routes: Vec<String>,
     ) -> Self {
         let commands = |described: &TypeDescription| -> Vec<String> {
@@ -96,7 +94,11 @@ impl Catalog {
             bodies,
             views: projections.clone(),
             columns: projections.iter().map(|p| (p.name, columns(p))).collect(),
-            inboxes: inboxes.iter().map(|i| (i.name, Vec::new())).collect(),
+            inboxes: types
+                .inboxes()
+                .iter()
+                .map(|i| (i.name, Vec::new()))
+                .collect(),
             routes,
         }
     }

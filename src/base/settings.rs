@@ -42,7 +42,7 @@ pub use self::sections::cluster::{ClusterSettings, ExtraClusterSettings, Peer, R
 pub use self::sections::effects::EffectSettings;
 pub use self::sections::erasure::ErasureSettings;
 pub use self::sections::http::{ExtraHttpSettings, HttpSettings, HttpTlsSettings};
-pub use self::sections::inboxes::InboxSettings;
+pub use self::sections::inboxes::{InboxSettings, SignatureScheme};
 pub use self::sections::journal::JournalSettings;
 pub use self::sections::log::{LogFormat, LogSettings};
 pub use self::sections::modules::ModuleSettings;

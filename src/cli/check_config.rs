@@ -85,7 +85,7 @@ fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, Settin
     loaded.refuse_for_key(of_calls.map(|error| ("calls".to_owned(), error.to_string())))?;
     let exposed = node.application.check_exposure(&loaded.settings).err();
     loaded.refuse_for(exposed.map(|error| ("http.listen", error.to_string())))?;
-    let of_inboxes = Inboxes::new(&node.inboxes, &loaded.extra.inboxes).err();
+    let of_inboxes = Inboxes::new(node.types.inboxes(), &loaded.extra.inboxes).err();
     loaded.refuse_for_key(of_inboxes.map(|error| (error.key(), error.to_string())))?;
     let Settings {
         node,

@@ -279,6 +279,13 @@ Some(("publication", new)) if old.version == new.version && old.code_hash != new
 Some(_) => {}
 }
     }
+    let [old, new] = [active, next].map(|modules| {
+        BTreeSet::from_iter(modules.manifests().flat_map(|(_, it)| it.entry_points()))
+    });
+    removed.extend(
+        old.difference(&new)
+            .map(|(kind, name)| format!("the {kind} `{name}`")),
+    );
     for (kind, name) in changed_commands(active, next) {
         if command(next, kind, name).is_none() {
             removed.push(format!("the command `{name}` of `{kind}`"));

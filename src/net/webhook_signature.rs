@@ -1,16 +1,22 @@
-//! Signs and verifies webhooks as Standard Webhooks specifies: HMAC-SHA256 over `id.timestamp.body`.
+//! Signs webhooks as Standard Webhooks specifies, and verifies those and the ones of Stripe, GitHub and Shopify.
+//!
+//! All use HMAC-SHA256. They differ in the key, in what precedes the body, and in how the tag is written.
 
 use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use http::HeaderMap;
+use phalanx_base::settings::SignatureScheme;
 use phalanx_base::util::secret::{Expected, SecretError, SecretFile};
 use ring::hmac;
 
 pub const ID: &str = "webhook-id";
 pub const TIMESTAMP: &str = "webhook-timestamp";
 pub const SIGNATURE: &str = "webhook-signature";
+const STRIPE: &str = "stripe-signature";
+const GITHUB: &str = "x-hub-signature-256";
+const SHOPIFY: &str = "x-shopify-hmac-sha256";
 
 const MIN_SECRET_BYTES: usize = 16;
 /// How far a request's timestamp may be from this node's clock, in either direction.
@@ -23,17 +29,15 @@ const MAX_SIGNATURES: usize = 8;
 pub enum SignatureError {
     #[error("the request is not signed: it lacks the header `{0}`")]
     Missing(&'static str),
-    #[error(
-        "`{TIMESTAMP}` must be the Unix time in seconds, within {TOLERANCE_S} s of this node's clock"
-    )]
-    Timestamp,
-    #[error("`{SIGNATURE}` has more than {MAX_SIGNATURES} signatures")]
-    TooMany,
-    #[error("no signature in `{SIGNATURE}` is that of this request under a secret of the receiver")]
-    Mismatch,
+    #[error("{0} must be the Unix time in seconds, within {TOLERANCE_S} s of this node's clock")]
+    Timestamp(&'static str),
+    #[error("`{0}` has more than {MAX_SIGNATURES} signatures")]
+    TooMany(&'static str),
+    #[error("no signature in `{0}` is that of this request under a secret of the receiver")]
+    Mismatch(&'static str),
 }
 
-/// The `whsec_` secrets of one sender or receiver.
+/// The `whsec_` secrets of one sender.
 #[derive(Debug)]
 pub struct WebhookSecrets(Vec<SecretFile<hmac::Key>>);
 
@@ -50,6 +54,36 @@ impl WebhookSecrets {
         let signatures = tags.map(|tag| format!("v1,{}", STANDARD.encode(tag)));
         signatures.collect::<Vec<_>>().join(" ")
     }
+}
+
+/// The scheme and the secrets of one receiver.
+#[derive(Debug)]
+pub struct Verifier {
+    scheme: SignatureScheme,
+    secrets: Vec<SecretFile<hmac::Key>>,
+}
+
+impl Verifier {
+    pub fn read(scheme: SignatureScheme, files: &[PathBuf]) -> Result<Self, SecretError> {
+        let parse = match scheme {
+            SignatureScheme::Standard => key,
+            SignatureScheme::Stripe => stripe_key,
+            _ => text_key,
+        };
+        let secrets = files.iter().map(|file| SecretFile::parsed(file, parse));
+        let secrets = secrets.collect::<Result<_, _>>()?;
+        Ok(Self { scheme, secrets })
+    }
+
+    /// The header that has the signatures.
+    fn header(&self) -> &'static str {
+        match self.scheme {
+            SignatureScheme::Stripe => STRIPE,
+            SignatureScheme::GitHub => GITHUB,
+            SignatureScheme::Shopify => SHOPIFY,
+            _ => SIGNATURE,
+        }
+    }
 
     /// Checks in constant time that a request is signed with one of the secrets, and returns the bytes that
     /// the signature covers. `now_s` is the Unix time.
@@ -60,24 +94,54 @@ impl WebhookSecrets {
         now_s: i64,
     ) -> Result<Vec<u8>, SignatureError> {
         let header = |name: &'static str| headers.get(name).ok_or(SignatureError::Missing(name));
-        let (signatures, id, timestamp) = (header(SIGNATURE)?, header(ID)?, header(TIMESTAMP)?);
-        let timestamp = timestamp.to_str().ok().and_then(|it| it.parse().ok());
-        let timestamp = timestamp.filter(|sent_s| now_s.abs_diff(*sent_s) <= TOLERANCE_S);
-        let timestamp = timestamp.ok_or(SignatureError::Timestamp)?;
-        let signatures = signatures.to_str().unwrap_or_default().split_whitespace();
-        let tags = signatures.filter_map(|it| base64(it.strip_prefix("v1,")?));
-        let tags: Vec<Vec<u8>> = tags.collect();
+        let signatures = header(self.header())?.to_str().unwrap_or_default();
+        let recent = |text: Option<&str>, subject| {
+            let timestamp = text.and_then(|it| it.parse::<i64>().ok());
+            let timestamp = timestamp.filter(|sent_s| now_s.abs_diff(*sent_s) <= TOLERANCE_S);
+            timestamp.ok_or(SignatureError::Timestamp(subject))
+        };
+        let (content, tags): (Vec<u8>, Vec<Vec<u8>>) = match self.scheme {
+            SignatureScheme::Stripe => {
+                let values = |prefix: &'static str| {
+                    signatures
+                        .split(',')
+                        .filter_map(move |it| it.trim().strip_prefix(prefix))
+                };
+                let timestamp = recent(values("t=").next(), "`t` in `stripe-signature`")?;
+                let content = [format!("{timestamp}.").as_bytes(), body].concat();
+                (content, values("v1=").filter_map(hex).collect())
+            }
+            SignatureScheme::GitHub => {
+                let tag = signatures.strip_prefix("sha256=").and_then(hex);
+                (body.to_vec(), Vec::from_iter(tag))
+            }
+            SignatureScheme::Shopify => (body.to_vec(), Vec::from_iter(base64(signatures))),
+            _ => {
+                let id = header(ID)?.as_bytes();
+                let timestamp = recent(header(TIMESTAMP)?.to_str().ok(), "`webhook-timestamp`")?;
+                let tags = signatures
+                    .split_whitespace()
+                    .filter_map(|it| base64(it.strip_prefix("v1,")?));
+                (signed_content(id, timestamp, body), tags.collect())
+            }
+        };
         if tags.len() > MAX_SIGNATURES {
-            return Err(SignatureError::TooMany);
+            return Err(SignatureError::TooMany(self.header()));
         }
-        let content = signed_content(id.as_bytes(), timestamp, body);
-        let mut keys = self.0.iter().map(SecretFile::current);
+        let mut keys = self.secrets.iter().map(SecretFile::current);
         let verifies = |key: &hmac::Key, tag: &[u8]| hmac::verify(key, &content, tag).is_ok();
         match keys.any(|key| tags.iter().any(|tag| verifies(&key, tag))) {
             true => Ok(content),
-            false => Err(SignatureError::Mismatch),
+            false => Err(SignatureError::Mismatch(self.header())),
         }
     }
+}
+
+/// Whether a request has the signature header of any scheme.
+pub fn has_signature(headers: &HeaderMap) -> bool {
+    [SIGNATURE, STRIPE, GITHUB, SHOPIFY]
+        .into_iter()
+        .any(|name| headers.contains_key(name))
 }
 
 fn signed_content(id: &[u8], timestamp: i64, body: &[u8]) -> Vec<u8> {
@@ -86,6 +150,29 @@ fn signed_content(id: &[u8], timestamp: i64, body: &[u8]) -> Vec<u8> {
 
 fn base64(text: &str) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()
+}
+
+fn hex(text: &str) -> Option<Vec<u8>> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok();
+    text.as_bytes().chunks(2).map(byte).collect()
+}
+
+fn text_key(text: &str) -> Result<hmac::Key, Expected> {
+    if text.contains(['\r', '\n']) {
+        return Err(Expected("one secret, on one line".to_owned()));
+    }
+    Ok(hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()))
+}
+
+/// Refuses what is commonly saved in its place: an API key, or a line of an `.env` file.
+fn stripe_key(text: &str) -> Result<hmac::Key, Expected> {
+    let is_api_key = ["sk_", "rk_", "pk_"].iter().any(|it| text.starts_with(it));
+    if is_api_key || text.find("whsec_").is_some_and(|at| at > 0) {
+        let expected = "only the endpoint's signing secret, which starts with `whsec_`";
+        return Err(Expected(expected.to_owned()));
+    }
+    text_key(text)
 }
 
 fn key(text: &str) -> Result<hmac::Key, Expected> {

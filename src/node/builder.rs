@@ -7,10 +7,10 @@ pub(super) mod task;
 
 use phalanx_actors::Aggregate;
 use phalanx_actors::effects::{Attempt, Call, CallError, Effects};
-use phalanx_actors::inbox::Inbox;
+use phalanx_actors::inbox::{Inbox, JsonInbox};
 use phalanx_actors::projection::{Projection, ProjectionError, ProjectionRegistry};
 use phalanx_actors::publication::Publication;
-use phalanx_actors::runtime::inboxes::{InboxError, InboxRegistry};
+use phalanx_actors::runtime::inboxes::InboxError;
 use phalanx_actors::runtime::publications::{PublicationError, PublicationRegistry};
 use phalanx_actors::runtime::types::{
     CallSetupError, RegistrationError, TransactionSetupError, TypeRegistry,
@@ -41,7 +41,7 @@ use super::{NodeError, NodeFailure, hidden_types};
 /// Collects a node's aggregate types, transactions, reactors, projections, publications and inboxes.
 #[derive(Debug, Default)]
 pub struct NodeBuilder {
-    types: TypeRegistry,
+    pub(crate) types: TypeRegistry,
     refused: Option<RegistrationError>,
     refused_call: Option<CallSetupError>,
     refused_transaction: Option<TransactionSetupError>,
@@ -49,7 +49,6 @@ pub struct NodeBuilder {
     refused_projection: Option<ProjectionError>,
     publications: PublicationRegistry,
     refused_publication: Option<PublicationError>,
-    pub(crate) inboxes: InboxRegistry,
     refused_inbox: Option<InboxError>,
     validates_commands: bool,
     /// They are added last, because the settings may turn them off.
@@ -154,7 +153,16 @@ impl NodeBuilder {
     /// Adds an inbox, which then takes events at `POST /v1/inbox/NAME`.
     #[must_use]
     pub fn inbox<I: Inbox>(mut self) -> Self {
-        if let Err(error) = self.inboxes.register::<I>() {
+        if let Err(error) = self.types.inboxes_mut().register::<I>() {
+            self.refused_inbox.get_or_insert(error);
+        }
+        self
+    }
+
+    /// Adds an inbox for webhooks in a provider's own JSON, at `POST /v1/inbox/NAME`.
+    #[must_use]
+    pub fn json_inbox<I: JsonInbox>(mut self) -> Self {
+        if let Err(error) = self.types.inboxes_mut().register_json::<I>() {
             self.refused_inbox.get_or_insert(error);
         }
         self
@@ -247,7 +255,7 @@ impl NodeBuilder {
     /// The names that a policy can refer to.
     pub(crate) fn catalog(&self) -> Catalog {
         let routes = self.application.protected_prefixes();
-        Catalog::new(&self.types, &self.projections, &self.inboxes, routes)
+        Catalog::new(&self.types, &self.projections, routes)
     }
 
     /// Says what does not fit together.

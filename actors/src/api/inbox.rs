@@ -1,4 +1,4 @@
-//! Inboxes turn the CloudEvents of other systems into commands.
+//! Inboxes turn the CloudEvents and webhooks of other systems into commands.
 //!
 //! A mapping is a pure function, so an event that arrives again gives the same commands. They run under lasting
 //! keys, and are therefore applied once.
@@ -64,6 +64,30 @@ pub trait Inbox: Debug + Send + Sync + 'static {
     /// Says which commands an event stands for. It must depend on nothing but its arguments.
     fn map(event: Self::Event, attributes: &Attributes, commands: &mut Commands);
 }
+
+/// An inbox for webhooks in a provider's own JSON, with one event in each request.
+///
+/// Both functions must depend on nothing but their arguments.
+pub trait JsonInbox: Debug + Send + Sync + 'static {
+    /// As [`Inbox::NAME`].
+    const NAME: &'static str;
+
+    /// A one-sentence description for senders.
+    const DESCRIPTION: &'static str;
+
+    /// The request's body, a JSON object. One that does not fit gets 400, so let the type take every kind of
+    /// event that the provider sends.
+    type Body: DeserializeOwned;
+
+    /// What tells a repeat from a new event. Without one, the sender gets 400.
+    fn id(body: &Self::Body, headers: &Headers) -> Option<String>;
+
+    /// Says which commands the event stands for. They may be hidden from clients. With none, it is ignored.
+    fn map(body: Self::Body, headers: &Headers, commands: &mut Commands);
+}
+
+/// A request's headers by their lower-case names, without credentials and signatures.
+pub type Headers = BTreeMap<String, String>;
 
 /// The context attributes of a CloudEvent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -19,7 +19,7 @@ use self::members::{
 };
 use super::aggregate::Aggregate;
 use super::names::StreamName;
-use super::request::{Answer, Failure};
+use super::request::{Answer, Failure, FailureKind};
 use crate::format::finite;
 use crate::format::variant::{self, brief};
 
@@ -271,15 +271,31 @@ impl<'a> Tx<'a> {
         let body = body
             .map_err(|error| internal(format!("the command `{name}` has no JSON form: {error}")))?;
         let checked = schemas.check(participant, name, body.get().as_bytes());
-        // A pointer starts at the transaction's body, which the command is no part of.
-        checked.map_err(
-            |Failure {
-                 pointer, detail, ..
-             }| {
-                let field = pointer.unwrap_or_default();
-                malformed("", format!("the command `{name}`, at `{field}`: {detail}"))
-            },
-        )
+        checked.map_err(|failure| of_command(name, &failure))
+    }
+
+    pub(crate) fn members(&self) -> &dyn Members {
+        self.members
+    }
+
+    /// Sends a command that a module has written as JSON.
+    pub(crate) fn send_parsed(
+        &mut self,
+        participant: usize,
+        name: &str,
+        parsed: Result<AnyCommand, Failure>,
+    ) -> Result<(), Refused> {
+        let sent = match parsed {
+            Ok(command) => self.send_to(participant, name, command),
+            Err(failure) => Err(self.refuse_item(participant, Answer::Failed(failure))),
+        };
+        if let Some(aborted) = self.aborted.get_mut().filter(|it| it.item.is_some())
+            && let Answer::Failed(failure) = &mut aborted.answer
+            && failure.kind == FailureKind::MalformedBody
+        {
+            *failure = of_command(name, failure);
+        }
+        sent
     }
 
     pub(crate) fn send_to(
@@ -352,7 +368,7 @@ impl<'a> Tx<'a> {
         )))
     }
 
-    fn fail(&self, failure: Failure) -> Refused {
+    pub(crate) fn fail(&self, failure: Failure) -> Refused {
         self.abort(Aborted::whole(Answer::Failed(failure)))
     }
 
@@ -365,6 +381,13 @@ impl<'a> Tx<'a> {
         self.aborted.get_or_init(|| aborted);
         Refused(())
     }
+}
+
+/// A command's violation of its schema. A pointer starts at the transaction's body, which the command is no part of.
+fn of_command(name: &str, violation: &Failure) -> Failure {
+    let field = violation.pointer.as_deref().unwrap_or_default();
+    let detail = &violation.detail;
+    malformed("", format!("the command `{name}`, at `{field}`: {detail}"))
 }
 
 /// A step of a transaction did not pass. The [`Tx`] keeps the reason; pass this on with `?`.

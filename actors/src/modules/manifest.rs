@@ -29,6 +29,10 @@ pub struct Manifest {
     pub pins: BTreeMap<String, Pins>,
     pub description: String,
     pub aggregates: Vec<AggregateManifest>,
+    #[serde(default)]
+    pub inboxes: Vec<InboxManifest>,
+    #[serde(default)]
+    pub transactions: Vec<TransactionManifest>,
     pub views: Vec<ViewManifest>,
     pub publications: Vec<PublicationManifest>,
     /// Versions of other modules' events that its handlers are ready for.
@@ -39,6 +43,13 @@ impl Manifest {
     #[must_use]
     pub fn aggregate(&self, name: &str) -> Option<&AggregateManifest> {
         self.aggregates.iter().find(|it| it.name == name)
+    }
+
+    /// The names of its inboxes and transactions, each after the word for its kind.
+    pub fn entry_points(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let inboxes = self.inboxes.iter().map(|it| ("inbox", &*it.name));
+        let transactions = self.transactions.iter();
+        inboxes.chain(transactions.map(|it| ("transaction", &*it.body.name)))
     }
 
     /// Its views and publications, each with the word for its kind.
@@ -90,6 +101,24 @@ pub struct JustificationManifest {
     pub name: String,
     pub description: String,
     pub per_second: u32,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct InboxManifest {
+    pub name: String,
+    pub description: String,
+    /// It has an `id` function, and takes any JSON instead of CloudEvents.
+    pub is_plain: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct TransactionManifest {
+    #[serde(flatten)]
+    pub body: Variant,
+    pub rejections: Vec<Variant>,
 }
 
 /// A command, an event or a rejection.

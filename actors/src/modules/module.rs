@@ -5,17 +5,20 @@ use std::sync::Arc;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::inboxes::InboxCode;
 use super::manifest::{AggregateManifest, JustificationManifest, Manifest, Variant};
 use super::names::intern;
 use super::readers::publication::PublicationCode;
 use super::readers::view::ViewCode;
 use super::request::{Script, ScriptError};
 use super::rules::Scripted;
+use super::transactions::TransactionCode;
 use crate::api::aggregate::Justification;
 use crate::api::names::hash_name;
 use crate::api::projection::ProjectionError;
 use crate::format::variant::{self, Mismatch};
 use crate::replay::builds::{Builds, Maker};
+use crate::runtime::inboxes::InboxDefinition;
 use crate::runtime::types::{
     CommandSchemas, DeployedType, PROBLEM_FIELDS, SchemaError, TypeDescription, VariantDescription,
 };
@@ -81,6 +84,13 @@ impl Code {
         hash_name(self.name.as_bytes()) << 32 | self.version
     }
 
+    /// The text for a result that the node refuses, which also goes to the module's log.
+    pub(super) fn refusal(&self, reason: &str) -> String {
+        let detail = variant::brief(format!("{}.js: {reason}", self.name));
+        self.script.log_refusal(&detail);
+        detail
+    }
+
     pub(super) fn maker(&self, signature: u64) -> Maker {
         // Release 0.3.0 wrote only the version.
         match [0, self.signature() >> 32].contains(&(signature >> 32)) {
@@ -115,6 +125,8 @@ pub enum InvalidModule {
 pub struct Module {
     pub(super) code: Arc<Code>,
     pub(super) types: Vec<DeployedType>,
+    pub(super) inboxes: Vec<Arc<InboxDefinition>>,
+    pub(super) transactions: Vec<Arc<TransactionCode>>,
     pub(super) views: Vec<Arc<ViewCode>>,
     pub(super) publications: Vec<Arc<PublicationCode>>,
 }
@@ -153,12 +165,18 @@ impl Module {
                 Scripted::new(&code, index)?,
             ))
         });
+        let inboxes =
+            (manifest.inboxes.iter()).map(|it| Arc::new(InboxCode::definition(&code, it)));
+        let transactions =
+            (manifest.transactions.iter()).map(|it| TransactionCode::new(&code, it).map(Arc::new));
         let views =
             (0..manifest.views.len()).map(|index| ViewCode::new(&code, index).map(Arc::new));
         let publications = (0..manifest.publications.len())
             .map(|index| PublicationCode::new(&code, index).map(Arc::new));
         Ok(Self {
             types: types.collect::<Result<_, InvalidModule>>()?,
+            inboxes: inboxes.collect(),
+            transactions: transactions.collect::<Result<_, _>>()?,
             views: views.collect::<Result<_, _>>()?,
             publications: publications.collect::<Result<_, _>>()?,
             code,
@@ -203,13 +221,27 @@ impl Module {
     }
 }
 
-fn describe(aggregate: &AggregateManifest) -> Result<TypeDescription, InvalidModule> {
-    for Variant { name, schema, .. } in &aggregate.rejections {
+/// `reserved` has the names that are taken besides those of every problem.
+pub(super) fn check_rejections(
+    rejections: &[Variant],
+    reserved: &[&'static str],
+) -> Result<(), InvalidModule> {
+    for Variant { name, schema, .. } in rejections {
         let is_declared = |field: &&str| schema["properties"].get(field).is_some();
-        if let Some(field) = PROBLEM_FIELDS.into_iter().find(is_declared) {
+        if let Some(field) = PROBLEM_FIELDS
+            .iter()
+            .chain(reserved)
+            .copied()
+            .find(is_declared)
+        {
             return Err(InvalidModule::TakenField(name.clone(), field));
         }
     }
+    Ok(())
+}
+
+fn describe(aggregate: &AggregateManifest) -> Result<TypeDescription, InvalidModule> {
+    check_rejections(&aggregate.rejections, &[])?;
     let justification = |it: &JustificationManifest| Justification {
         name: intern(&it.name),
         description: intern(&it.description),

@@ -8,10 +8,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::manifest::Pins;
+use super::transactions::TransactionContext;
 use crate::api::aggregate::Context;
+use crate::api::inbox::Headers;
 use crate::api::projection::{EventMeta, HandlerError};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::CodecError;
+use crate::format::effects::JsonCommand;
 use crate::format::record::RecordView;
 use crate::replay::fold::{LoadError, UNAVAILABLE};
 
@@ -124,6 +127,24 @@ pub(super) enum Request<'a> {
         state: &'a RawValue,
         context: &'a ScriptContext<'a>,
     },
+    /// `invalid` says that the body violates a schema which the node checks.
+    Participants {
+        transaction: &'a str,
+        body: &'a RawValue,
+        invalid: bool,
+    },
+    Transact {
+        transaction: &'a str,
+        states: &'a [Box<RawValue>],
+        body: &'a RawValue,
+        context: TransactionContext<'a>,
+    },
+    /// `json` travels as a string, so that no number in it is rounded.
+    Receive {
+        inbox: &'a str,
+        json: &'a str,
+        headers: &'a Headers,
+    },
     Upcast {
         r#type: &'a str,
         event: EventRef<'a>,
@@ -182,7 +203,13 @@ impl Request<'_> {
                 self,
                 Self::Fold { .. } | Self::Cached { .. } | Self::Erase { .. }
             ),
-            is_command: matches!(self, Self::Decide { .. }),
+            is_command: matches!(
+                self,
+                Self::Decide { .. }
+                    | Self::Participants { .. }
+                    | Self::Transact { .. }
+                    | Self::Receive { .. }
+            ),
         });
         let (output, engine) = called.map_err(|mut error| {
             // It may quote a client's data, which must not pass for an outage.
@@ -247,6 +274,16 @@ pub(super) struct ViewInput<'a> {
 pub(super) struct NewEvent {
     pub(super) r#type: String,
     pub(super) data: Box<RawValue>,
+}
+
+/// A command that an inbox or a transaction sends.
+#[derive(Debug, Deserialize)]
+pub(super) struct Sent {
+    pub(super) r#type: String,
+    pub(super) id: String,
+    pub(super) command: JsonCommand,
+    #[serde(default)]
+    pub(super) retryable: Vec<String>,
 }
 
 /// How data violates a Standard Schema.

@@ -33,7 +33,7 @@ pub enum Conflict {
     NameTaken {
         /// The module.
         module: String,
-        /// `aggregate type`, `view` or `publication`.
+        /// Such as `aggregate type` or `view`.
         kind: &'static str,
         /// The name.
         name: String,
@@ -201,7 +201,12 @@ impl Revisions {
         let Some(program) = self.program.get() else {
             return Err(Vec::new());
         };
-        let types = (program.types).with_modules(modules.iter().flat_map(|module| &module.types));
+        let mut types =
+            (program.types).with_modules(modules.iter().flat_map(|module| &module.types));
+        for module in modules {
+            types.inboxes_mut().extend(&module.inboxes);
+            types.add_deployed_transactions(&module.transactions);
+        }
         let mut conflicts = taken_names(program, modules);
         conflicts.extend(
             modules
@@ -338,7 +343,13 @@ fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
         .publications
         .iter()
         .map(|it| ("publication", it.name));
-    for name in types.chain(views).chain(publications) {
+    let inboxes = program.types.inboxes().iter().map(|it| ("inbox", it.name));
+    let transactions = program
+        .types
+        .transactions()
+        .map(|it| ("transaction", it.name));
+    let entry_points = inboxes.chain(transactions);
+    for name in types.chain(views).chain(publications).chain(entry_points) {
         owners.insert(
             name,
             "the node's program (`[modules] samples = false` frees the samples' names)".to_owned(),
@@ -355,7 +366,7 @@ fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
             .manifest
             .readers()
             .map(|(kind, it)| (kind, it.name.as_str()));
-        for (kind, name) in types.chain(readers) {
+        for (kind, name) in types.chain(readers).chain(code.manifest.entry_points()) {
             if let Some(owner) = owners.insert(
                 (kind, name),
                 format!(

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 
-use super::types::{VariantDescription, variants};
+use super::types::{TypeRegistry, VariantDescription, variants};
 use crate::api::effects::claims::{self, Claim, ClaimCommand};
 use crate::api::effects::{EffectError, delivery};
-use crate::api::inbox::{Attributes, Commands, Inbox, Mistake};
+use crate::api::inbox::{Attributes, Commands, Headers, Inbox, JsonInbox, Mistake};
 use crate::api::names::{InvalidId, StreamName};
 use crate::format::effects::JsonCommand;
 use crate::format::variant::{self, Mismatch};
+use crate::modules::InboxCode;
 use crate::replay::fold::guarded;
 
 /// The namespace of the claims of signatures.
@@ -44,16 +45,22 @@ pub enum MappingError {
     Refused(String),
     /// The event names an aggregate of this type by an invalid id.
     #[error("the id of the target `{0}` is invalid: {InvalidId}")]
-    Id(&'static str),
+    Id(String),
     /// The mapping is at fault: it panicked, or made a command that does not read back from JSON.
     #[error("{0}")]
     Failed(String),
+    /// The same of a module. The text may quote personal data.
+    #[error("{0}")]
+    Module(String),
+    /// No engine could run the module.
+    #[error("{0}")]
+    Unavailable(String),
 }
 
 impl From<EffectError> for MappingError {
     fn from(error: EffectError) -> Self {
         match error {
-            EffectError::Id { target_type } => Self::Id(target_type),
+            EffectError::Id { target_type } => Self::Id(target_type.to_owned()),
             other => Self::Failed(other.to_string()),
         }
     }
@@ -83,37 +90,82 @@ pub struct InboxDefinition {
     pub description: &'static str,
     /// Its events with their JSON Schemas.
     pub events: Vec<VariantDescription>,
-    /// Also the aliases.
-    event_types: &'static [&'static str],
-    map: fn(&Attributes, &[u8], &mut Commands) -> Result<(), Mismatch>,
+    /// Whether it takes a provider's own JSON instead of CloudEvents.
+    pub is_plain: bool,
+    pub(crate) mapping: Mapping,
+}
+
+/// Maps a body, and returns its id.
+type MapJson = fn(&[u8], &Headers, &mut Commands) -> Result<Option<String>, Mismatch>;
+
+#[derive(Debug)]
+pub(crate) enum Mapping {
+    /// An [`Inbox`].
+    Typed {
+        /// Also the aliases.
+        event_types: &'static [&'static str],
+        map: fn(&Attributes, &[u8], &mut Commands) -> Result<(), Mismatch>,
+    },
+    /// A [`JsonInbox`].
+    Json(MapJson),
+    Module(InboxCode),
 }
 
 impl InboxDefinition {
     pub(crate) fn of<I: Inbox>() -> Result<Self, InboxError> {
-        let name = I::NAME;
-        let in_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
-        if !(1..=64).contains(&name.len()) || !name.bytes().all(in_name) {
-            return Err(InboxError::Name(name));
-        }
+        let name = checked_name(I::NAME)?;
         let described = variant::variant_names::<I::Event>().zip(variants::<I::Event>());
         let (event_types, events) = described.ok_or(InboxError::NotAnEnum(name))?;
         Ok(Self {
             name,
             description: I::DESCRIPTION,
             events,
-            event_types,
-            map: |attributes, data, commands| {
-                let event = variant::parse_variant(&attributes.event_type, data)?;
-                I::map(event, attributes, commands);
-                Ok(())
+            is_plain: false,
+            mapping: Mapping::Typed {
+                event_types,
+                map: |attributes, data, commands| {
+                    let event = variant::parse_variant(&attributes.event_type, data)?;
+                    I::map(event, attributes, commands);
+                    Ok(())
+                },
             },
         })
     }
 
-    /// Whether it maps events of this type.
+    pub(crate) fn of_json<I: JsonInbox>() -> Result<Self, InboxError> {
+        Ok(Self {
+            name: checked_name(I::NAME)?,
+            description: I::DESCRIPTION,
+            events: Vec::new(),
+            is_plain: true,
+            mapping: Mapping::Json(|body, headers, commands| {
+                let body = variant::parse_object(body)?;
+                let id = I::id(&body, headers);
+                I::map(body, headers, commands);
+                Ok(id)
+            }),
+        })
+    }
+
+    /// Whether it is an [`Inbox`], which declares its event types. Any other ignores an event by giving no commands.
+    #[must_use]
+    pub fn is_typed(&self) -> bool {
+        matches!(self.mapping, Mapping::Typed { .. })
+    }
+
+    /// Whether a deployment can change it.
+    #[must_use]
+    pub fn is_of_module(&self) -> bool {
+        matches!(self.mapping, Mapping::Module(_))
+    }
+
+    /// Whether it maps CloudEvents of this type.
     #[must_use]
     pub fn takes(&self, event_type: &str) -> bool {
-        self.event_types.contains(&event_type)
+        match &self.mapping {
+            Mapping::Typed { event_types, .. } => event_types.contains(&event_type),
+            Mapping::Json(_) | Mapping::Module(_) => !self.is_plain,
+        }
     }
 
     /// The commands of an event whose type it [takes](Self::takes). `data` is JSON.
@@ -126,9 +178,65 @@ impl InboxDefinition {
         data: &[u8],
     ) -> Result<Vec<InboxCommand>, MappingError> {
         let mut commands = Commands::new();
-        guarded(|| Ok((self.map)(attributes, data, &mut commands)))
-            .map_err(MappingError::Failed)?
-            .map_err(MappingError::Data)?;
+        match &self.mapping {
+            Mapping::Typed { map, .. } => run(|| map(attributes, data, &mut commands))?,
+            Mapping::Module(code) => code.map_event(attributes, data, &mut commands)?,
+            Mapping::Json(_) => commands.refuse("the inbox takes no CloudEvents"),
+        }
+        let event = digest(&unescaped(&attributes.source), &unescaped(&attributes.id));
+        self.keyed(&event, commands)
+    }
+
+    /// The id and the commands of a request to a [plain](Self::is_plain) inbox.
+    ///
+    /// # Errors
+    /// See [`MappingError`].
+    pub fn plain_commands(
+        &self,
+        body: &[u8],
+        headers: &Headers,
+    ) -> Result<(String, Vec<InboxCommand>), MappingError> {
+        let refused = |reason: &str| MappingError::Refused(reason.to_owned());
+        let mut commands = Commands::new();
+        let id = match &self.mapping {
+            Mapping::Json(map) => run(|| map(body, headers, &mut commands))?,
+            Mapping::Module(code) => code.map_plain(body, headers, &mut commands)?,
+            Mapping::Typed { .. } => return Err(refused("the inbox takes only CloudEvents")),
+        };
+        let id = id.filter(|it| !it.trim().is_empty());
+        let id = id.ok_or_else(|| refused("the inbox finds no id in it"))?;
+        // No CloudEvent has an empty source.
+        let commands = self.keyed(&digest(b"", id.as_bytes()), commands)?;
+        Ok((id, commands))
+    }
+
+    /// Checks that a command's target takes it. Only an [`Inbox`] is held to the commands of clients.
+    ///
+    /// # Errors
+    /// [`MappingError::Failed`] or [`MappingError::Module`].
+    pub fn check_target(
+        &self,
+        types: &TypeRegistry,
+        sent: &InboxCommand,
+    ) -> Result<(), MappingError> {
+        let (kind, name) = (sent.target.aggregate_type(), &sent.command.name);
+        let known = types.get(kind).zip(types.erased(kind));
+        let is_taken = known.is_some_and(|(public, erased)| match self.is_typed() {
+            true => public.commands.iter().any(|it| it.name == *name),
+            false => erased.rules.has_command(name),
+        });
+        if is_taken {
+            return Ok(());
+        }
+        let reason = format!("this node takes no command `{name}` for `{kind}`");
+        Err(match &self.mapping {
+            Mapping::Module(code) => code.mistake(&reason),
+            Mapping::Typed { .. } | Mapping::Json(_) => MappingError::Failed(reason),
+        })
+    }
+
+    /// `event` is the digest of what identifies the event.
+    fn keyed(&self, event: &str, commands: Commands) -> Result<Vec<InboxCommand>, MappingError> {
         match commands.mistake {
             Some(Mistake::Refused(reason)) => {
                 return Err(MappingError::Refused(variant::brief(reason)));
@@ -142,7 +250,6 @@ impl InboxDefinition {
         }
         // Keys are stored, so their form must never change. A client's key has no spaces, so no client can take
         // one of these. They count for each target, so that a mapping can gain commands for other aggregates.
-        let event = digest(&unescaped(&attributes.source), &unescaped(&attributes.id));
         let mut counts: HashMap<StreamName, usize> = HashMap::new();
         let list = commands.list.into_iter();
         let keyed = list.map(|(target, command, retryable)| {
@@ -177,6 +284,18 @@ impl InboxDefinition {
         let claim = delivery::<Claim>(&id, &ClaimCommand::Claim { owner })?;
         Ok((claim.target, claim.command))
     }
+}
+
+fn checked_name(name: &'static str) -> Result<&'static str, InboxError> {
+    let in_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+    let is_valid = (1..=64).contains(&name.len()) && name.bytes().all(in_name);
+    is_valid.then_some(name).ok_or(InboxError::Name(name))
+}
+
+/// Runs a mapping in Rust, which may panic.
+fn run<T>(map: impl FnOnce() -> Result<T, Mismatch>) -> Result<T, MappingError> {
+    let mapped = guarded(|| Ok(map())).map_err(MappingError::Failed)?;
+    mapped.map_err(MappingError::Data)
 }
 
 /// The text with all percent escapes resolved, nested ones too. Several official SDKs do not escape their `ce-` headers,
@@ -218,11 +337,34 @@ impl InboxRegistry {
     /// # Errors
     /// See [`InboxError`].
     pub fn register<I: Inbox>(&mut self) -> Result<(), InboxError> {
-        let definition = Arc::new(InboxDefinition::of::<I>()?);
-        match self.0.insert(I::NAME, definition) {
-            Some(_) => Err(InboxError::Taken(I::NAME)),
+        self.add(InboxDefinition::of::<I>()?)
+    }
+
+    /// Adds an inbox for plain JSON.
+    ///
+    /// # Errors
+    /// See [`InboxError`].
+    pub fn register_json<I: JsonInbox>(&mut self) -> Result<(), InboxError> {
+        self.add(InboxDefinition::of_json::<I>()?)
+    }
+
+    fn add(&mut self, definition: InboxDefinition) -> Result<(), InboxError> {
+        let name = definition.name;
+        match self.0.insert(name, Arc::new(definition)) {
+            Some(_) => Err(InboxError::Taken(name)),
             None => Ok(()),
         }
+    }
+
+    pub(crate) fn extend(&mut self, deployed: &[Arc<InboxDefinition>]) {
+        self.0
+            .extend(deployed.iter().map(|it| (it.name, Arc::clone(it))));
+    }
+
+    /// The one of this name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Arc<InboxDefinition>> {
+        self.0.get(name)
     }
 
     /// All of them, by name.

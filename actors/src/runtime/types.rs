@@ -17,10 +17,11 @@ use serde_json::{Map, Value, json};
 
 pub use self::calls::{CallHandler, CallSetupError};
 pub(crate) use self::erased::{AnswerReceiver, ErasedType, malformed};
+pub(crate) use self::transactions::{Decide, Prepared, is_reordered};
 pub use self::transactions::{ListItem, TransactionDescription, TransactionSetupError, list_items};
-pub(crate) use self::transactions::{Prepared, is_reordered};
 pub(crate) use self::validation::CommandSchemas;
 pub use self::validation::SchemaError;
+use super::inboxes::InboxRegistry;
 use super::shapes::Shapes;
 use crate::api::aggregate::{Aggregate, Context, Justification};
 use crate::api::effects::{Effects, Reactor};
@@ -82,7 +83,8 @@ pub struct TypeRegistry {
     /// For each type `A` that has any, its `Vec<Reactor<A>>`.
     reactors: BTreeMap<&'static str, Arc<dyn Any + Send + Sync>>,
     calls: BTreeMap<&'static str, CallHandler>,
-    transactions: BTreeMap<&'static str, Arc<transactions::Registered>>,
+    transactions: BTreeMap<&'static str, transactions::Named>,
+    inboxes: InboxRegistry,
     shapes: Arc<Shapes>,
 }
 
@@ -150,6 +152,7 @@ impl TypeRegistry {
             reactors: self.reactors.clone(),
             calls: self.calls.clone(),
             transactions: self.transactions.clone(),
+            inboxes: self.inboxes.clone(),
             shapes: Arc::clone(&self.shapes),
         }
     }
@@ -204,6 +207,19 @@ impl TypeRegistry {
         let known = self.erased(aggregate_type);
         let known = known.ok_or_else(|| unknown_type(aggregate_type))?;
         known.check_command(command, body, is_effect)
+    }
+
+    /// The inboxes that send commands to these types.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn inboxes(&self) -> &InboxRegistry {
+        &self.inboxes
+    }
+
+    /// The same, to add one.
+    #[doc(hidden)]
+    pub fn inboxes_mut(&mut self) -> &mut InboxRegistry {
+        &mut self.inboxes
     }
 
     /// The shapes of the types that are not hidden.

@@ -5,7 +5,7 @@
 use std::fmt::Display;
 
 use super::publication::passed;
-use crate::api::inbox::{Attributes, Commands, Inbox};
+use crate::api::inbox::{Attributes, Commands, Headers, Inbox, JsonInbox};
 use crate::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
 
 /// Starts a test of an inbox. Events have the source `test` and the id `test-1`.
@@ -18,6 +18,19 @@ pub fn receiving<I: Inbox>() -> Receiving {
     Receiving {
         inbox: passed(InboxDefinition::of::<I>()),
         attributes: Attributes::new("test", "test-1", ""),
+    }
+}
+
+/// Starts a test of an inbox for plain JSON; go on with [`Receiving::when_json`].
+///
+/// # Panics
+/// When the inbox's name is invalid.
+#[must_use]
+#[track_caller]
+pub fn receiving_json<I: JsonInbox>() -> Receiving {
+    Receiving {
+        inbox: passed(InboxDefinition::of_json::<I>()),
+        attributes: Attributes::new("", "", ""),
     }
 }
 
@@ -57,26 +70,51 @@ impl Receiving {
     pub fn when(mut self, event_type: &str, data: impl Display) -> Received {
         event_type.clone_into(&mut self.attributes.event_type);
         let data = data.to_string();
-        let map = || {
-            let is_taken = self.inbox.takes(event_type);
-            is_taken.then(|| self.inbox.commands(&self.attributes, data.as_bytes()))
-        };
-        let mapped = map();
+        assert!(!self.inbox.is_plain, "a `JsonInbox` needs `when_json`");
+        self.map_twice(|Self { inbox, attributes }| {
+            let is_taken = inbox.takes(event_type);
+            is_taken.then(|| inbox.commands(attributes, data.as_bytes()))
+        })
+    }
+
+    /// Maps a request to a [`JsonInbox`]. One that gives no commands is ignored.
+    ///
+    /// # Panics
+    /// As [`Self::when`].
+    #[must_use = "nothing is asserted before `then`"]
+    #[track_caller]
+    pub fn when_json(self, body: impl Display, headers: &[(&str, &str)]) -> Received {
+        let body = body.to_string();
+        let header = |(name, value): &(&str, &str)| (name.to_lowercase(), (*value).to_owned());
+        let headers: Headers = headers.iter().map(header).collect();
+        self.map_twice(|test| {
+            let mapped = test.inbox.plain_commands(body.as_bytes(), &headers);
+            mapped
+                .map(|(_, commands)| Some(commands).filter(|it| !it.is_empty()))
+                .transpose()
+        })
+    }
+
+    #[track_caller]
+    fn map_twice(self, map: impl Fn(&Self) -> Mapped) -> Received {
+        let mapped = map(&self);
         if let Some(Err(error @ MappingError::Failed(_))) = &mapped {
             passed::<()>(Err(error));
         }
-        assert_eq!(mapped, map(), "the mapping is not a pure function");
+        assert_eq!(mapped, map(&self), "the mapping is not a pure function");
         Received { test: self, mapped }
     }
 }
+
+/// `None` for an ignored event.
+type Mapped = Option<Result<Vec<InboxCommand>, MappingError>>;
 
 /// What an inbox made of an event. Each assertion returns the test, for the next event.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Received {
     test: Receiving,
-    /// `None` for an unknown type.
-    mapped: Option<Result<Vec<InboxCommand>, MappingError>>,
+    mapped: Mapped,
 }
 
 impl Received {

@@ -1,9 +1,11 @@
 // Answers the node's requests to one module, each a JSON text. `actors/src/modules/request.rs` is the other side.
 
 import { withClock } from "./clock.js";
+import { receive } from "./inboxes.js";
 import { seal } from "./json.js";
 import { describe } from "./manifest.js";
 import { Runner } from "./runner.js";
+import { participants, transact } from "./transactions.js";
 
 /** The bytes of heap that a byte of a state's JSON takes. */
 const HEAP_PER_JSON_BYTE = 6;
@@ -72,6 +74,9 @@ export function start(module, cacheBytes, nextEvent) {
     cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
     fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, state, events, reconsiders, nextEvent), count: runner.step }),
     erase: ({ type, state, context }) => runner.erase(type, state, context),
+    participants: ({ transaction, body, invalid }) => participants(runner, transaction, body, invalid),
+    transact: ({ transaction, states, body, context }) => transact(runner, transaction, states, body, context),
+    receive: ({ inbox, json, headers }) => receive(runner, inbox, json, headers),
     upcast: ({ type, event }) => ({ events: runner.upcast(type, event) }),
     replace: ({ type, event }) => runner.replacement(type, event),
     check({ type, kind, name, data }) {

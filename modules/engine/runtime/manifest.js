@@ -8,6 +8,7 @@ import { describeFields, jsonSchemaOf } from "./schema.js";
 const TYPE = { pattern: /^[a-z0-9][a-z0-9_]{0,63}$/, rule: "1 to 64 of a-z, 0-9 and _, not starting with _" };
 const SQL = { pattern: /^[a-z][a-z0-9_]{0,47}$/, rule: "a letter, then up to 47 of a-z, 0-9 and _" };
 const VARIANT = { pattern: /^[A-Za-z][A-Za-z0-9_-]{0,63}$/, rule: "a letter, then up to 63 of A-Z, a-z, 0-9, _ and -" };
+const TRANSACTION = { pattern: /^[A-Za-z][A-Za-z0-9_]{0,63}$/, rule: "a letter, then up to 63 of A-Z, a-z, 0-9 and _" };
 const PUBLIC_EVENT = { pattern: /^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/, rule: "up to 128 of A-Z, a-z, 0-9, ., _ and -" };
 const COLUMN_TYPES = ["text", "integer", "boolean", "time", "float", "list", "json"];
 /** Higher numbers mark other records in the log. */
@@ -19,9 +20,11 @@ const MAX_VERSION = 60_000;
  */
 export function describe(definition) {
   if (definition === undefined) throw new ContractError("the module needs `export default {api: 1, ...}`");
-  const module = fields(definition, "the default export", ["api", "description", "aggregates", "views", "publications", "accepts"]);
+  const module = fields(definition, "the default export", ["api", "description", "aggregates", "views", "publications", "inboxes", "transactions", "accepts"]);
   if (module.api !== 1 && module.api !== 2) throw new ContractError("the default export needs `api: 2` or `api: 1`, the versions that this release runs");
   const aggregates = each(module.aggregates, "aggregates", TYPE, aggregate);
+  const inboxes = each(module.inboxes, "inboxes", TYPE, inbox);
+  const transactions = each(module.transactions, "transactions", TRANSACTION, transaction);
   const views = each(module.views, "views", SQL, view);
   for (const type of aggregates) {
     type.views = views.filter((it) => it.sources.some((/** @type {any} */ source) => source.name === type.name)).map((it) => it.name);
@@ -34,6 +37,8 @@ export function describe(definition) {
     ...((views.some((it) => it.isScoped || it.store) || readsMeta || publications.some((it) => it.previousSequence)) && { format: 4 }),
     ...(views.some((it) => it.links || it.tables || "keepsErased" in it) && { format: 4 }),
     ...(module.api > 1 && { format: 4, api: module.api }),
+    ...(inboxes.length > 0 && { format: 4, inboxes }),
+    ...(transactions.length > 0 && { format: 4, transactions }),
     description: description(module, "the default export"),
     aggregates,
     views,
@@ -115,6 +120,32 @@ function command(value, path) {
     description: description(it, path),
     ...describeFields(it.schema, "input", `${path}.schema`),
     isInternal: flag(it.internal, `${path}.internal`),
+  };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function inbox(value, path) {
+  const it = fields(value, path, ["description", "id", "map"]);
+  if (it.id !== undefined) callable(it.id, `${path}.id`);
+  callable(it.map, `${path}.map`);
+  return { description: description(it, path), isPlain: it.id !== undefined };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function transaction(value, path) {
+  const it = fields(value, path, ["description", "schema", "rejections", "participants", "decide"]);
+  callable(it.participants, `${path}.participants`);
+  callable(it.decide, `${path}.decide`);
+  return {
+    description: description(it, path),
+    ...describeFields(it.schema, "input", `${path}.schema`),
+    rejections: each(it.rejections, `${path}.rejections`, VARIANT, bareSchema),
   };
 }
 

@@ -55,7 +55,7 @@ export class Runner {
    * @param {string} subject
    * @param {string} hook
    */
-  #enter(owner, subject, hook) {
+  enter(owner, subject, hook) {
     this.#owner = owner;
     this.#subject = subject;
     this.#hook = hook;
@@ -69,7 +69,7 @@ export class Runner {
    * @param {unknown} data
    */
   check(type, kind, name, data) {
-    this.#enter(type, name, "schema");
+    this.enter(type, name, "schema");
     return validate(this.module.aggregates[type][kind][name].schema, data);
   }
 
@@ -93,7 +93,7 @@ export class Runner {
     if (checked.invalid) return checked;
     this.#hook = "decide";
     const outcome = aggregate.commands[name].decide(state, checked.value, Object.freeze(context));
-    if (!Array.isArray(outcome)) return { rejection: this.#rejection(aggregate, outcome) };
+    if (!Array.isArray(outcome)) return { rejection: this.rejection(aggregate, outcome) };
     const events = outcome.map((event) => this.#newEvent(aggregate, event));
     const effects = [];
     for (let index = 0; index < events.length; index++) {
@@ -112,7 +112,7 @@ export class Runner {
    * @param {Record<string, any>} aggregate
    * @param {unknown} outcome
    */
-  #rejection(aggregate, outcome) {
+  rejection(aggregate, outcome) {
     if (!isPlain(outcome) || outcome.rejection === undefined) {
       throw new ContractError(`it must return an array of events or {rejection}, but returned ${kindOf(outcome)}`);
     }
@@ -147,7 +147,7 @@ export class Runner {
    * @returns {unknown}
    */
   #evolve(type, state, name, data, allowsZones = false) {
-    this.#enter(type, name, "evolve");
+    this.enter(type, name, "evolve");
     const next = withClock(null, () => this.module.aggregates[type].events[name].evolve(state, data), allowsZones);
     if (next === undefined) throw new ContractError("it must return the next state, but returned undefined");
     return seal(next, "the state");
@@ -165,7 +165,7 @@ export class Runner {
     if (aggregate.events[stored.type].replace === undefined) return [{ type: stored.type, data: this.#currentData(type, stored) }];
     if (replaced?.includes(stored.type)) throw new ContractError(`the event \`${stored.type}\` is retired, and is replaced by itself`);
     return this.replacement(type, stored).flatMap(({ type: name, data, version: stated }) => {
-      this.#enter(type, stored.type, "replace");
+      this.enter(type, stored.type, "replace");
       const definition = own(aggregate.events, name);
       const current = definition?.version ?? 1;
       const version = stated ?? own(own(stored.pins, stored.type), name) ?? current;
@@ -183,7 +183,7 @@ export class Runner {
    */
   replacement(type, stored) {
     const data = this.#currentData(type, stored);
-    this.#enter(type, stored.type, "replace");
+    this.enter(type, stored.type, "replace");
     const parts = withClock(null, () => this.module.aggregates[type].events[stored.type].replace(data, stored.meta));
     if (!Array.isArray(parts)) throw new ContractError(`it must return an array of events, but returned ${kindOf(parts)}`);
     return parts.map((returned) => {
@@ -203,7 +203,7 @@ export class Runner {
     const current = definition.version ?? 1;
     let data = seal(stored.data, "the event");
     for (let version = stored.version ?? current; version < current; version++) {
-      this.#enter(type, stored.type, `upcast[${version}]`);
+      this.enter(type, stored.type, `upcast[${version}]`);
       const next = withClock(null, () => definition.upcast[version](data, stored.meta));
       if (next === undefined) throw new ContractError("it must return the event's data, but returned undefined");
       data = sealObject(next, "the result");
@@ -224,7 +224,7 @@ export class Runner {
         let data = recorded;
         const definition = this.module.aggregates[type].events[name];
         if (reconsiders && definition.reconsider !== undefined) {
-          this.#enter(type, name, "reconsider");
+          this.enter(type, name, "reconsider");
           data = sealObject(withAnyClock(() => definition.reconsider(state, data)) ?? data, "the result");
         }
         state = this.#evolve(type, state, name, data, this.replaysWithZones);
@@ -240,7 +240,7 @@ export class Runner {
    * @returns {{refusal: string} | {effects: ReturnType<typeof readEffects>}}
    */
   erase(type, state, context) {
-    this.#enter(type, "", "erase");
+    this.enter(type, "", "erase");
     const outcome = withClock(context.now, () => this.module.aggregates[type].erase(state, Object.freeze(context)));
     if (isPlain(outcome) && outcome.rejection !== undefined) return { refusal: text(outcome.detail ?? outcome.rejection, "`rejection`") };
     // A forgotten `return` must not erase.
@@ -271,7 +271,7 @@ export class Runner {
       try {
         for (let at = 0; at === 0 || at < parts.length; at++) {
           const part = parts[at];
-          if (events.length === 1) this.#enter(owner, "", part ? `on.${type}.${part.type}` : `onErased.${type}`);
+          if (events.length === 1) this.enter(owner, "", part ? `on.${type}.${part.type}` : `onErased.${type}`);
           const handle = () => (part ? view.on[type][part.type](part.data, meta, tables.rows) : view.onErased[type](meta, tables.rows));
           const result = withClock(meta.time, handle);
           if (result instanceof Promise) throw new ContractError("it returned a promise, but a module does no I/O");
@@ -298,7 +298,7 @@ export class Runner {
    */
   row(name, state, meta) {
     const view = this.module.views[name];
-    this.#enter(`the view ${name}`, "", "row");
+    this.enter(`the view ${name}`, "", "row");
     const row = withClock(meta.time, () => view.row(state, meta));
     if (row === null) return null;
     // A forgotten `return` would empty the view silently.
@@ -321,7 +321,7 @@ export class Runner {
   /** @type {Runner["publish"]} */
   #publish(name, type, event, meta, state) {
     const publication = this.module.publications[name];
-    this.#enter(`the publication ${name}`, "", event ? `on.${type}.${event.type}` : `onErased.${type}`);
+    this.enter(`the publication ${name}`, "", event ? `on.${type}.${event.type}` : `onErased.${type}`);
     const result = event ? publication.on[type][event.type](event.data, meta, state) : publication.onErased[type](meta);
     if (result === null) return null;
     // A forgotten `return` would lose messages silently.

@@ -33,6 +33,9 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
     "effects.js",
     "rows.js",
     "runner.js",
+    "sends.js",
+    "inboxes.js",
+    "transactions.js",
     "main.js"
 );
 

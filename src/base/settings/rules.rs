@@ -194,7 +194,9 @@ pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
             let rule = format!("`{key}` takes codes such as \"account-not-open\", not {code:?}");
             found.push(Violation::new(&[&key], rule));
         }
-        if inbox.secret_files.is_empty() && inbox.retryable.is_empty() {
+        if inbox.secret_files.is_empty()
+            && (inbox.signature.is_some() || inbox.retryable.is_empty())
+        {
             let key = format!("inboxes.{name}.secret_files");
             let rule = format!("`{key}` must list at least one file");
             found.push(Violation::new(&[&key], rule));

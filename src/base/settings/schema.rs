@@ -57,6 +57,7 @@ impl Schema {
         extra_example.cluster.leader_zones.push(String::new());
         let secret_files = vec!["x".into()];
         let inbox = InboxSettings {
+            signature: Some(super::SignatureScheme::Standard),
             secret_files,
             retryable: vec![String::new()],
         };

@@ -121,6 +121,10 @@ pub(super) struct Module {
     deployed_at: Timestamp,
     deployed_by: Option<String>,
     aggregates: Vec<String>,
+    #[serde(default)]
+    transactions: Vec<String>,
+    #[serde(default)]
+    inboxes: Vec<String>,
     views: Vec<String>,
     publications: Vec<String>,
     versions: Vec<u32>,
@@ -192,6 +196,8 @@ impl Module {
             ("deployed", deployed),
             ("sha256", self.sha256.clone()),
             ("aggregates", joined(&self.aggregates)),
+            ("transactions", joined(&self.transactions)),
+            ("inboxes", joined(&self.inboxes)),
             ("views", joined(&self.views)),
             ("publications", joined(&self.publications)),
         ];

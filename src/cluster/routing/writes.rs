@@ -112,11 +112,10 @@ impl Router {
                 answer => Ok(answer),
             };
         }
-        let participants =
-            match (self.current_types()).participants(name, &request.body, self.shards()) {
-                Ok(participants) => participants,
-                Err(invalid) => return Ok(TransactionAnswer::Invalid(invalid)),
-            };
+        let participants = match self.0.model.participants(transaction).await {
+            Ok(participants) => participants,
+            Err(invalid) => return Ok(TransactionAnswer::Invalid(invalid)),
+        };
         let Some(first) = participants.first() else {
             let detail = "the transaction has no participant";
             return Err(RequestError::new(FailureKind::Internal, detail));

@@ -1,11 +1,14 @@
-//! `POST /v1/inbox/{inbox}`: the CloudEvents of other systems become commands.
+//! `POST /v1/inbox/{inbox}`: the CloudEvents and webhooks of other systems become commands.
 //!
 //! A request is authenticated, parsed and mapped as a whole before any command runs. The reply is 200 only when
 //! every command has its outcome.
 
 mod cloud_event;
+mod mapping;
 mod registry;
 mod run;
+
+use std::time::Instant;
 
 use axum::extract::State;
 use bytes::Bytes;
@@ -13,31 +16,29 @@ use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
-use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
+use phalanx_actors::runtime::inboxes::InboxDefinition;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::cloud_event::{Event, Form};
-use self::registry::ServedInbox;
+use self::mapping::{Mapped, Mapper};
 pub use self::registry::{InboxSetupError, Inboxes};
 use phalanx_auth::Need;
 use phalanx_net::webhook_signature;
 
 use self::run::{CommandResult, Run};
-use crate::api::aggregates::command::is_public;
-use crate::api::app::App;
+use crate::api::app::{App, unknown_names};
 use crate::api::extract::{AppState, NoQuery, Segments};
 use crate::api::{Endpoint, access, roles};
-use crate::metrics::inbox_events;
+use crate::metrics::{describe_inbox, inbox_events};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, Reply, rendered};
 use crate::routes::operation::{Tag, any_object, array, object, string};
 use crate::routes::{NodeRole, Permission, Rules};
 
-/// The most commands that the events of one request may give.
-const MAX_COMMANDS: usize = 10_000;
+pub(crate) const PATH: &str = "/v1/inbox/{inbox}";
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let attributes = json!({
@@ -54,14 +55,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe("listInboxes", Tag::INBOXES, "List the inboxes")
             .reply_schema(200, "Their events and JSON Schemas.", all)
             .problems(&[400]),
-        Endpoint::post("/v1/inbox/{inbox}", receive)
+        Endpoint::post(PATH, receive)
             .access(Permission::Inbox, NodeRole::Gateway)
             .describe("sendToInbox", Tag::INBOXES, "Send CloudEvents to an inbox")
             .details(
                 "Also takes `application/cloudevents+json`, `application/cloudevents-batch+json`, and \
                  the binary form with `ce-` headers. An event with the same `source` and `id` is never \
-                 applied twice. An inbox with secrets takes a Standard Webhooks signature in place of \
-                 a token.",
+                 applied twice. An inbox for plain JSON takes a provider's own body instead. An inbox with \
+                 secrets takes a signature in place of a token.",
             )
             .body_schema(json!({"oneOf": [event, batch]}))
             .reply::<InboxReply>(200, "Every command has its outcome, which may be a rejection.")
@@ -82,7 +83,7 @@ struct InboxReply {
 struct EventResult {
     /// The event's id.
     id: String,
-    /// Whether the inbox does not know the event's type.
+    /// Whether the inbox does not know the event's type, or has no use for the event.
     ignored: bool,
     /// The commands that it gave, in their order.
     commands: Vec<CommandResult>,
@@ -94,9 +95,10 @@ async fn list(State(app): AppState, _: NoQuery) -> Answered {
         let events = events
             .map(|it| json!({"type": it.name, "description": it.description, "schema": it.schema}));
         let events: Vec<Value> = events.collect();
-        json!({"name": inbox.name, "description": inbox.description, "events": events})
+        json!({"name": inbox.name, "description": inbox.description, "events": events, "plain": inbox.is_plain})
     };
-    let all: Vec<Value> = app.inboxes.definitions().map(describe).collect();
+    let types = app.router.current_types();
+    let all: Vec<Value> = types.inboxes().iter().map(|it| describe(it)).collect();
     rendered(&json!({"inboxes": all}))
 }
 
@@ -107,8 +109,8 @@ pub(crate) fn checks_signature(app: &App, rules: &Rules, parts: &Parts) -> bool 
         return false;
     }
     let [name] = rules.parameters(parts.uri.path());
-    parts.headers.contains_key(webhook_signature::SIGNATURE)
-        && find(app, name).is_some_and(|inbox| inbox.secrets.is_some())
+    let name = percent_decode_str(name).decode_utf8_lossy();
+    webhook_signature::has_signature(&parts.headers) && app.inboxes.verifier(&name).is_some()
 }
 
 /// Adds an inbox's consent to the reply to `OPTIONS`, if that is the validation request of a CloudEvents webhook
@@ -119,7 +121,7 @@ pub(crate) fn answer_handshake(app: &App, rules: &Rules, parts: &Parts, reply: &
     }
     let [name] = rules.parameters(parts.uri.path());
     if let Some(origin) = parts.headers.get("webhook-request-origin")
-        && find(app, name).is_some()
+        && is_known(app, &percent_decode_str(name).decode_utf8_lossy())
     {
         // The specification names no status; 200 is the safest for senders that check one.
         *reply.status_mut() = StatusCode::OK;
@@ -129,9 +131,8 @@ pub(crate) fn answer_handshake(app: &App, rules: &Rules, parts: &Parts, reply: &
     }
 }
 
-fn find<'a>(app: &'a App, segment: &str) -> Option<&'a ServedInbox> {
-    let name = percent_decode_str(segment).decode_utf8_lossy();
-    app.inboxes.get(&name)
+fn is_known(app: &App, name: &str) -> bool {
+    app.inboxes.get(name).is_some() || app.router.current_types().inboxes().get(name).is_some()
 }
 
 async fn receive(
@@ -141,36 +142,91 @@ async fn receive(
     parts: Parts,
     body: axum::body::Body,
 ) -> Answered {
-    let inbox = find(&app, &name).ok_or_else(|| {
-        let detail = "this node has no such inbox; /v1/inboxes lists them";
-        Problem::new(Code::NotFound, detail)
-    })?;
+    let name = percent_decode_str(&name).decode_utf8_lossy();
     // Admission has read it, within the limits of size and time.
     let body = axum::body::to_bytes(body, usize::MAX).await;
     let body = body.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
-    let signed = authenticate(&app, inbox, &parts, &body)?;
-    let (retryable, inbox) = (&inbox.retryable, &*inbox.definition);
+    let signed = authenticate(&app, &name, &parts, &body)?;
+    // No sender repeats what an outdated `map` has ignored.
+    if app.router.compiled_types().inboxes().get(&name).is_none()
+        && unknown_names::may_be_behind(&app, Instant::now()).await
+    {
+        return Err(Box::new(unknown_names::not_ready()));
+    }
+    let types = app.router.current_types();
+    let inbox = &**types
+        .inboxes()
+        .get(&name)
+        .ok_or_else(|| missing(&app, &name))?;
+    if signed.is_none() && !inbox.is_typed() {
+        refuse_unchecked_signature(&app, inbox, &parts)?;
+    }
+    if inbox.is_of_module() {
+        describe_inbox(inbox.name);
+    }
     let principal = match signed {
         Some(_) => Some(format!("inbox:{}", inbox.name)),
         None => app.callers.principal(&parts)?,
     };
-    let events = cloud_event::read(&parts.headers, &body, signed.is_some())?;
     let run = Run::new(&app, inbox, &parts, principal);
-    if let (Some(signed), [event]) = (&signed, &*events)
-        && event.form == Form::Binary
-    {
-        run.claim_signature(signed, event).await?;
+    let mapper = Mapper {
+        inbox,
+        types: &types,
+    };
+    let (events, mut commands) = if inbox.is_plain {
+        let (event, commands) = mapper.plain(&parts.headers, &body)?;
+        (vec![event], commands)
+    } else {
+        let events = cloud_event::read(&parts.headers, &body, signed.is_some())?;
+        if let (Some(signed), [event]) = (&signed, &*events)
+            && event.form == Form::Binary
+            && !run.claim_signature(signed, event).await?
+        {
+            let reason = "this signature was used before, with other `ce-` headers";
+            return Err(access::unsigned(&app, &parts, &reason));
+        }
+        let commands = run.in_time(mapper.cloud_events(&events)).await?;
+        (events, commands)
+    };
+    if let Some(section) = app.inboxes.get(&name) {
+        for (_, command) in &mut commands {
+            command.retryable.extend_from_slice(&section.retryable);
+        }
     }
-    let mut commands = map_all(&app, inbox, &events)?;
-    for (_, command) in &mut commands {
-        command.retryable.extend_from_slice(retryable);
+    let outcomes = match (signed, &*events) {
+        (Some(signed), [event]) if inbox.is_plain => {
+            run.signed_webhook(&signed, event, &commands).await?
+        }
+        _ => run.all(&events, &commands).await?,
+    };
+    reply(inbox, events, &commands, outcomes)
+}
+
+/// A section says that the inbox is expected, and a sender may give up on a 404.
+fn missing(app: &App, name: &str) -> Problem {
+    if app.inboxes.get(name).is_some() {
+        let detail = "the settings name this inbox, but no module has it; deploy the module";
+        return Problem::new(Code::NotReady, detail);
     }
-    let mut outcomes = run.all(&events, &commands).await?.into_iter();
+    let detail = "this node has no such inbox; /v1/inboxes lists them";
+    Problem::new(Code::NotFound, detail)
+}
+
+fn reply(
+    inbox: &InboxDefinition,
+    events: Vec<Event>,
+    commands: &Mapped,
+    outcomes: Vec<CommandResult>,
+) -> Answered {
+    let mut outcomes = outcomes.into_iter();
     let mut results = Vec::with_capacity(events.len());
     for (place, event) in events.into_iter().enumerate() {
-        let ignored = !inbox.takes(&event.attributes.event_type);
-        inbox_events(inbox.name, if ignored { "ignored" } else { "handled" }).increment(1);
         let count = commands.iter().filter(|(of, _)| *of == place).count();
+        let ignored = match inbox.is_typed() {
+            true => !inbox.takes(&event.attributes.event_type),
+            false => count == 0,
+        };
+        inbox_events(inbox.name, if ignored { "ignored" } else { "handled" }).increment(1);
         results.push(EventResult {
             id: event.attributes.id,
             ignored,
@@ -184,74 +240,30 @@ async fn receive(
 /// anonymous request, even without `[auth]`.
 fn authenticate(
     app: &App,
-    inbox: &ServedInbox,
+    name: &str,
     parts: &Parts,
     body: &Bytes,
 ) -> Result<Option<Vec<u8>>, Box<Problem>> {
-    match (&inbox.secrets, access::caller(parts)) {
-        (Some(secrets), None) => secrets
+    match (app.inboxes.verifier(name), access::caller(parts)) {
+        (Some(verifier), None) => verifier
             .verify(&parts.headers, body, Timestamp::now().as_second())
             .map(Some)
             .map_err(|error| access::unsigned(app, parts, &error)),
-        _ => access::require(app, parts, Need::Inbox(inbox.definition.name)).map(|()| None),
+        _ => access::require(app, parts, Need::Inbox(name)).map(|()| None),
     }
 }
 
-/// The commands of all events, each with the place of its event.
-fn map_all(
+/// With a missing or misspelt section, the inbox would seem to work and check nothing.
+fn refuse_unchecked_signature(
     app: &App,
     inbox: &InboxDefinition,
-    events: &[Event],
-) -> Result<Vec<(usize, InboxCommand)>, Box<Problem>> {
-    let mut all = Vec::new();
-    for (place, event) in events.iter().enumerate() {
-        if !inbox.takes(&event.attributes.event_type) {
-            continue;
-        }
-        let commands = inbox.commands(&event.attributes, &event.data.clone()?);
-        for command in commands.map_err(|error| unmapped(inbox, event, error))? {
-            if !is_public(app, &command.target, &command.command.name) {
-                return Err(unknown_command(app, inbox, event, &command));
-            }
-            all.push((place, command));
-        }
-        if all.len() > MAX_COMMANDS {
-            let detail = format!("the events give more than {MAX_COMMANDS} commands");
-            return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
-        }
+    parts: &Parts,
+) -> Result<(), Box<Problem>> {
+    if access::caller(parts).is_some() || !webhook_signature::has_signature(&parts.headers) {
+        return Ok(());
     }
-    Ok(all)
-}
-
-/// A module may bring a missing type at any time, and a node that lags may lack a command of its modules.
-fn unknown_command(
-    app: &App,
-    inbox: &InboxDefinition,
-    event: &Event,
-    sent: &InboxCommand,
-) -> Box<Problem> {
-    let (kind, name) = (sent.target.aggregate_type(), &sent.command.name);
-    let reason = format!("this node takes no command `{name}` for `{kind}`");
-    let problem = unmapped(inbox, event, MappingError::Failed(reason));
-    Box::new(match app.router.with_type(kind, |_| ()) {
-        Some(()) => problem.not_applied().by_local_modules(),
-        None => Problem::new(Code::NotReady, problem.detail().to_owned())
-            .and("deploy the module that has this type, or register it"),
-    })
-}
-
-fn unmapped(inbox: &InboxDefinition, event: &Event, error: MappingError) -> Box<Problem> {
-    let event_type = &event.attributes.event_type;
-    let (code, within) = match &error {
-        MappingError::Data(mismatch) => (Code::MalformedBody, mismatch.pointer.as_str()),
-        MappingError::Refused(_) => (Code::MalformedBody, ""),
-        MappingError::Id(_) => (Code::InvalidId, ""),
-        _ => {
-            phalanx_base::error!(inbox = inbox.name, event_type, %error, "failed to map an event");
-            let detail = format!("the inbox failed to map `{event_type}`: {error}");
-            return Box::new(Problem::new(Code::Internal, detail));
-        }
-    };
-    let problem = Problem::new(code, format!("the data of `{event_type}`: {error}"));
-    Box::new(problem.with("pointer", event.form.data_pointer() + within))
+    let name = inbox.name;
+    let reason =
+        format!("the request is signed, but this node has no `inboxes.{name}.secret_files`");
+    Err(access::unsigned(app, parts, &reason))
 }

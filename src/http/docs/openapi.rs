@@ -13,6 +13,7 @@ mod views;
 use std::sync::Arc;
 
 use phalanx_actors::projection::ProjectionDefinition;
+use phalanx_actors::runtime::inboxes::InboxDefinition;
 use phalanx_actors::runtime::types::{TransactionDescription, TypeDescription, TypeRegistry};
 use phalanx_base::settings::values::public_url::PublicUrl;
 use serde_json::{Value, json};
@@ -56,6 +57,9 @@ pub(crate) fn document(
     }
     for description in registry.transactions() {
         add_transaction(description, &operations, &mut paths, &mut schemas);
+    }
+    for inbox in registry.inboxes().iter().filter(|it| !it.is_typed()) {
+        add_inbox(inbox, &operations, &mut paths);
     }
     for definition in views {
         add_view(definition, &operations, &mut paths, &mut schemas);
@@ -194,6 +198,21 @@ fn add_transaction(
         operation["operationId"] = format!("transactions.{name}").into();
         operation["summary"] = json!(name);
         operation["description"] = json!(description.description);
+    }
+}
+
+fn add_inbox(inbox: &InboxDefinition, operations: &[Rendered<'_>], paths: &mut Value) {
+    for rendered in operations {
+        if rendered.0.rules.template != crate::api::inbox::PATH {
+            continue;
+        }
+        let operation = rendered.specialize(&[("inbox", inbox.name)], &json!({}), paths);
+        operation["operationId"] = format!("inboxes.{}", inbox.name).into();
+        operation["summary"] = inbox.name.into();
+        operation["description"] = inbox.description.into();
+        if inbox.is_plain {
+            operation["requestBody"]["content"] = json!({"application/json": {"schema": {}}});
+        }
     }
 }
 

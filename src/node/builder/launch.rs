@@ -65,7 +65,6 @@ impl NodeBuilder {
             types,
             projections,
             publications,
-            inboxes,
             application,
             extra,
             engines,
@@ -83,8 +82,7 @@ impl NodeBuilder {
         let tracer = otlp::tracer(&settings)?;
         let routes = application.protected_prefixes();
         let access = Access::load(&settings, deployer)?;
-        let (declared_inboxes, inboxes) =
-            (inboxes.clone(), Inboxes::new(&inboxes, &extra.inboxes)?);
+        let inboxes = Inboxes::new(types.inboxes(), &extra.inboxes)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let backup_store = Store::configured(&settings.backup)?;
         let journal = open_journal(&settings, Arc::clone(&clock)).await?;
@@ -118,7 +116,7 @@ impl NodeBuilder {
         let catalog = move || {
             let views = current_views(&model, &projections);
             let types = model.current_types();
-            Catalog::new(&types, &views, &declared_inboxes, routes.clone())
+            Catalog::new(&types, &views, routes.clone())
         };
         let leader_zones = extra.cluster.leader_zones.clone();
         let doctor = Doctor::new(&settings, leader_zones, settings_warnings, catalog.clone());

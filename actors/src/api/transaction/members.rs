@@ -6,6 +6,7 @@ use std::error::Error;
 
 use jiff::Timestamp;
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind};
@@ -26,6 +27,11 @@ pub(crate) trait Members {
 
     /// A value of the aggregate's `State` type, with the events of earlier commands.
     fn state(&self, participant: usize) -> &dyn Any;
+
+    /// The same as clients read it. Only modules ask for it, and the test kit runs none.
+    fn state_json(&self, _participant: usize) -> Result<Box<RawValue>, Failure> {
+        Err(internal("these participants have no states in JSON"))
+    }
 
     fn sequence_number(&self, participant: usize) -> u64;
 

@@ -6,6 +6,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use serde_json::value::RawValue;
 
 use super::keys::{PendingKey, principal_hash};
 use super::lending::TransactionRequest;
@@ -14,7 +15,7 @@ use super::message::Key;
 use super::request::{Request, circumstances};
 use super::room::check_room;
 use crate::api::names::{Position, StreamName};
-use crate::api::request::{Accepted, Answer};
+use crate::api::request::{Accepted, Answer, Failure};
 use crate::api::transaction::members::{Aborted, AnyCommand, Members, internal};
 use crate::format::effects::StoredEffect;
 use crate::format::group::{Header, Item};
@@ -242,6 +243,10 @@ impl Members for Decision<'_> {
 
     fn state(&self, participant: usize) -> &dyn Any {
         self.loans[participant].state()
+    }
+
+    fn state_json(&self, participant: usize) -> Result<Box<RawValue>, Failure> {
+        self.loans[participant].state_json()
     }
 
     fn sequence_number(&self, participant: usize) -> u64 {

@@ -5,7 +5,8 @@
 //! depends on the caller.
 //!
 //! One revision of the modules decides: a participant whose code was replaced while it waited loads again, and
-//! arrives once more before it takes its next message.
+//! arrives once more before it takes its next message. A module's transaction that a deployment has overtaken is
+//! refused here, and prepared again.
 //!
 //! Invariant: every `Lend` arrives exactly once, if need be when it is dropped, so nobody waits for ever.
 
@@ -23,6 +24,7 @@ use super::message::Key;
 use crate::api::request::{Answer, Failure, Origin};
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::Record;
+use crate::modules::not_installed;
 use crate::runtime::sequencer::closed;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{TransactionAnswer, TransactionReply};
@@ -34,6 +36,8 @@ pub(crate) struct TransactionRequest {
     pub(crate) name: String,
     /// The body, unless the transaction is a named one.
     pub(crate) list: Option<Bytes>,
+    /// The revision that has prepared it, if it is a module's.
+    pub(crate) revision: Option<u64>,
     pub(crate) key: Key,
     pub(crate) fingerprint: Fingerprint,
     pub(crate) representation: bool,
@@ -222,6 +226,14 @@ impl Barrier {
                     earlier = earlier.filter(|it| it.reply.is_some()).or(Some(answer));
                 }
             }
+        }
+        let revisions = &self.term.services().revisions;
+        if self
+            .request
+            .revision
+            .is_some_and(|it| it != revisions.number())
+        {
+            declined = Some((0, not_installed()));
         }
         // A stored reply comes first: it stays true whatever became of the participants. But it would show the
         // events of an erased one.

@@ -24,47 +24,107 @@ impl CommandModel {
         term: Option<u64>,
         transaction: TransactionEnvelope,
     ) -> TransactionAnswer {
-        let (name, body) = (transaction.name(), &transaction.request.body);
-        let revision = self.revisions().number();
-        let prepared = match self
-            .current_types()
-            .prepare_transaction(name, body, self.shards())
-        {
-            Ok(prepared) => prepared,
-            Err(invalid) => {
-                let behind = self.check_refusal(&invalid, revision).err();
-                return behind.map_or(
-                    TransactionAnswer::Invalid(invalid),
-                    TransactionAnswer::Failed,
-                );
-            }
+        let Some(name) = transaction.name().filter(|it| self.needs_module(it)) else {
+            let revision = self.revisions().number();
+            let (name, body) = (transaction.name(), &transaction.request.body);
+            let answer = match self
+                .current_types()
+                .prepare_transaction(name, body, self.shards())
+            {
+                Ok(prepared) => {
+                    self.run_transaction(term, transaction, prepared, None)
+                        .await
+                }
+                Err(invalid) => self.refuse_transaction(invalid, revision, false),
+            };
+            return answer.unwrap_or_else(TransactionAnswer::Failed);
         };
-        let answer = self.run_transaction(term, transaction, prepared).await;
-        answer.unwrap_or_else(TransactionAnswer::Failed)
+        // Boxed, so that the usual way stays small.
+        Box::pin(self.transact_in_module(term, name, &transaction)).await
+    }
+
+    /// The aggregates of a transaction, by this node's revision.
+    #[doc(hidden)]
+    pub async fn participants(
+        &self,
+        transaction: &TransactionEnvelope,
+    ) -> Result<Vec<StreamName>, InvalidTransaction> {
+        let (name, body) = (transaction.name(), &transaction.request.body);
+        let _turn = match name.is_some_and(|it| self.needs_module(it)) {
+            true => self.revisions().turn().await,
+            false => None,
+        };
+        self.current_types().participants(name, body, self.shards())
+    }
+
+    fn needs_module(&self, transaction: &str) -> bool {
+        self.compiled_types().transaction(transaction).is_none()
+    }
+
+    /// Begins again whenever a deployment overtakes it, so that one revision names the participants and decides.
+    async fn transact_in_module(
+        &self,
+        term: Option<u64>,
+        name: &str,
+        transaction: &TransactionEnvelope,
+    ) -> TransactionAnswer {
+        loop {
+            let turn = self.revisions().turn().await;
+            let (revision, body) = (self.revisions().number(), &transaction.request.body);
+            let prepared =
+                self.current_types()
+                    .prepare_transaction(Some(name), body, self.shards());
+            drop(turn);
+            let answer = match prepared {
+                Ok(prepared) => {
+                    self.run_transaction(term, transaction.clone(), prepared, Some(revision))
+                        .await
+                }
+                Err(invalid) => self.refuse_transaction(invalid, revision, true),
+            };
+            match answer.unwrap_or_else(TransactionAnswer::Failed) {
+                TransactionAnswer::Failed(failure)
+                    if failure.kind == FailureKind::NotReady
+                        && self.revisions().number() != revision => {}
+                answer => return answer,
+            }
+        }
     }
 
     /// Fails if a transaction may be invalid only under this revision, and the cluster has a later one.
-    fn check_refusal(&self, invalid: &InvalidTransaction, revision: u64) -> Result<(), Failure> {
-        if let InvalidTransaction::Failed { failure, .. } = invalid
-            && matches!(
-                failure.kind,
-                FailureKind::UnknownAggregateType | FailureKind::UnknownCommand
-            )
-        {
+    fn refuse_transaction(
+        &self,
+        invalid: InvalidTransaction,
+        revision: u64,
+        needs_module: bool,
+    ) -> Result<TransactionAnswer, Failure> {
+        let lacks_name = match &invalid {
+            InvalidTransaction::Failed { failure, .. } => match failure.kind {
+                // No engine has looked at the request.
+                FailureKind::Overloaded => return Err(failure.clone()),
+                FailureKind::UnknownAggregateType | FailureKind::UnknownCommand => true,
+                _ => false,
+            },
+            _ => false,
+        };
+        if needs_module || lacks_name {
             let mut terms = self.0.shards.iter().filter_map(ShardHandle::serving);
             terms.try_for_each(|term| term.check_revision())?;
             if self.revisions().number() != revision {
                 return Err(not_installed());
             }
         }
-        self.revisions().check()
+        self.revisions().check()?;
+        Ok(TransactionAnswer::Invalid(invalid))
     }
 
+    /// `revision` has prepared it, if it is a module's.
     async fn run_transaction(
         &self,
         term: Option<u64>,
         transaction: TransactionEnvelope,
         prepared: Prepared,
+        revision: Option<u64>,
     ) -> Result<TransactionAnswer, Failure> {
         let streams = prepared.streams();
         let Some(home) = streams.first() else {
@@ -72,6 +132,9 @@ impl CommandModel {
         };
         let (shard_term, permit) = self.admit_to_shard(home, term, transaction.weight())?;
         check_format_3_gate(&shard_term, "a transaction")?;
+        if revision.is_some() {
+            shard_term.check_revision()?;
+        }
         let must_queue = streams.iter().any(|it| self.must_queue(&shard_term, it));
         let turns = if must_queue {
             // Boxed, so that the usual way stays small.
@@ -86,7 +149,7 @@ impl CommandModel {
             lenders.push(erased.lender(&shard_term, stream, &mut reply)?);
         }
         let (reply, verdict) = TransactionReply::new(reply);
-        let request = self.transaction_request(transaction);
+        let request = self.transaction_request(transaction, revision);
         let messages = Lend::for_all(Arc::clone(&shard_term), request, prepared, reply);
         shard_term.request_loans(&lenders, messages);
         drop((turns, lenders, shard_term));
@@ -109,7 +172,11 @@ impl CommandModel {
         Ok(turns)
     }
 
-    fn transaction_request(&self, transaction: TransactionEnvelope) -> TransactionRequest {
+    fn transaction_request(
+        &self,
+        transaction: TransactionEnvelope,
+        revision: Option<u64>,
+    ) -> TransactionRequest {
         let is_list = transaction.name().is_none();
         let mut request = transaction.request;
         let mut key = self.take_key(&mut request, None);
@@ -120,6 +187,7 @@ impl CommandModel {
             fingerprint: key.fingerprint(&name, &request.body),
             name,
             list: is_list.then_some(request.body),
+            revision,
             key,
             representation: request.representation,
             dry_run: request.dry_run,

@@ -22,6 +22,7 @@ use crate::api::transaction::members::{
 };
 use crate::api::transaction::{Abort, Participants, Transaction, Tx};
 use crate::format::variant::{self, Mismatch, brief};
+use crate::modules::TransactionCode;
 use crate::replay::fold::guarded;
 
 const MAX_NAME_BYTES: usize = 64;
@@ -74,10 +75,36 @@ pub enum TransactionSetupError {
 }
 
 /// A parsed request's decision. The transaction's own rejection is already an answer.
-type Decide = Box<dyn FnOnce(&mut Tx<'_>) -> Result<(), Abort<Box<Answer>>> + Send>;
+pub(crate) type Decide = Box<dyn FnOnce(&mut Tx<'_>) -> Result<(), Abort<Box<Answer>>> + Send>;
 
 /// Parses a body and names its participants.
 type Parse = fn(&[u8], &mut Participants) -> Result<Decide, Mismatch>;
+
+/// A transaction with a name.
+#[derive(Debug, Clone)]
+pub(super) enum Named {
+    Rust(Arc<Registered>),
+    Module(Arc<TransactionCode>),
+}
+
+impl Named {
+    fn description(&self) -> &TransactionDescription {
+        match self {
+            Self::Rust(known) => &known.description,
+            Self::Module(code) => &code.description,
+        }
+    }
+
+    /// From now on, bodies must fit the schema. A module's always must.
+    pub(super) fn validate(&self) -> Result<(), SchemaError> {
+        if let Self::Rust(known) = self {
+            let TransactionDescription { name, schema, .. } = &known.description;
+            let compiled = CommandSchemas::of_transaction(name, schema.clone())?;
+            known.schema.get_or_init(|| compiled);
+        }
+        Ok(())
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Registered {
@@ -88,14 +115,6 @@ pub(super) struct Registered {
 }
 
 impl Registered {
-    /// From now on, bodies must fit the schema.
-    pub(super) fn validate(&self) -> Result<(), SchemaError> {
-        let TransactionDescription { name, schema, .. } = &self.description;
-        let compiled = CommandSchemas::of_transaction(name, schema.clone())?;
-        self.schema.get_or_init(|| compiled);
-        Ok(())
-    }
-
     fn check_schema(&self, body: &[u8]) -> Result<(), Failure> {
         match self.schema.get() {
             Some(schema) => schema.check(self.description.name, body).map_err(malformed),
@@ -128,6 +147,15 @@ pub(crate) struct Prepared {
 }
 
 impl Prepared {
+    /// For a decision that checks its commands itself.
+    pub(crate) fn new(streams: Vec<StreamName>, decide: Result<Decide, Failure>) -> Self {
+        Self {
+            streams,
+            decide: decide.map_err(|violation| Aborted::whole(Answer::Failed(violation))),
+            schemas: None,
+        }
+    }
+
     /// The participants: distinct, at least one, and in the order in which they were first named.
     pub(crate) fn streams(&self) -> &[StreamName] {
         &self.streams
@@ -176,19 +204,27 @@ impl TypeRegistry {
             parse,
             schema: OnceLock::new(),
         };
-        self.transactions.insert(name, Arc::new(registered));
+        self.transactions
+            .insert(name, Named::Rust(Arc::new(registered)));
         Ok(())
+    }
+
+    pub(crate) fn add_deployed_transactions(&mut self, deployed: &[Arc<TransactionCode>]) {
+        for code in deployed {
+            self.transactions
+                .insert(code.description.name, Named::Module(Arc::clone(code)));
+        }
     }
 
     /// The description of a transaction.
     #[must_use]
     pub fn transaction(&self, name: &str) -> Option<&TransactionDescription> {
-        self.transactions.get(name).map(|known| &known.description)
+        self.transactions.get(name).map(Named::description)
     }
 
     /// All transactions but the built-in list, by name.
     pub fn transactions(&self) -> impl Iterator<Item = &TransactionDescription> {
-        self.transactions.values().map(|known| &known.description)
+        self.transactions.values().map(Named::description)
     }
 
     /// The aggregates of a request in a cluster of `shards` shards: distinct, at least one, and in the order
@@ -202,10 +238,9 @@ impl TypeRegistry {
         body: &[u8],
         shards: u32,
     ) -> Result<Vec<StreamName>, InvalidTransaction> {
-        match name {
-            Some(name) => Ok(self
-                .parse_transaction(self.registered(name)?, body, shards)?
-                .0),
+        match name.map(|name| self.registered(name)).transpose()? {
+            Some(Named::Rust(known)) => Ok(self.parse_transaction(known, body, shards)?.0),
+            Some(Named::Module(code)) => Ok(code.prepare(self, body, shards)?.streams),
             None => self.list_participants(body, shards),
         }
     }
@@ -220,7 +255,10 @@ impl TypeRegistry {
         let Some(name) = name else {
             return self.prepare_list(body, shards);
         };
-        let known = self.registered(name)?;
+        let known = match self.registered(name)? {
+            Named::Rust(known) => known,
+            Named::Module(code) => return code.prepare(self, body, shards),
+        };
         let (streams, decide) = self.parse_transaction(known, body, shards)?;
         let decide = match known.check_schema(body) {
             Ok(()) => Ok(decide),
@@ -241,8 +279,8 @@ impl TypeRegistry {
         types.collect::<Option<Vec<_>>>().map(ParticipantTypes)
     }
 
-    fn registered(&self, name: &str) -> Result<&Registered, InvalidTransaction> {
-        self.transactions.get(name).map(Arc::as_ref).ok_or_else(|| {
+    fn registered(&self, name: &str) -> Result<&Named, InvalidTransaction> {
+        self.transactions.get(name).ok_or_else(|| {
             let name = brief(name.to_owned());
             let detail = format!("there is no transaction `{name}`; GET /v1/types lists them");
             InvalidTransaction::Unknown(detail)

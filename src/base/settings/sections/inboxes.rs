@@ -4,13 +4,32 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The settings of the inbox that the program has registered under the section's name.
+/// The settings of the inbox of the section's name, in the program or in a module.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct InboxSettings {
-    /// Files that each hold a `whsec_` secret. A request that is signed with one of them needs no token.
+    /// How senders sign. Only an inbox of the program may have secrets without it, for Standard Webhooks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signature: Option<SignatureScheme>,
+    /// Files that each hold a secret. A request that is signed with one of them needs no token.
     pub secret_files: Vec<PathBuf>,
     /// The codes of rejections that are not final: nothing is stored, and the sender gets 503.
     pub retryable: Vec<String>,
+}
+
+/// How the sender of a webhook signs it. Each is an HMAC-SHA256.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum SignatureScheme {
+    /// Standard Webhooks, in `webhook-signature`.
+    #[default]
+    Standard,
+    /// In `Stripe-Signature`.
+    Stripe,
+    /// In `X-Hub-Signature-256`.
+    GitHub,
+    /// In `X-Shopify-Hmac-Sha256`.
+    Shopify,
 }

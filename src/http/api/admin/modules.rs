@@ -130,6 +130,10 @@ struct ActiveModule {
     /// Null without `[auth]`.
     deployed_by: Option<String>,
     aggregates: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    transactions: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    inboxes: Vec<String>,
     views: Vec<String>,
     publications: Vec<String>,
     /// All that are stored.
@@ -186,6 +190,8 @@ fn describe(installed: &Installed, name: &str) -> Option<ActiveModule> {
             .iter()
             .map(|it| it.name.clone())
             .collect(),
+        transactions: Vec::from_iter(manifest.transactions.iter().map(|it| it.body.name.clone())),
+        inboxes: manifest.inboxes.iter().map(|it| it.name.clone()).collect(),
         views: manifest
             .views
             .iter()

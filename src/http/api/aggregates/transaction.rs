@@ -182,16 +182,28 @@ pub(crate) async fn answer_named(
     // It may take longer than an HTTP/2 connection may be silent.
     let _answering = (parts.version == Version::HTTP_2).then(|| connection.answering());
     check_media_type(&parts.headers)?;
-    let described = decode(name).and_then(|name| app.router.compiled_types().transaction(&name));
-    let name = described.map(|it| it.name).ok_or_else(|| {
+    let find = |name: &str| match app.router.compiled_types().transaction(name) {
+        Some(compiled) => Some(compiled.name),
+        None => Some(app.router.current_types().transaction(name)?.name),
+    };
+    let name = decode(name).and_then(|name| find(&name)).ok_or_else(|| {
         let detail = "this node has no such transaction; /v1/types lists them";
-        Problem::new(Code::UnknownTransaction, detail)
+        Problem::new(Code::UnknownTransaction, detail).by_local_modules()
     })?;
     let options = Options::read(app, parts)?;
     let check = |parts: &request::Parts| access::require_transaction(app, parts, name, &body);
-    let ((), decided) = access::claims::decide(app, parts, check).await?;
+    let decided = access::claims::decide(app, parts, check).await;
+    let ((), decided) = decided.map_err(|it| by_own_code(app, name, *it))?;
     let parts = decided.as_deref().unwrap_or(parts);
     run(app, parts, name, body, options).await
+}
+
+/// For a refusal that rests on this node's version of a named transaction, which a module may have replaced.
+fn by_own_code(app: &App, name: &str, problem: Problem) -> Box<Problem> {
+    Box::new(match app.router.compiled_types().transaction(name) {
+        Some(_) => problem,
+        None => problem.by_local_modules(),
+    })
 }
 
 async fn run_list(
@@ -296,6 +308,7 @@ async fn run(
             results,
         } => (position, replayed, results),
         other if name.is_empty() => return Err(Box::new(transaction_refusal(other))),
+        TransactionAnswer::Invalid(invalid) => return Err(by_own_code(app, name, invalid.into())),
         other => return Err(Box::new(named_refusal(other))),
     };
     let withheld = !name.is_empty() && withhold_data(app, parts, &mut results);

@@ -35,6 +35,8 @@ pub(super) enum Form {
     Binary,
     /// The body is a list, which has the event at this place.
     Batch(usize),
+    /// It is no CloudEvent, but a provider's own JSON. Its only attribute is the id.
+    Plain,
 }
 
 #[derive(Debug)]
@@ -48,7 +50,7 @@ pub(super) struct Event {
 impl Form {
     fn pointer(self) -> String {
         match self {
-            Self::Structured | Self::Binary => String::new(),
+            Self::Structured | Self::Binary | Self::Plain => String::new(),
             Self::Batch(place) => format!("/{place}"),
         }
     }
@@ -56,7 +58,7 @@ impl Form {
     /// Where the data stands in the body.
     pub(super) fn data_pointer(self) -> String {
         match self {
-            Self::Binary => String::new(),
+            Self::Binary | Self::Plain => String::new(),
             Self::Structured | Self::Batch(_) => self.pointer() + "/data",
         }
     }

@@ -1,19 +1,21 @@
-//! The inboxes that a node serves: those that the program registered, with the secrets that the settings name.
+//! What the settings say of inboxes. A section may be there before the module that has its inbox.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use phalanx_actors::runtime::inboxes::{InboxDefinition, InboxRegistry};
+use phalanx_actors::runtime::inboxes::InboxRegistry;
 use phalanx_base::settings::InboxSettings;
 use phalanx_base::util::secret::SecretError;
-use phalanx_net::webhook_signature::WebhookSecrets;
+use phalanx_net::webhook_signature::Verifier;
 
 use crate::metrics;
 
 /// A section `[inboxes.NAME]` that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum InboxSetupError {
-    #[error("`inboxes.{name}`: this program has no such inbox; it has {known:?}")]
+    #[error(
+        "`inboxes.{name}`: this program has no such inbox; it has {known:?}. For the inbox of a module, \
+         also set `signature` to \"standard\", \"stripe\", \"github\" or \"shopify\""
+    )]
     Unknown {
         name: String,
         known: Vec<&'static str>,
@@ -31,49 +33,50 @@ impl InboxSetupError {
 }
 
 #[derive(Debug)]
-pub(super) struct ServedInbox {
-    pub(super) definition: Arc<InboxDefinition>,
-    pub(super) secrets: Option<WebhookSecrets>,
+pub(super) struct Section {
+    pub(super) verifier: Option<Verifier>,
     pub(super) retryable: Vec<String>,
 }
 
-/// The inboxes of a node, by name.
+/// The sections `[inboxes.NAME]` of a node, by name.
 #[derive(Debug, Default)]
-pub struct Inboxes(BTreeMap<&'static str, ServedInbox>);
+pub struct Inboxes(BTreeMap<String, Section>);
 
 impl Inboxes {
-    /// Reads the secrets. A misspelt section is refused, because it would leave its inbox without them.
+    /// Reads the secrets. A misspelt section would leave an inbox of the program without them, so one that is
+    /// meant for a module must state its `signature`.
     pub fn new(
-        registry: &InboxRegistry,
+        program: &InboxRegistry,
         settings: &BTreeMap<String, InboxSettings>,
     ) -> Result<Self, InboxSetupError> {
-        let mut inboxes = BTreeMap::new();
-        for definition in registry.iter() {
-            metrics::describe_inbox(definition.name);
-            let inbox = ServedInbox {
-                definition: Arc::clone(definition),
-                secrets: None,
-                retryable: Vec::new(),
-            };
-            inboxes.insert(definition.name, inbox);
-        }
+        program
+            .iter()
+            .for_each(|it| metrics::describe_inbox(it.name));
+        let mut sections = BTreeMap::new();
         for (name, section) in settings {
-            let Some(inbox) = inboxes.get_mut(name.as_str()) else {
-                let (name, known) = (name.clone(), inboxes.into_keys().collect());
+            if program.get(name).is_none()
+                && section.signature.is_none()
+                && !section.secret_files.is_empty()
+            {
+                let (name, known) = (name.clone(), program.iter().map(|it| it.name).collect());
                 return Err(InboxSetupError::Unknown { name, known });
+            }
+            let section = Section {
+                verifier: Self::read_secrets(name, section)?,
+                retryable: section.retryable.clone(),
             };
-            inbox.secrets = Self::read_secrets(name, section)?;
-            inbox.retryable.clone_from(&section.retryable);
+            sections.insert(name.clone(), section);
         }
-        Ok(Self(inboxes))
+        Ok(Self(sections))
     }
 
     pub fn read_secrets(
         name: &str,
         section: &InboxSettings,
-    ) -> Result<Option<WebhookSecrets>, InboxSetupError> {
+    ) -> Result<Option<Verifier>, InboxSetupError> {
         let files = &section.secret_files;
-        let secrets = (!files.is_empty()).then(|| WebhookSecrets::read(files));
+        let secrets = (!files.is_empty())
+            .then(|| Verifier::read(section.signature.unwrap_or_default(), files));
         secrets
             .transpose()
             .map_err(|source| InboxSetupError::Secret {
@@ -82,11 +85,11 @@ impl Inboxes {
             })
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&ServedInbox> {
+    pub(super) fn get(&self, name: &str) -> Option<&Section> {
         self.0.get(name)
     }
 
-    pub(super) fn definitions(&self) -> impl Iterator<Item = &InboxDefinition> {
-        self.0.values().map(|inbox| &*inbox.definition)
+    pub(super) fn verifier(&self, name: &str) -> Option<&Verifier> {
+        self.get(name)?.verifier.as_ref()
     }
 }

@@ -19,15 +19,14 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::cloud_event::Event;
-use crate::api::access;
-use crate::api::aggregates::command::Command;
+use crate::api::aggregates::command::{Command, is_public};
 use crate::api::app::App;
 use crate::api::effects::batch::CONCURRENT_AGGREGATES;
 use crate::metrics::inbox_commands;
 use crate::request::headers;
 use crate::request::time::rfc3339;
 use crate::request::trace::TraceParent;
-use crate::response::answers::refusal;
+use crate::response::answers::{refusal, timed_out};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
@@ -47,6 +46,20 @@ pub(super) struct CommandResult {
     position: Option<String>,
     /// Whether the event was handled before.
     replayed: bool,
+}
+
+impl CommandResult {
+    fn conflict(sent: &InboxCommand) -> Self {
+        Self {
+            aggregate_type: sent.target.aggregate_type().to_owned(),
+            aggregate_id: sent.target.id().to_owned(),
+            command: sent.command.name.clone(),
+            outcome: "conflict",
+            rejection: None,
+            position: None,
+            replayed: true,
+        }
+    }
 }
 
 /// What the commands of one request share.
@@ -78,24 +91,52 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Ties a signature to the attributes of a binary event, which it does not cover. Otherwise anyone who saw the
-    /// request could have it applied again under another `ce-id`.
+    /// Ends work that stores nothing at the request's deadline.
+    pub(super) async fn in_time<T>(
+        &self,
+        work: impl Future<Output = Result<T, Box<Problem>>>,
+    ) -> Result<T, Box<Problem>> {
+        let done = tokio::time::timeout_at(self.deadline, work).await;
+        done.map_err(|_| timed_out(false, self.app.limits.request_timeout()))?
+    }
+
+    /// Ties signed bytes to an event's attributes, which may come from headers. Otherwise anyone who saw the request
+    /// could have it applied again under another id. Returns `false` if they came with others before.
     pub(super) async fn claim_signature(
         &self,
         signed: &[u8],
         event: &Event,
-    ) -> Result<(), Box<Problem>> {
+    ) -> Result<bool, Box<Problem>> {
         let claim = self.inbox.signature_claim(signed, &event.attributes);
         let (target, claim) = claim.map_err(|it| Problem::new(Code::Internal, it.to_string()))?;
         let claim = CommandEnvelope::new(self.request(event, &claim, None));
         match self.send(&target, claim).await? {
-            Answer::Accepted(_) => Ok(()),
-            Answer::Rejected { .. } => {
-                let reason = "this signature was used before, with other `ce-` headers";
-                Err(access::unsigned(self.app, self.parts, &reason))
-            }
+            Answer::Accepted(_) => Ok(true),
+            Answer::Rejected { .. } => Ok(false),
             other => Err(Box::new(refusal(other))),
         }
+    }
+
+    /// [`Self::all`], unless the signed bytes have given the same kinds of commands under another id.
+    pub(super) async fn signed_webhook(
+        &self,
+        signed: &[u8],
+        event: &Event,
+        commands: &[(usize, InboxCommand)],
+    ) -> Result<Vec<CommandResult>, Box<Problem>> {
+        // A provider may send one body under two topics, which only a header tells apart. Claims are stored, so
+        // this form must never change.
+        let kinds = commands
+            .iter()
+            .map(|(_, it)| format!("{}/{} ", it.target.aggregate_type(), it.command.name));
+        let claimed = [kinds.collect::<String>().as_bytes(), b"\n", signed].concat();
+        if commands.is_empty() || self.claim_signature(&claimed, event).await? {
+            return self.all(std::slice::from_ref(event), commands).await;
+        }
+        Ok(commands
+            .iter()
+            .map(|(_, it)| self.skip(event, it))
+            .collect())
     }
 
     /// The outcomes of all commands in their order, or why one has none. Each command names the place of its event.
@@ -128,8 +169,16 @@ impl<'a> Run<'a> {
 
     async fn in_order(&self, steps: Vec<Step<'_>>) -> Vec<Finished> {
         let mut finished = Vec::with_capacity(steps.len());
+        // A deployment may have put a command before one that was applied, which then has an unused key.
+        let mut in_conflict: Option<&Event> = None;
         for (place, event, command) in steps {
-            let result = self.one(event, command).await;
+            let result = match in_conflict.is_some_and(|it| std::ptr::eq(it, event)) {
+                true => Ok(self.skip(event, command)),
+                false => self.one(event, command).await,
+            };
+            if !self.inbox.is_typed() && result.as_ref().is_ok_and(|it| it.outcome == "conflict") {
+                in_conflict = Some(event);
+            }
             let has_failed = result.is_err();
             finished.push((place, result.map_err(|it| failed(event, command, *it))));
             if has_failed {
@@ -139,16 +188,14 @@ impl<'a> Run<'a> {
         finished
     }
 
+    fn skip(&self, event: &Event, sent: &InboxCommand) -> CommandResult {
+        let result = CommandResult::conflict(sent);
+        self.report(event, sent, &result);
+        result
+    }
+
     async fn one(&self, event: &Event, sent: &InboxCommand) -> Result<CommandResult, Box<Problem>> {
-        let mut result = CommandResult {
-            aggregate_type: sent.target.aggregate_type().to_owned(),
-            aggregate_id: sent.target.id().to_owned(),
-            command: sent.command.name.clone(),
-            outcome: "conflict",
-            rejection: None,
-            position: None,
-            replayed: true,
-        };
+        let mut result = CommandResult::conflict(sent);
         match self.decide(event, sent).await {
             Ok(Answer::Accepted(reply)) => {
                 let outcome = Outcome::of(&reply).map_err(Problem::from)?;
@@ -184,7 +231,9 @@ impl<'a> Run<'a> {
     /// A stored rejection comes as a receipt, and a retryable one as [`Answer::Rejected`].
     async fn decide(&self, event: &Event, sent: &InboxCommand) -> Result<Answer, Box<Problem>> {
         let request = self.request(event, &sent.command, Some(sent.key.clone()));
-        let envelope = CommandEnvelope::new(request).lasting(None, None);
+        let mut envelope = CommandEnvelope::new(request).lasting(None, None);
+        envelope.is_internal =
+            !self.inbox.is_typed() && !is_public(self.app, &sent.target, &sent.command.name);
         if sent.retryable.is_empty() || self.app.router.accepts_format(4).await {
             let envelope = envelope.with_retryable(sent.retryable.clone());
             return self.send(&sent.target, envelope).await;

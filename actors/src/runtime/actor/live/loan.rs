@@ -6,11 +6,12 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
 use super::{Live, Plan};
 use crate::api::names::StreamName;
-use crate::api::request::Answer;
+use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::{AnyCommand, internal};
 use crate::format::effects::StoredEffect;
 use crate::format::state_hash::Hasher;
@@ -108,6 +109,14 @@ impl Loan {
     /// The state, with the events of the commands so far.
     pub(in crate::runtime::actor) fn state(&self) -> &dyn Any {
         self.live.folded.state.as_any()
+    }
+
+    pub(in crate::runtime::actor) fn state_json(&self) -> Result<Box<RawValue>, Failure> {
+        let json = self.live.rules.state_json(&self.live.folded.state);
+        json.map_err(|error| match fold::is_unavailable(&error.0) {
+            true => Failure::new(FailureKind::Overloaded, error.0),
+            false => internal(format!("the state of {}: {error}", self.stream)),
+        })
     }
 
     pub(in crate::runtime::actor) fn progress(&self) -> Progress {

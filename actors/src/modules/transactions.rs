@@ -1,0 +1,260 @@
+//! Runs a module's named transaction. One call names the participants, and another turns their states into commands,
+//! which then run like those of a transaction in Rust.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+
+use super::manifest::TransactionManifest;
+use super::module::{Code, InvalidModule, VariantSchemas, check_rejections, describe_variants};
+use super::names::intern;
+use super::request::{Invalid, Request, ScriptError, Sent};
+use super::rules::read_object;
+use crate::api::names::StreamName;
+use crate::api::request::{Answer, Failure};
+use crate::api::transaction::members::{self, InvalidTransaction};
+use crate::api::transaction::{Abort, MAX_ITEMS, Participants, Tx, stream_name};
+use crate::format::effects::JsonCommand;
+use crate::format::variant::{self, Mismatch};
+use crate::runtime::types::{
+    Decide, ErasedType, Prepared, TransactionDescription, TypeRegistry, malformed,
+};
+
+#[derive(Debug)]
+pub(crate) struct TransactionCode {
+    code: Arc<Code>,
+    pub(crate) description: TransactionDescription,
+    body: VariantSchemas,
+    rejections: VariantSchemas,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct TransactionContext<'a> {
+    now: i64,
+    principal: Option<&'a str>,
+    occurred_at: Option<i64>,
+    sequences: Vec<u64>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct Named {
+    invalid: Option<Invalid>,
+    participants: Vec<Target>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Target {
+    r#type: String,
+    id: String,
+}
+
+/// An entry of what `participants` has returned.
+struct Participant {
+    target: Target,
+    /// Among the distinct ones.
+    index: usize,
+    kind: Arc<ErasedType>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Decided {
+    invalid: Option<Invalid>,
+    rejection: Option<Rejection>,
+    commands: Vec<Sent>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Rejection {
+    code: String,
+    detail: String,
+    fields: Map<String, Value>,
+}
+
+impl TransactionCode {
+    pub(super) fn new(
+        code: &Arc<Code>,
+        manifest: &TransactionManifest,
+    ) -> Result<Self, InvalidModule> {
+        let TransactionManifest { body, rejections } = manifest;
+        // `index` tells the rejection of a command from the transaction's own.
+        check_rejections(rejections, &["index"])?;
+        let name = intern(&body.name);
+        Ok(Self {
+            code: Arc::clone(code),
+            description: TransactionDescription {
+                name,
+                description: body.description.clone(),
+                schema: body.schema.clone(),
+                rejections: describe_variants(rejections),
+            },
+            body: VariantSchemas::compile(name, std::slice::from_ref(body))?,
+            rejections: VariantSchemas::compile(name, rejections)?,
+        })
+    }
+
+    /// Names the participants of a request. It may block.
+    pub(crate) fn prepare(
+        self: &Arc<Self>,
+        types: &TypeRegistry,
+        body: &[u8],
+        shards: u32,
+    ) -> Result<Prepared, InvalidTransaction> {
+        let transaction = self.description.name;
+        let value = read_object(body).map_err(malformed)?;
+        let violation = self.body.check(transaction, &value).err();
+        // The client's own text, because parsing and writing may change the last digit of a float.
+        let body: Box<RawValue> = serde_json::from_slice(&variant::as_utf8(body))
+            .map_err(|error| members::malformed("", error.to_string()))?;
+        let request = Request::Participants {
+            transaction,
+            body: &body,
+            invalid: violation.is_some(),
+        };
+        let mut named: Named = match request.send(&*self.code.script) {
+            Err(ScriptError::Failed { .. }) if violation.is_some() => Named::default(),
+            reply => reply.map_err(Failure::from)?,
+        };
+        if let Some(violation) = violation
+            .or(named.invalid.map(Mismatch::from))
+            .map(malformed)
+        {
+            named
+                .participants
+                .retain(|it| types.get(&it.r#type).is_some());
+            return match self.resolve(types, named.participants, shards) {
+                Ok((streams, _)) => Ok(Prepared::new(streams, Err(violation))),
+                Err(_) => Err(violation.into()),
+            };
+        }
+        let (streams, participants) = self.resolve(types, named.participants, shards)?;
+        let this = Arc::clone(self);
+        let decide: Decide = Box::new(move |tx: &mut Tx<'_>| this.decide(tx, &participants, &body));
+        Ok(Prepared::new(streams, Ok(decide)))
+    }
+
+    fn resolve(
+        &self,
+        types: &TypeRegistry,
+        targets: Vec<Target>,
+        shards: u32,
+    ) -> Result<(Vec<StreamName>, Vec<Participant>), InvalidTransaction> {
+        // Repeated ones count too, because each entry gets a copy of its state.
+        if targets.len() > MAX_ITEMS {
+            let detail = format!("a transaction may name at most {MAX_ITEMS} aggregates");
+            return Err(members::malformed("", detail).into());
+        }
+        let (mut distinct, mut participants) = (Participants::new(), Vec::new());
+        for target in targets {
+            let name = &target.r#type;
+            let Some(kind) = types.get(name).and(types.erased(name)).cloned() else {
+                let reason = format!("there is no aggregate type `{name}`");
+                return Err(self.mistake("participants", &reason).into());
+            };
+            let index = distinct.insert(stream_name(name, &target.id, None)?)?;
+            participants.push(Participant {
+                target,
+                index,
+                kind,
+            });
+        }
+        Ok((distinct.finish(shards)?, participants))
+    }
+
+    fn decide(
+        &self,
+        tx: &mut Tx<'_>,
+        participants: &[Participant],
+        body: &RawValue,
+    ) -> Result<(), Abort<Box<Answer>>> {
+        let decided = self
+            .call_decide(tx, participants, body)
+            .map_err(|it| tx.fail(it))?;
+        if let Some(rejection) = decided.rejection {
+            return Err(Abort(Some(Box::new(self.answer(rejection)))));
+        }
+        for sent in &decided.commands {
+            let Participant { index, kind, .. } = self
+                .recipient(participants, sent)
+                .map_err(|it| tx.fail(it))?;
+            let JsonCommand { name, body } = &sent.command;
+            let checked = kind.check_schema(name, body.as_bytes());
+            let parsed = checked.and_then(|()| kind.rules.parse_command(name, body.as_bytes()));
+            tx.send_parsed(*index, name, parsed)?;
+        }
+        Ok(())
+    }
+
+    fn call_decide(
+        &self,
+        tx: &Tx<'_>,
+        participants: &[Participant],
+        body: &RawValue,
+    ) -> Result<Decided, Failure> {
+        let members = tx.members();
+        let states = participants.iter().map(|it| members.state_json(it.index));
+        let sequences = participants
+            .iter()
+            .map(|it| members.sequence_number(it.index));
+        let request = Request::Transact {
+            transaction: self.description.name,
+            states: &states.collect::<Result<Vec<_>, _>>()?,
+            body,
+            context: TransactionContext {
+                now: tx.now().as_millisecond(),
+                principal: tx.principal(),
+                occurred_at: tx.occurred_at().map(Timestamp::as_millisecond),
+                sequences: sequences.collect(),
+            },
+        };
+        let decided: Decided = request.send(&*self.code.script)?;
+        match decided.invalid {
+            Some(invalid) => Err(malformed(invalid.into())),
+            None => Ok(decided),
+        }
+    }
+
+    fn answer(&self, rejection: Rejection) -> Answer {
+        let Rejection {
+            code,
+            detail,
+            fields,
+        } = rejection;
+        match self.rejections.check(&code, &fields.clone().into()) {
+            Ok(()) => Answer::Rejected {
+                code,
+                detail,
+                fields,
+            },
+            Err(Mismatch { pointer, detail }) => {
+                let reason = format!("the rejection `{code}`, at `{pointer}`: {detail}");
+                Answer::Failed(self.mistake("decide", &reason))
+            }
+        }
+    }
+
+    fn recipient<'a>(
+        &self,
+        participants: &'a [Participant],
+        sent: &Sent,
+    ) -> Result<&'a Participant, Failure> {
+        let (kind, id, name) = (&sent.r#type, &sent.id, &sent.command.name);
+        let is_it = |it: &&Participant| it.target.r#type == *kind && it.target.id == *id;
+        let reason = match participants.iter().find(is_it) {
+            Some(found) if found.kind.rules.has_command(name) => return Ok(found),
+            Some(_) => format!("`{kind}` has no command `{name}`"),
+            None => format!("`{name}` is for {kind}/{id}, which `participants` does not name"),
+        };
+        Err(self.mistake("decide", &reason))
+    }
+
+    fn mistake(&self, function: &str, reason: &str) -> Failure {
+        let name = self.description.name;
+        let reason = format!("{reason} (in `{function}` of the transaction {name})");
+        Failure::module_failed(self.code.refusal(&reason))
+    }
+}

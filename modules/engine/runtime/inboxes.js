@@ -1,0 +1,62 @@
+// Runs `id` and `map` of a module's inboxes. `actors/src/modules/inboxes.rs` is the other side.
+
+import { ContractError, isPlain, kindOf, text } from "./json.js";
+import { isId, readSend } from "./sends.js";
+
+/** @typedef {import("./runner.js").Runner} Runner */
+/** @typedef {import("./sends.js").Send & {retryable: string[]}} InboxSend */
+
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+
+/**
+ * @param {Runner} runner
+ * @param {string} name
+ * @param {string} json The request's body, or a CloudEvent.
+ * @param {Record<string, string>} headers
+ * @returns {{refusal: string} | {id: string | null, commands: InboxSend[]}} A CloudEvent has an id of its own.
+ */
+export function receive(runner, name, json, headers) {
+  const inbox = runner.module.inboxes[name];
+  runner.enter(`the inbox ${name}`, "", inbox.id ? "id" : "map");
+  const body = parseExactly(json);
+  let id = null;
+  if (inbox.id) {
+    const found = inbox.id(body, headers);
+    if (!isId(found)) return { refusal: `\`id\` must give a string or a whole number, but gave ${kindOf(found)}` };
+    id = text(String(found), "the id");
+    if (id.trim() === "") return { refusal: "`id` gave an empty string" };
+  }
+  runner.enter(`the inbox ${name}`, "", "map");
+  const returned = inbox.map(body, headers);
+  if (isPlain(returned) && returned.refuse !== undefined) return { refusal: text(returned.refuse, "`refuse`") };
+  // A forgotten `return` would lose events silently.
+  if (!Array.isArray(returned)) throw new ContractError(`it must return an array of commands or {refuse}, but returned ${kindOf(returned)}`);
+  return { id, commands: Array.from(returned, (it) => ({ ...readSend(it, ["retryable"]), retryable: retryableCodes(runner, it) })) };
+}
+
+/**
+ * An integer beyond the exact ones becomes a string, because rounding would make two ids equal.
+ * @param {string} json
+ * @returns {unknown}
+ */
+function parseExactly(json) {
+  /** @param {string} token */
+  const exact = (token) => (/^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token);
+  return JSON.parse(/\d{16}/.test(json) ? json.replace(STRING_OR_NUMBER, exact) : json);
+}
+
+/**
+ * A misspelt code would make its rejection final, so those of the module's own types must be declared.
+ * @param {Runner} runner
+ * @param {Record<string, any>} sent
+ * @returns {string[]}
+ */
+function retryableCodes(runner, { send, retryable = [] }) {
+  if (!Array.isArray(retryable)) throw new ContractError(`\`retryable\` must be an array of codes, but is ${kindOf(retryable)}`);
+  const target = runner.module.aggregates?.[send];
+  return retryable.map((it) => {
+    const code = text(it, "a code in `retryable`");
+    if (target && !Object.hasOwn(target.rejections ?? {}, code)) throw new ContractError(`\`${code}\` in \`retryable\` is no rejection of \`${send}\``);
+    return code;
+  });
+}

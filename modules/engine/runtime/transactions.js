@@ -1,0 +1,71 @@
+// Runs a module's named transactions. `actors/src/modules/transactions.rs` is the other side.
+
+import { withClock } from "./clock.js";
+import { ContractError, fields, isPlain, kindOf, seal } from "./json.js";
+import { validate } from "./schema.js";
+import { isId, readSend, readTarget } from "./sends.js";
+
+/** @typedef {import("./runner.js").Runner} Runner */
+/** @typedef {import("./schema.js").Mismatch} Mismatch */
+/** @typedef {import("./sends.js").Target} Target */
+/** @typedef {{now: number, principal: string | null, occurredAt: number | null, sequences: number[]}} Context */
+
+/**
+ * @param {Runner} runner
+ * @param {string} name
+ * @param {unknown} body
+ * @param {boolean} isInvalid Whether the body violates a schema that the node checks.
+ * @returns {{invalid?: Mismatch | undefined, participants: Target[]}}
+ */
+export function participants(runner, name, body, isInvalid = false) {
+  const transaction = runner.module.transactions[name];
+  runner.enter(`the transaction ${name}`, "", "schema");
+  const checked = validate(transaction.schema, body);
+  runner.enter(`the transaction ${name}`, "", "participants");
+  if (checked.invalid || isInvalid) return { invalid: checked.invalid, participants: participantsOfInvalid(transaction, body) };
+  const returned = transaction.participants(checked.value);
+  if (!Array.isArray(returned)) throw new ContractError(`it must return an array of {type, id}, but returned ${kindOf(returned)}`);
+  return { participants: Array.from(returned, readParticipant) };
+}
+
+/**
+ * An invalid body may be the retry of one that an earlier version took. Its reply is stored with a participant.
+ * @param {{participants: (body: unknown) => {id: unknown}[]}} transaction
+ * @param {unknown} body
+ * @returns {Target[]}
+ */
+function participantsOfInvalid(transaction, body) {
+  try {
+    return transaction.participants(body).filter((it) => isId(it.id)).map(readParticipant);
+  } catch {
+    // The function is not written for such a body, and the client is told of the violation.
+    return [];
+  }
+}
+
+/** @param {unknown} returned */
+function readParticipant(returned) {
+  const { type, id } = fields(returned, "a participant", ["type", "id"]);
+  return readTarget(type, id, "a participant");
+}
+
+/**
+ * @param {Runner} runner
+ * @param {string} name
+ * @param {unknown[]} states One for each entry that `participants` has returned.
+ * @param {unknown} body
+ * @param {Context} context
+ * @returns {Record<string, any>} `invalid`, `rejection` or `commands`.
+ */
+export function transact(runner, name, states, body, context) {
+  const transaction = runner.module.transactions[name];
+  runner.enter(`the transaction ${name}`, "", "schema");
+  const checked = validate(transaction.schema, body);
+  if (checked.invalid) return checked;
+  runner.enter(`the transaction ${name}`, "", "decide");
+  const sealed = states.map((state, index) => seal(state, `the state of participant ${index}`));
+  const outcome = withClock(context.now, () => transaction.decide(sealed, checked.value, Object.freeze(context)));
+  if (Array.isArray(outcome)) return { commands: Array.from(outcome, (it) => readSend(it)) };
+  if (isPlain(outcome) && outcome.rejection !== undefined) return { rejection: runner.rejection(transaction, outcome) };
+  throw new ContractError(`it must return an array of commands or {rejection}, but returned ${kindOf(outcome)}`);
+}

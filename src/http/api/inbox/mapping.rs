@@ -1,0 +1,152 @@
+//! Turns the events of a request into commands that their targets take, or says why it cannot.
+
+use bytes::Bytes;
+use http::HeaderMap;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use phalanx_actors::inbox::{Attributes, Headers};
+use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
+use phalanx_actors::runtime::types::TypeRegistry;
+
+use super::cloud_event::{Event, Form};
+use crate::request::headers;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+
+/// The most commands that the events of one request may give.
+const MAX_COMMANDS: usize = 10_000;
+
+/// A mapping sees no header whose name has one of these. Proxies and providers make up their own names.
+const CREDENTIALS: [&str; 10] = [
+    "authorization",
+    "cookie",
+    "signature",
+    "hmac",
+    "token",
+    "secret",
+    "password",
+    "jwt",
+    "api-key",
+    "apikey",
+];
+
+/// Commands, each with the place of its event in the request.
+pub(super) type Mapped = Vec<(usize, InboxCommand)>;
+
+/// An inbox, and the types of the same revision.
+pub(super) struct Mapper<'a> {
+    pub(super) inbox: &'a InboxDefinition,
+    pub(super) types: &'a TypeRegistry,
+}
+
+impl Mapper<'_> {
+    pub(super) async fn cloud_events(&self, events: &[Event]) -> Result<Mapped, Box<Problem>> {
+        let mut all = Vec::new();
+        for (place, event) in events.iter().enumerate() {
+            if !self.inbox.takes(&event.attributes.event_type) {
+                continue;
+            }
+            if place > 0 && self.inbox.is_of_module() {
+                // A short call into an engine keeps its worker, and a batch has many.
+                tokio::task::yield_now().await;
+            }
+            let commands = self.inbox.commands(&event.attributes, &event.data.clone()?);
+            let commands = commands.map_err(|error| self.unmapped(event, error))?;
+            self.add(&mut all, place, event, commands)?;
+        }
+        Ok(all)
+    }
+
+    pub(super) fn plain(
+        &self,
+        headers: &HeaderMap,
+        body: &Bytes,
+    ) -> Result<(Event, Mapped), Box<Problem>> {
+        headers::check_encoding(headers)?;
+        let media_type = headers.get(CONTENT_TYPE);
+        if media_type.is_some_and(|it| !headers::is_json(it.as_bytes())) {
+            let detail =
+                "this inbox takes application/json; choose that content type at the sender";
+            return Err(Box::new(Problem::media(ACCEPT, "application/json", detail)));
+        }
+        let mut event = Event {
+            form: Form::Plain,
+            attributes: Attributes::new("", "", ""),
+            data: Ok(body.clone()),
+        };
+        let mapped = self
+            .inbox
+            .plain_commands(body, &without_credentials(headers));
+        let (id, commands) = mapped.map_err(|error| self.unmapped(&event, error))?;
+        event.attributes.id = id;
+        let mut all = Vec::new();
+        self.add(&mut all, 0, &event, commands)?;
+        Ok((event, all))
+    }
+
+    fn add(
+        &self,
+        all: &mut Mapped,
+        place: usize,
+        event: &Event,
+        commands: Vec<InboxCommand>,
+    ) -> Result<(), Box<Problem>> {
+        for command in commands {
+            if let Err(error) = self.inbox.check_target(self.types, &command) {
+                let problem = self.unmapped(event, error);
+                // A module may bring a missing type at any time, and a node that lags may lack a command.
+                return Err(Box::new(
+                    match self.types.get(command.target.aggregate_type()) {
+                        Some(_) => problem.not_applied().by_local_modules(),
+                        None => Problem::new(Code::NotReady, problem.detail().to_owned())
+                            .and("deploy the module that has this type, or register it"),
+                    },
+                ));
+            }
+            all.push((place, command));
+        }
+        if all.len() > MAX_COMMANDS {
+            let detail = format!("the events give more than {MAX_COMMANDS} commands");
+            return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
+        }
+        Ok(())
+    }
+
+    fn unmapped(&self, event: &Event, error: MappingError) -> Problem {
+        let event_type = &event.attributes.event_type;
+        let subject = match event.form {
+            Form::Plain => "the webhook".to_owned(),
+            _ => format!("`{event_type}`"),
+        };
+        let (code, within) = match &error {
+            MappingError::Data(mismatch) => (Code::MalformedBody, mismatch.pointer.as_str()),
+            MappingError::Refused(_) => (Code::MalformedBody, ""),
+            MappingError::Id(_) => (Code::InvalidId, ""),
+            MappingError::Module(detail) => return Failure::module_failed(detail).into(),
+            MappingError::Unavailable(reason) => {
+                return Problem::new(Code::Overloaded, reason.clone());
+            }
+            _ => {
+                phalanx_base::error!(inbox = self.inbox.name, event_type, %error, "failed to map an event");
+                let detail = format!("the inbox failed to map {subject}: {error}");
+                return Problem::new(Code::Internal, detail);
+            }
+        };
+        let problem = Problem::new(code, format!("the data of {subject}: {error}"));
+        problem.with("pointer", event.form.data_pointer() + within)
+    }
+}
+
+/// The values of a repeated header are joined with commas.
+fn without_credentials(headers: &HeaderMap) -> Headers {
+    let names = headers.keys().map(|name| name.as_str());
+    let visible = names.filter(|name| !CREDENTIALS.iter().any(|word| name.contains(word)));
+    let entries = visible.map(|name| {
+        let values = headers.get_all(name).iter();
+        let values: Vec<_> = values
+            .map(|it| String::from_utf8_lossy(it.as_bytes()))
+            .collect();
+        (name.to_owned(), values.join(", "))
+    });
+    entries.collect()
+}
