@@ -283,3 +283,40 @@ fn the_test_kit_passes_what_is_true_and_fails_on_anything_else() {
         assert!(outcome.is_err(), "{place}");
     }
 }
+
+#[derive(Debug)]
+struct Plain;
+
+impl inbox::JsonInbox for Plain {
+    const NAME: &'static str = "plain";
+    const DESCRIPTION: &'static str = "Deposits `cents`.";
+
+    type Body = std::collections::BTreeMap<String, i64>;
+
+    fn id(_: &Self::Body, headers: &inbox::Headers) -> Option<String> {
+        headers.get("x-delivery").cloned()
+    }
+
+    fn map(body: Self::Body, _: &inbox::Headers, commands: &mut inbox::Commands) {
+        commands.send::<Account>("a", deposit(body["cents"]));
+    }
+}
+
+#[test]
+fn a_json_inbox_applies_each_id_once() {
+    let node = TestNode::start(Node::builder().aggregate::<Account>().json_inbox::<Plain>());
+    let mut http = Client::new(node.url().trim_start_matches("http://").parse().unwrap());
+    client::store(&mut http, &client::open("a"));
+    for (id, body, status) in [
+        ("1", r#"{"cents": 1}"#, 200),
+        ("1", r#"{"cents": 1}"#, 200),
+        ("%31", r#"{"cents": 2}"#, 200),
+        ("", r#"{"cents": 3}"#, 400),
+        ("4", r#"{"cents": "4"}"#, 400),
+        ("5", "{}", 500),
+    ] {
+        let request = Request::post("/v1/inbox/plain", body).header("X-Delivery", id);
+        assert_eq!(http.send_until_answered(&request).status, status, "{body}");
+    }
+    assert_eq!(amounts(&mut http, "a"), [1, 2]);
+}

@@ -10,9 +10,10 @@ use super::{
 use crate::cases::{self, Fixture, assert_problem, case};
 
 /// Each principal has one role, and its name as its token.
-const CALLERS: [(&str, &str); 4] = [
+const CALLERS: [(&str, &str); 5] = [
     ("root", r#""*""#),
     ("ops", r#""operate""#),
+    ("payer", r#""transaction:Give?from=p!{subject}""#),
     ("deployer", r#""deploy:tally""#),
     (
         "ada",
@@ -20,7 +21,7 @@ const CALLERS: [(&str, &str); 4] = [
     ),
 ];
 
-fn policy() -> String {
+pub(super) fn policy() -> String {
     let blocks = CALLERS.map(|(name, allow)| {
         let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
         let hash: String = digest.as_ref().iter().map(|b| format!("{b:02x}")).collect();
@@ -31,7 +32,7 @@ fn policy() -> String {
     blocks.concat()
 }
 
-fn by(principal: &str, request: Request) -> Request {
+pub(super) fn by(principal: &str, request: Request) -> Request {
     request.header("Authorization", &format!("Bearer {principal}"))
 }
 

@@ -15,6 +15,7 @@ mod evolution;
 mod failures;
 mod followers;
 mod growth;
+mod inboxes;
 mod isolation;
 mod large;
 mod logs;
@@ -33,6 +34,7 @@ mod second_api;
 mod shared_rows;
 mod stores;
 mod tables;
+mod transactions;
 mod views;
 mod warnings;
 
@@ -67,6 +69,19 @@ fn fixture(name: &str) -> String {
 fn patched(source: &str, statements: &str) -> String {
     let source = source.replacen("export default", "const m =", 1);
     format!("{source}\n{statements}\nexport default m;\n")
+}
+
+/// The first block in this language of a page below `docs`.
+fn documented(page: &str, language: &str) -> String {
+    let page = fs::read_to_string(repository().join("docs").join(page)).unwrap();
+    let (_, rest) = page.split_once(&format!("```{language}\n")).unwrap();
+    rest.split_once("```").unwrap().0.to_owned()
+}
+
+#[track_caller]
+fn assert_refused(response: &Response, status: u16, code: &str, words: &str) {
+    crate::cases::assert_problem(response, status, code);
+    assert!(response.text().contains(words), "{}", response.text());
 }
 
 /// `tally.js` under another name, after statements about its type `t`, its `view` and its `feed`.

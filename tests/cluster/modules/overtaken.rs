@@ -25,7 +25,11 @@ fn tolerant(setup: NodeSetup) -> NodeSetup {
 fn charging(name: &str, fee: u64) -> String {
     let turns = if fee == 1 { 5_000_000 } else { 0 };
     let spin = format!(
-        "m.aggregates.tally.commands.Spin = {{decide: () => {{ for (let i = 0; i < {turns}; i++); return []; }}}};"
+        "m.aggregates.tally.commands.Spin = {{decide: () => {{ for (let i = 0; i < {turns}; i++); return []; }}}};
+        m.transactions = {{Both_tally: {{
+            participants: () => ['p!idle', 'p!busy'].map(id => ({{type: 'tally', id}})),
+            decide: () => ['p!idle', 'p!busy'].map(id => ({{send: 'tally', id, command: 'Add', body: {{amount: {fee} === 1 ? 'outdated' : 0}}}})),
+        }}}};"
     );
     tally(name, fee, &spin)
 }
@@ -38,7 +42,10 @@ fn fees(address: SocketAddr, [idle, busy]: [&str; 2], deployment: &Request) -> V
     }
     let item = |kind, id| json!({"aggregate_type": kind, "aggregate_id": id, "command": "Add", "body": {"amount": 0}});
     let body = json!({"commands": [item(idle, "p!idle"), item(busy, "p!busy")]});
-    let transaction = Request::post("/v1/transactions", body.to_string());
+    let transaction = match idle {
+        "named" => Request::post("/v1/transactions/Both_named", "{}"),
+        _ => Request::post("/v1/transactions", body.to_string()),
+    };
     let done = AtomicUsize::new(0);
     let let_some_pass = || {
         let wanted = done.load(Ordering::Relaxed) + 3;
@@ -81,6 +88,11 @@ fn one_revision_decides_a_waiting_transaction_on_one_node() {
     let setup = tolerant(NodeSetup::new(directory.path())).set("CLUSTER__SHARDS", 1);
     let _node = setup.start();
     assert_one_revision_decides(setup.address);
+    let named = put("named", &charging("named", 2));
+    assert_eq!(
+        fees(setup.address, ["named", "named"], &named),
+        json!([2, 2])
+    );
 }
 
 #[test]

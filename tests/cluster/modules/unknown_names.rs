@@ -14,7 +14,15 @@ const MORE: &str = "const t = m.aggregates.tally;
     t.justifications.audit = 1000;
     t.events.Touched = {evolve: state => state};
     view.columns.extra = {type: 'text', nullable: true};
-    view.indexes = [['extra']];";
+    view.indexes = [['extra']];
+    const ring = () => [{send: 'tally', id: 'a', command: 'Ring', body: {times: 1}}];
+    m.inboxes = {old: {id: () => 1, map: ring}, added: {id: () => 1, map: ring}};
+    const Added = {participants: () => [{type: 'tally', id: 'a'}], decide: ring};
+    m.transactions = {Old: Added, Added};";
+
+/// An inbox that ignores, and a transaction that refuses, what those of [`MORE`] take.
+const OUTDATED: &str = "m.inboxes = {old: {id: () => 1, map: () => []}};
+    m.transactions = {Old: {participants: () => [], decide: () => []}};";
 
 fn add(kind: &str) -> Request {
     Request::command(kind, "a", "Add", r#"{"amount": 0}"#).key("first")
@@ -51,6 +59,13 @@ fn requests() -> Vec<Request> {
         "/v1/modules/late",
     ];
     all.extend(reads.map(Request::get));
+    let writes = [
+        "inbox/old",
+        "inbox/added",
+        "transactions/Old",
+        "transactions/Added",
+    ];
+    all.extend(writes.map(|it| Request::post(&format!("/v1/{it}"), "{}")));
     all
 }
 
@@ -106,7 +121,7 @@ fn a_returning_node_is_not_ready_for_what_it_has_missed() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
     cluster.start_ready();
-    deploy(&cluster, 3, "tally", &tally("tally", 1, ""));
+    deploy(&cluster, 3, "tally", &tally("tally", 1, OUTDATED));
     cluster.kill(3);
     deploy_more(&cluster);
     cluster.kill(1);
