@@ -59,6 +59,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         subscriptions::publications::endpoints(),
         views::endpoints(),
         views::changes::endpoints(),
+        views::live::endpoints(),
     ];
     features.into_iter().flatten()
 }

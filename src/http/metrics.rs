@@ -20,6 +20,8 @@ pub const CONNECTIONS: &str = "phalanx_http_connections";
 pub const CONNECTIONS_REFUSED: &str = "phalanx_http_connections_refused_total";
 /// Events sent on event streams.
 pub const STREAMED: &str = "phalanx_event_stream_events_total";
+/// Runs of live queries on this node's stores.
+const LIVE_RUNS: &str = "phalanx_live_query_runs_total";
 /// Fresh reads, by `aggregate_type` and `justification`.
 pub const FRESH_READS: &str = "phalanx_fresh_reads_total";
 /// Reads with `after=` long after the last write, by `aggregate_type`.
@@ -47,6 +49,7 @@ pub(crate) struct HttpMetrics {
     pub(crate) connections: Gauge,
     pub(crate) connections_refused: Counter,
     pub(crate) streamed: Counter,
+    pub(crate) live_runs: Counter,
 }
 
 impl HttpMetrics {
@@ -64,6 +67,7 @@ impl HttpMetrics {
             "Connections refused because too many were open"
         );
         describe_counter!(STREAMED, "Events sent on event streams");
+        describe_counter!(LIVE_RUNS, "Runs of live queries");
         describe_counter!(FRESH_READS, "Reads of the command model");
         describe_counter!(LATE_READS, "Reads with `after=` long after the last write");
         describe_counter!(DENIALS, "Requests refused for their token, roles or rate");
@@ -78,6 +82,7 @@ impl HttpMetrics {
             connections: gauge!(CONNECTIONS),
             connections_refused: counter!(CONNECTIONS_REFUSED),
             streamed: counter!(STREAMED),
+            live_runs: counter!(LIVE_RUNS),
         }
     }
 }

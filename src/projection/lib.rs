@@ -56,6 +56,9 @@ pub use self::query::handle::{
     StoreDirectory, StoreReport, ViewLocation, ViewReport, ViewRoute, ViewsHandle,
 };
 pub use self::query::links::LinkGrants;
+pub use self::query::live::{
+    Health, Interest, LiveCursor, LiveQuery, LiveResult, Mark, Offsets, Term, ViewUpdate,
+};
 pub use self::query::page::{Access, MAX_TOTAL};
 pub use self::query::report::{MAX_DEPTH, ReportKind, group_choices, listed};
 pub use self::query::row_filter::{ColumnFilter, RowFilter};
@@ -87,6 +90,7 @@ use self::pipeline::supervisor::Supervisor;
 use self::pipeline::work::{Control, WriterHandle};
 use self::pipeline::workers::Workers;
 use self::pipeline::writer::{Writer, WriterOptions};
+use self::query::live::LiveSlots;
 use self::query::on_demand::OnDemand;
 use self::query::views::Shared;
 use self::state::build::Build;
@@ -315,6 +319,7 @@ impl Projections {
             reader_activity,
             readers,
             list_slots,
+            live_slots: LiveSlots::new(options.read_connections),
             room,
             standing,
             alarm: alarm.clone(),

@@ -5,6 +5,7 @@ mod coverage;
 pub(super) mod handle;
 mod json;
 pub(super) mod links;
+pub(super) mod live;
 pub(super) mod lookup_batcher;
 pub(super) mod on_demand;
 pub(super) mod page;

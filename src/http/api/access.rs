@@ -26,7 +26,7 @@ use serde_json::json;
 
 pub(crate) use self::commands::{may_send, require_body, require_transaction};
 pub(crate) use self::ids::EventFilter;
-pub(crate) use self::rows::hide_foreign_row;
+pub(crate) use self::rows::{hidden_failure, hide_foreign_row, visible_rows};
 use phalanx_auth::{Caller, Denial, Need};
 
 use super::app::App;
@@ -188,7 +188,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     is_bearer.then(|| token.trim_ascii())
 }
 
-fn authorize(
+pub(crate) fn authorize(
     app: &App,
     caller: &Caller,
     rules: &Rules,

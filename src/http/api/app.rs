@@ -36,6 +36,7 @@ use super::aggregates::after_write::AfterWrite;
 use super::aggregates::types;
 use super::inbox::Inboxes;
 use super::streams::watch::Hub;
+use super::views::live::Topics;
 use crate::docs::openapi;
 use crate::metrics::HttpMetrics;
 use crate::request::buffers::Buffers;
@@ -122,6 +123,7 @@ pub struct App {
     pub(crate) feed: Option<Arc<dyn Feed>>,
     /// Tells watchers of their aggregates.
     pub(crate) hub: Option<Hub>,
+    pub(crate) live: Topics,
     pub(crate) roles: BTreeSet<Role>,
     pub(crate) callers: Callers,
     pub(crate) auditor: Auditor,
@@ -168,6 +170,7 @@ impl App {
             max_wait: app.max_wait,
             prometheus: app.metrics,
             buffers: Buffers::new(limits.max_buffered_bytes),
+            live: Topics::new(limits.max_buffered_bytes),
             limits,
             metrics: HttpMetrics::new(),
             definitions: app.definitions,

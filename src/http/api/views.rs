@@ -6,6 +6,7 @@
 pub(crate) mod changes;
 pub(crate) mod csv;
 pub(crate) mod etag;
+pub(crate) mod live;
 pub(crate) mod max_lag;
 pub(crate) mod source;
 
@@ -37,6 +38,8 @@ use crate::routes::operation::{
 };
 use crate::routes::{NodeRole, Permission};
 
+const PAGE_PATH: &str = "/v1/views/{view}";
+const ROW_PATH: &str = "/v1/views/{view}/{key}";
 /// How long a view may take to reach `after` when the query does not say.
 const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 
@@ -61,7 +64,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     let sort = "Comma-separated columns; `-` before a column sorts it in descending order. Groups are also \
         sorted by what they select, as in `-sum:cents`.";
     vec![
-        Endpoint::get("/v1/views/{view}", list)
+        Endpoint::get(PAGE_PATH, list)
             .access(Permission::ViewPage, NodeRole::Views)
             .describe("listRows", Tag::VIEWS, "Read rows of a view")
             .details(
@@ -86,7 +89,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .response(tagged(304, "The rows are unchanged."))
             .problems(&[400, 404, 500, 503, 504]),
-        Endpoint::get("/v1/views/{view}/{key}", row)
+        Endpoint::get(ROW_PATH, row)
             .access(Permission::ViewRow, NodeRole::Views)
             .describe("readRow", Tag::VIEWS, "Read one row by its key")
             .specialized_as("row")

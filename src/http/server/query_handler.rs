@@ -15,6 +15,7 @@ use crate::api::query_proxy::{
     CLIENT_IS_ANSWERED_WITH, MAX_ANSWER, PLACE_NAME, picked, request_of, subject,
 };
 use crate::api::sql;
+use crate::api::views::live;
 use crate::api::views::source::{self, WHOLE};
 
 /// Answers the requests of other members as this node's HTTP interface does.
@@ -45,9 +46,13 @@ impl QueryHandler for SiteQueryHandler {
             if let Some(answer) = site.app.tickets.answer_member(&question.target) {
                 return Ok(answer);
             }
+            let lacks = || "this node lacks a view, or has not caught up".to_owned();
             if question.target == sql::TARGET {
                 let answer = sql::answer_member(&site.app, &question).await;
-                let lacks = || "this node lacks a view, or has not caught up".to_owned();
+                return answer.ok_or_else(lacks);
+            }
+            if question.target == live::source::TARGET {
+                let answer = Box::pin(live::source::answer_member(&site.app, &question)).await;
                 return answer.ok_or_else(lacks);
             }
             if question.target == lookup::TARGET {

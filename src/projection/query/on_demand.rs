@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::projection::{Halt, Key, Loaded, ProjectionDefinition, Workspace, owner_of};
+use phalanx_actors::projection::{
+    Halt, Key, Loaded, ProjectionDefinition, Value, Workspace, owner_of,
+};
 use phalanx_actors::replay::ports::Streams;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -21,6 +24,8 @@ use crate::state::reader_activity::CATCH_UP_TIMEOUT;
 #[derive(Debug)]
 pub(crate) struct OnDemand {
     views: RwLock<BTreeMap<&'static str, Arc<ProjectionDefinition>>>,
+    /// Differs between nodes, and after each deployment.
+    epoch: AtomicU64,
     /// By shard, what a row must include, since this node's replicas may be behind. `None` until that is known.
     ends: watch::Sender<Option<Vec<u64>>>,
     streams: Arc<dyn Streams>,
@@ -31,6 +36,7 @@ impl OnDemand {
     pub(crate) fn new(streams: Arc<dyn Streams>, workers: Workers) -> Self {
         Self {
             views: RwLock::default(),
+            epoch: AtomicU64::new(rand::random()),
             ends: watch::Sender::new(Some(Vec::new())),
             streams,
             workers,
@@ -43,6 +49,11 @@ impl OnDemand {
 
     pub(crate) fn replace(&self, views: Vec<Arc<ProjectionDefinition>>) {
         *self.views.write() = views.into_iter().map(|it| (it.name, it)).collect();
+        self.epoch.fetch_add(1, Ordering::Release);
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Acquire)
     }
 
     pub(crate) fn require(&self, ends: Option<&[u64]>) {
@@ -121,25 +132,40 @@ impl Views {
             .after
             .iter()
             .try_for_each(|after| self.check_shard(*after))?;
-        let lag = Lag {
-            events: 0,
-            seconds: self.0.feed.isolated_for().as_secs_f64(),
-        };
+        let lag = self.lag_of_log();
+        let (values, _) = self.fold_values(definition, key, fresh).await?;
+        let found = values.zip(definition.tables.first());
+        let (values, table) = found.ok_or(ViewError::NoRow { lag })?;
+        let mut members = Vec::with_capacity(256);
+        Layout::of(table).append_members(&mut members, &values);
+        Ok(FoundRow { members, lag })
+    }
+
+    /// The row, and the position up to which its aggregate was read, if the key can be an aggregate's.
+    pub(super) async fn fold_values(
+        &self,
+        definition: &ProjectionDefinition,
+        key: &str,
+        fresh: &Freshness,
+    ) -> Result<(Option<Vec<Value>>, Option<Position>), ViewError> {
         let kind = definition.aggregate_types().next().unwrap_or_default();
-        let stream = StreamName::new(kind, owner_of(key)).map_err(|_| ViewError::NoRow { lag })?;
-        let until = self.end_for(&stream, fresh, lag).await?;
+        let Ok(stream) = StreamName::new(kind, owner_of(key)) else {
+            return Ok((None, None));
+        };
+        let until = self.end_for(&stream, fresh, self.lag_of_log()).await?;
         let workspace = self.0.on_demand.fold(definition, &stream, until).await?;
         let key = Key::from(key);
         let found = workspace
             .changes()
             .find(|it| it.table == 0 && *it.key == key);
-        let found = found
-            .and_then(|it| it.values)
-            .zip(definition.tables.first());
-        let (values, table) = found.ok_or(ViewError::NoRow { lag })?;
-        let mut members = Vec::with_capacity(256);
-        Layout::of(table).append_members(&mut members, values);
-        Ok(FoundRow { members, lag })
+        Ok((found.and_then(|it| it.values).map(Vec::from), Some(until)))
+    }
+
+    fn lag_of_log(&self) -> Lag {
+        Lag {
+            events: 0,
+            seconds: self.0.feed.isolated_for().as_secs_f64(),
+        }
     }
 
     /// The position up to which a stream is read. Those that `after` has of other shards cannot concern it.

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::json::Layout;
 use super::links::{LinkGrants, LinkedRows, followed};
+use super::live::LiveCursor;
 use super::row_filter::RowFilter;
 use super::selection::Selection;
 use super::views::{Freshness, Page, Pairs, Views, view_table};
@@ -74,6 +75,18 @@ impl Views {
         fresh: &Freshness,
         access: Access<'_>,
     ) -> Result<CountedPage, ViewError> {
+        Ok(self.read_page(view, pairs, fresh, access, false).await?.0)
+    }
+
+    /// The cursor is empty unless it is wanted, because it costs a transaction.
+    pub(super) async fn read_page(
+        &self,
+        view: &str,
+        pairs: &Pairs<'_>,
+        fresh: &Freshness,
+        access: Access<'_>,
+        wants_cursor: bool,
+    ) -> Result<(CountedPage, LiveCursor), ViewError> {
         let entry = &self.entry(view)?;
         let grants = access.links.unwrap_or(&LinkGrants::All);
         let patience = self.patience(fresh);
@@ -92,11 +105,15 @@ impl Views {
 
         // A session of PostgreSQL is in a transaction already.
         let wants_total = selection.options.wants_total();
-        let needs_transaction =
-            !self.is_shared() && (wants_total || !links.is_empty() || selection.needs_spellings());
+        let needs_transaction = !self.is_shared()
+            && (wants_cursor || wants_total || !links.is_empty() || selection.needs_spellings());
         if needs_transaction {
             Box::pin(self.run(reader.connection(), "BEGIN")).await?;
         }
+        let cursor = match wants_cursor {
+            true => builds.cursor(self, reader.connection()).await?,
+            false => LiveCursor::default(),
+        };
         if selection.needs_spellings() {
             Box::pin(self.find_spellings(reader.connection(), build, &mut selection)).await?;
         }
@@ -129,11 +146,12 @@ impl Views {
             .iter()
             .map(|it| it.letters.load(Ordering::Relaxed))
             .sum();
-        Ok(CountedPage {
+        let page = CountedPage {
             page,
             counted,
             dead_letters,
-        })
+        };
+        Ok((page, cursor))
     }
 
     /// Validates a query before anything is waited for. Gives its view, and those that it follows links to.

@@ -14,6 +14,7 @@ use self::group::Grouping;
 pub use self::group::group_choices;
 pub use self::walk::MAX_DEPTH;
 use self::walk::Walk;
+use super::live::LiveCursor;
 use super::page::{MAX_PAGE_BYTES, parse_with};
 use super::row_filter::RowFilter;
 use super::selection::{DEFAULT_LIMIT, Selection, parse_limit, refused};
@@ -150,6 +151,16 @@ impl Views {
         fresh: &Freshness,
         rows: Option<&RowFilter>,
     ) -> Result<Vec<u8>, ViewError> {
+        Ok(self.read_report(view, pairs, fresh, rows).await?.0)
+    }
+
+    pub(super) async fn read_report(
+        &self,
+        view: &str,
+        pairs: &Pairs<'_>,
+        fresh: &Freshness,
+        rows: Option<&RowFilter>,
+    ) -> Result<(Vec<u8>, LiveCursor), ViewError> {
         let entry = &self.entry(view)?;
         let patience = self.patience(fresh);
         self.bide(entry, &patience).await;
@@ -180,6 +191,7 @@ impl Views {
         if !self.is_shared() {
             Box::pin(self.run(reader.connection(), "PRAGMA temp_store = FILE; BEGIN")).await?;
         }
+        let cursor = session.builds.cursor(self, reader.connection()).await?;
         // This node's own count may be older than the rows that another node has written.
         let letters = Box::pin(dead_letters::count(reader.connection(), build.id)).await;
         let letters = letters.map_err(|error| self.failed(error))?;
@@ -217,6 +229,7 @@ impl Views {
         }
         let lag = session.builds.lag(self).to_json(letters);
         let tail = format!(r#"],"next_cursor":null,"truncated":{truncated},"lag":{lag}}}"#);
-        Ok([head.as_bytes(), &items.json, tail.as_bytes()].concat())
+        let body = [head.as_bytes(), &items.json, tail.as_bytes()].concat();
+        Ok((body, cursor))
     }
 }

@@ -200,6 +200,21 @@ impl Selection {
         self.one_of.insert(column, values);
     }
 
+    /// For each filter that lists its values, the column with each of them.
+    pub(super) fn equalities(&self) -> impl Iterator<Item = Vec<(usize, Value)>> {
+        let equal = self
+            .filters
+            .iter()
+            .filter(|it| it.operator == Operator::Equal);
+        let listed = self
+            .one_of
+            .iter()
+            .map(|(column, values)| values.iter().map(|it| (*column, it.clone())).collect());
+        equal
+            .map(|it| vec![(it.column, it.value.clone())])
+            .chain(listed)
+    }
+
     /// What a cursor must have in common with the query that it continues.
     fn fingerprint(&self, table: &Table, version: u32) -> u32 {
         let mut text = format!(

@@ -7,12 +7,13 @@ use phalanx_actors::names::Position;
 use phalanx_actors::projection::{ColumnType, Value};
 use tokio::sync::SemaphorePermit;
 
+use super::live::{LiveCursor, Offsets};
 use super::views::{Freshness, Patience, Views};
 use crate::state::build::Build;
 use crate::state::entry::Entry;
 use crate::state::error::{StoreError, ViewError};
 use crate::state::lag::{Lag, Reached};
-use crate::store::database::{Interruptible, Reader};
+use crate::store::database::{Connection, Interruptible, Reader};
 use crate::store::fields::Fields;
 
 /// How long a query waits until this node has found a shard's first rows in its own history.
@@ -40,6 +41,25 @@ impl Builds {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Build> {
         self.0.iter().map(|(build, _)| &**build)
+    }
+
+    /// Exactly what the rows hold, if the connection is in a transaction.
+    pub(super) async fn cursor(
+        &self,
+        views: &Views,
+        mut connection: Connection<'_>,
+    ) -> Result<LiveCursor, ViewError> {
+        let mut all = Vec::with_capacity(self.0.len());
+        for (build, reached) in &self.0 {
+            let mut offsets = Offsets(reached.clone().into_offsets());
+            // A file may have advanced since. Its own offsets may omit events that the view ignores.
+            if !views.is_shared() {
+                let stored = Box::pin(views.stored_offsets(connection.again(), build)).await?;
+                offsets.advance_to(&Offsets(stored));
+            }
+            all.push(offsets);
+        }
+        Ok(LiveCursor::spanning(all))
     }
 
     /// That of the view that is furthest behind.
@@ -105,13 +125,7 @@ impl Views {
         build: &Build,
         seen: &Reached,
     ) -> Result<Reached, ViewError> {
-        let text = "SELECT position FROM phalanx_offsets WHERE build = ? ORDER BY shard";
-        let (id, mut connection) = ([Value::from(build.id)], reader.connection());
-        let rows = connection.rows(text, &id, &[ColumnType::Integer]).await;
-        let number = |row: Vec<Value>| Fields::of(row).number();
-        let offsets: Result<Vec<u64>, sqlx::Error> =
-            rows.and_then(|rows| rows.into_iter().map(number).collect());
-        let reached = Reached::at(offsets.map_err(|error| self.store_error(error))?);
+        let reached = Reached::at(self.stored_offsets(reader.connection(), build).await?);
         if reached.covers(seen) {
             return Ok(reached);
         }
@@ -119,6 +133,19 @@ impl Views {
         Err(ViewError::Away {
             reason: format!("the server has older rows of `{view}` than this node has seen"),
         })
+    }
+
+    async fn stored_offsets(
+        &self,
+        mut connection: Connection<'_>,
+        build: &Build,
+    ) -> Result<Vec<u64>, ViewError> {
+        let text = "SELECT position FROM phalanx_offsets WHERE build = ? ORDER BY shard";
+        let id = [Value::from(build.id)];
+        let rows = connection.rows(text, &id, &[ColumnType::Integer]).await;
+        let number = |row: Vec<Value>| Fields::of(row).number();
+        let offsets = rows.and_then(|rows| rows.into_iter().map(number).collect());
+        offsets.map_err(|error| self.store_error(error))
     }
 
     /// A reader whose rows of the build hold at least the positions that come with it.

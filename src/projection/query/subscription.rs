@@ -206,7 +206,7 @@ impl Views {
 
 impl Views {
     /// An error where another node fills the views: only that one knows which rows change.
-    fn fills(&self) -> Result<(), ViewError> {
+    pub(super) fn fills(&self) -> Result<(), ViewError> {
         let StoreStatus { state, writer, .. } = self.standing();
         if state == StoreRole::Writing {
             return Ok(());

@@ -17,6 +17,7 @@ use phalanx_actors::runtime::tasks::Tasks;
 use tokio::time::Instant;
 
 use super::json::Layout;
+use super::live::LiveSlots;
 use super::lookup_batcher::{Answer, Asked, Known};
 use super::on_demand::OnDemand;
 use super::page::Access;
@@ -71,6 +72,7 @@ pub(crate) struct Shared {
     pub(crate) readers: Readers,
     /// How lists share the readers of a file.
     pub(crate) list_slots: Option<ListSlots>,
+    pub(crate) live_slots: LiveSlots,
     /// How much a file may grow.
     pub(crate) room: Arc<DiskQuota>,
     pub(crate) standing: StoreStatusCell,

@@ -320,6 +320,11 @@ impl Progress {
         let _reached = reached.wait_for(|reached| *reached >= position).await;
     }
 
+    /// Hears of each advance, without counting as a query that waits.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+        self.reached.subscribe()
+    }
+
     /// Returns as soon as somebody waits.
     pub(crate) async fn awaited(&self) {
         // The sender lives as long as `self`.

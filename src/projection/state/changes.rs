@@ -10,7 +10,7 @@
 //! without advancing a shard, so retries are counted and the count is stored with their changes. An
 //! *era* is that count plus what this process has noticed besides.
 //!
-//! For subscribers under a row filter, it also holds each row's old and new value in the columns that they
+//! For live queries and row filters, it also holds each row's old and new value in the columns that they
 //! filter by. A column is *tracked* from its first such subscriber on, so other views do not pay for it.
 
 use std::collections::VecDeque;
@@ -131,9 +131,21 @@ pub(crate) struct Place {
     next: u64,
 }
 
+/// The end of a window.
+#[derive(Debug)]
+pub(crate) struct Recent {
+    /// Tells the numbering of this window and era from any other, on any node.
+    pub(crate) epoch: u64,
+    /// The number of the next change.
+    pub(crate) next: u64,
+    /// `None` if the window does not go back far enough.
+    pub(crate) rows: Option<Vec<Noted>>,
+}
+
 /// The window of a build's recent row changes.
 #[derive(Debug)]
 pub(crate) struct Changes {
+    id: u64,
     window: Mutex<Window>,
     /// Indexes of the view's columns.
     tracked: Mutex<Vec<usize>>,
@@ -159,6 +171,7 @@ impl Changes {
     /// have changed.
     pub(crate) fn new(offsets: Vec<u64>, attempts: u64) -> Self {
         Self {
+            id: rand::random(),
             window: Mutex::new(Window {
                 rows: VecDeque::new(),
                 first: 0,
@@ -240,6 +253,17 @@ impl Changes {
     /// Wakes who waits for more.
     pub(crate) fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
+    }
+
+    /// The changes from this number on.
+    pub(crate) fn since(&self, number: Option<u64>) -> Recent {
+        let window = self.window.lock();
+        let skipped = number.and_then(|it| usize::try_from(it.checked_sub(window.first)?).ok());
+        Recent {
+            epoch: self.id.wrapping_add(window.era),
+            next: window.end(),
+            rows: skipped.map(|count| window.rows.iter().skip(count).cloned().collect()),
+        }
     }
 
     /// The place of somebody who reads the rows from now on.

@@ -48,6 +48,10 @@ impl Reached {
         Self(offsets)
     }
 
+    pub(crate) fn into_offsets(self) -> Vec<u64> {
+        self.0
+    }
+
     pub(crate) fn has(&self, position: Position) -> bool {
         let offset = self.0.get(position.shard as usize);
         offset.is_some_and(|offset| *offset >= position.number)

@@ -176,6 +176,19 @@ fn with_query(uri: &Uri, query: &str) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
+/// The rows of a view that the caller may read, unless that is all of them.
+pub(crate) fn visible_rows(caller: &Caller, view: &str) -> Option<RowFilter> {
+    let granted = caller.row_filters(view);
+    let columns = granted.iter().map(|(name, it)| column_filter(name, it));
+    (!caller.may(Need::View(view))).then(|| RowFilter(columns.collect()))
+}
+
+/// Stands for the failure of a view on demand, which may quote the events.
+pub(crate) fn hidden_failure() -> Box<Problem> {
+    let detail = "the view has failed; a caller who may read all of it is told why";
+    Box::new(Problem::new(Code::Internal, detail))
+}
+
 /// Answers for somebody else's row as for one that does not exist.
 pub(crate) fn hide_foreign_row(
     app: &App,
@@ -195,11 +208,7 @@ pub(crate) fn hide_foreign_row(
         Ok(reply) if reply.status() == StatusCode::OK => reply,
         Ok(reply) if reply.status() != StatusCode::INTERNAL_SERVER_ERROR => return Ok(reply),
         Err(problem) if problem.code() != Code::Internal => return Err(problem),
-        // The failure of a view on demand may quote the events.
-        Ok(_) | Err(_) => {
-            let detail = "the view has failed; a caller who may read all of it is told why";
-            return Err(Box::new(Problem::new(Code::Internal, detail)));
-        }
+        Ok(_) | Err(_) => return Err(hidden_failure()),
     };
     let row: Value = serde_json::from_slice(reply.body()).unwrap_or_default();
     let granted = caller.row_filters(&view);

@@ -2,6 +2,8 @@
 //!
 //! A tag is a hash of the answer without its `lag`, so it is weak, and the same on every member.
 
+use std::ops::Range;
+
 use http::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use xxhash_rust::xxh3::Xxh3Default;
@@ -29,13 +31,18 @@ pub(crate) fn apply(request: &HeaderMap, mut reply: Reply) -> Reply {
 }
 
 /// `lag` is a flat object near the end. No column has its name, and quotes in texts are escaped.
-fn hash(body: &[u8]) -> u128 {
+pub(super) fn find_lag(body: &[u8]) -> Option<Range<usize>> {
     const LAG: &[u8] = b"\"lag\":{";
-    let start = body.windows(LAG.len()).rposition(|window| window == LAG);
-    let (before, rest) = body.split_at(start.unwrap_or(body.len()));
-    let end = rest.iter().position(|byte| *byte == b'}');
+    let start = body.windows(LAG.len()).rposition(|window| window == LAG)?;
+    let length = body[start..].iter().position(|byte| *byte == b'}')? + 1;
+    Some(start..start + length)
+}
+
+pub(super) fn hash(body: &[u8]) -> u128 {
+    // The closing brace is part of released tags.
+    let skipped = find_lag(body).map_or(0..0, |lag| lag.start..lag.end - 1);
     let mut hasher = Xxh3Default::new();
-    hasher.update(before);
-    hasher.update(rest.split_at(end.unwrap_or(0)).1);
+    hasher.update(&body[..skipped.start]);
+    hasher.update(&body[skipped.end..]);
     hasher.digest128()
 }

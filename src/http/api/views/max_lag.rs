@@ -78,9 +78,10 @@ impl MaxLag {
             Err(problem) if problem.code() == Code::RowNotFound => problem.member("lag").cloned(),
             _ => None,
         };
-        let Some(lag) = lag else {
-            return Ok(());
-        };
+        lag.map_or(Ok(()), |lag| self.check_lag(lag, is_stale))
+    }
+
+    pub(super) fn check_lag(self, lag: Value, is_stale: bool) -> Result<(), Problem> {
         let seconds = lag["seconds"].as_f64().unwrap_or(f64::INFINITY);
         let cause = match lag["dead_letters"].as_u64() {
             _ if seconds > self.0.as_secs_f64() => &format!("the view is {seconds:.3} s behind"),

@@ -1,0 +1,186 @@
+//! `POST /v1/live`: one stream with the results of several view queries, each sent again when it changes.
+//!
+//! ```text
+//! source (this node or a member) --updates, results--> topic --newest answer--> subscriber --> stream
+//!                                                      one a view               one a query    one a client
+//! ```
+//!
+//! Nothing is queued for a client: a message is made from the newest answer when the previous one has been taken.
+
+mod answer;
+mod request;
+pub(crate) mod source;
+mod subscriber;
+mod topic;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use bytes::Bytes;
+use http::request::Parts;
+use phalanx_auth::Caller;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use self::request::{LiveRequest, Target};
+use self::subscriber::Subscriber;
+pub(crate) use self::topic::Topics;
+use super::max_lag::{self, MaxLag};
+use crate::api::app::{App, unknown_names};
+use crate::api::extract::{AppState, Connection, JsonBody, NoQuery};
+use crate::api::sse::{self, Ticket};
+use crate::api::{Endpoint, access};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::operation::{Response, Tag, header, string};
+use crate::routes::{NodeRole, Permission};
+
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// After so much silence a comment is sent, by which clients tell a quiet node from a hung one.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let max_lag = "Such as `5s`: an `error` with `view-behind` while a view lags more.";
+    vec![
+        Endpoint::post("/v1/live", open)
+            .access(Permission::Authenticated, NodeRole::Events)
+            .describe("followQueries", Tag::VIEWS, "Stream the results of queries")
+            .details(
+                "An endless stream. The message `result` has what a GET of a query's path gives, at the start and \
+                 whenever that changes. `status` has the view's lag and how far the last result holds, and `error` \
+                 the problem of one query. Each query needs the permissions of its GET. A keepalive comment is sent \
+                 after two seconds of silence.",
+            )
+            .read_only()
+            .parameters([header(max_lag::HEADER, max_lag, string())])
+            .body_schema(LiveRequest::schema())
+            .response(Response::text("text/event-stream", "Messages that each name a query."))
+            .problems(&[404, 503]),
+    ]
+}
+
+async fn open(
+    State(app): AppState,
+    Extension(connection): Connection,
+    _: NoQuery,
+    parts: Parts,
+    JsonBody(request): JsonBody<LiveRequest>,
+) -> Result<http::Response<Body>, Box<Problem>> {
+    app.callers.check(Permission::ViewPage, &parts.headers)?;
+    let max_lag = MaxLag::read(&parts.headers)?;
+    request.validate()?;
+    let ticket = Ticket::take(&app, &connection)?;
+    access::limits::count_items(&parts, request.count_new());
+    let (mut subscribers, mut pieces) = (Vec::new(), VecDeque::new());
+    let targets = Box::pin(request.targets(&app)).await?;
+    let valid: Vec<&Target> = targets.iter().flat_map(|(_, target)| target).collect();
+    Box::pin(require_servable(&app, &valid)).await?;
+    for (name, target) in targets {
+        match target {
+            Ok(target) => subscribers.push(Subscriber::new(&name, target, max_lag)),
+            Err(problem) => pieces.push_back(subscriber::final_error(&app, &name, problem)),
+        }
+    }
+    let mut reader = Reader {
+        caller: access::caller(&parts).cloned(),
+        revision: 0,
+        subscribers: subscribers.into(),
+        news: Arc::default(),
+        pieces,
+        status_at: Instant::now() + STATUS_INTERVAL,
+        sent_at: Instant::now(),
+        ticket,
+        app,
+    };
+    reader.subscribe_all();
+    Ok(sse::respond(&parts.method, reader))
+}
+
+/// Refuses a stream that another node, or the routes of an earlier release, would serve better.
+async fn require_servable(app: &App, targets: &[&Target]) -> Result<(), Problem> {
+    let (since, served) = (std::time::Instant::now(), app.served());
+    let is_known = |target: &&Target| served.view_keys.contains_key(target.view.as_str());
+    if !targets.iter().all(is_known) && unknown_names::may_be_behind(app, since).await {
+        return Err(unknown_names::not_ready());
+    }
+    let is_local = targets.iter().all(|it| source::is_local(app, &it.view));
+    if is_local || app.queries.is_none() || app.router.accepts_format(4).await {
+        return Ok(());
+    }
+    let detail = "live queries of another member's views need release 0.4.0 on every member";
+    Err(Problem::new(Code::NotFound, detail))
+}
+
+struct Reader {
+    app: Arc<App>,
+    caller: Option<Arc<Caller>>,
+    /// Of the modules, whose views and links the queries were authorized against.
+    revision: u64,
+    /// They take turns, so that a busy one cannot starve the others.
+    subscribers: VecDeque<Subscriber>,
+    news: Arc<Notify>,
+    /// The rest of a message that has been begun.
+    pieces: VecDeque<Bytes>,
+    status_at: Instant,
+    sent_at: Instant,
+    ticket: Ticket,
+}
+
+impl Reader {
+    /// Authorizes each query for the present caller, and follows it under those permissions.
+    fn subscribe_all(&mut self) {
+        self.revision = self.app.router.revisions().number();
+        for subscriber in &mut self.subscribers {
+            subscriber.subscribe(&self.app, self.caller.as_deref(), &self.news);
+        }
+    }
+
+    /// Begins the next message, if one is due.
+    fn fill(&mut self) {
+        if self.revision != self.app.router.revisions().number() {
+            self.subscribe_all();
+        }
+        if self.status_at <= Instant::now() {
+            self.status_at = Instant::now() + STATUS_INTERVAL;
+            self.subscribers
+                .iter_mut()
+                .for_each(Subscriber::allow_status);
+        }
+        for _ in 0..self.subscribers.len() {
+            self.pieces
+                .extend(self.subscribers[0].next_message(&self.app));
+            self.subscribers.rotate_left(1);
+            if !self.pieces.is_empty() {
+                return self.app.metrics.streamed.increment(1);
+            }
+        }
+        if self.sent_at.elapsed() >= HEARTBEAT_INTERVAL {
+            self.pieces.push_back(sse::heartbeat(None, false));
+        }
+    }
+}
+
+impl sse::Reader for Reader {
+    fn ticket(&self) -> &Ticket {
+        &self.ticket
+    }
+
+    async fn next(&mut self) -> Option<Bytes> {
+        while self.pieces.is_empty() {
+            if self.ticket.is_over() {
+                return None;
+            }
+            self.fill();
+            if self.pieces.is_empty() {
+                let news = timeout_at(self.status_at, self.news.notified());
+                self.ticket.wait(async { drop(news.await) }).await;
+            }
+        }
+        self.sent_at = Instant::now();
+        self.pieces.pop_front()
+    }
+}

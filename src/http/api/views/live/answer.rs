@@ -1,0 +1,38 @@
+//! A query's result in the form that all of its subscribers share.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_projection::LiveCursor;
+
+use crate::api::views::etag;
+use crate::request::buffers::Buffers;
+use crate::response::problem::Problem;
+
+#[derive(Debug, Clone)]
+pub(super) struct Answer {
+    /// The JSON before and after the member `lag`, which is added when it is sent. `None` for a missing row.
+    pub(super) around_lag: Option<(Bytes, Bytes)>,
+    pub(super) hash: u128,
+    pub(super) cursor: LiveCursor,
+}
+
+impl Answer {
+    /// # Errors
+    /// 503 `overloaded` when there is no memory left for it.
+    pub(super) fn new(
+        mut body: Vec<u8>,
+        cursor: LiveCursor,
+        buffers: &Arc<Buffers>,
+    ) -> Result<Self, Problem> {
+        // A JSON column may have line breaks between its tokens, which would end the message.
+        body.retain(|byte| !matches!(byte, b'\n' | b'\r'));
+        let body = buffers.answer(body.into())?;
+        Ok(Self {
+            around_lag: etag::find_lag(&body)
+                .map(|lag| (body.slice(..lag.start), body.slice(lag.end..))),
+            hash: etag::hash(&body),
+            cursor,
+        })
+    }
+}

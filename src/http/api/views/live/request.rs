@@ -1,0 +1,216 @@
+//! Reads the body of `POST /v1/live`, and authorizes each of its paths as a GET.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::{Request, Uri};
+use phalanx_actors::names::Position;
+use phalanx_auth::Caller;
+use phalanx_projection::{LiveQuery, Offsets, ViewError, listed};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::api::access;
+use crate::api::app::App;
+use crate::api::extract::RequestBody;
+use crate::api::positions::{require_kept, require_resumable};
+use crate::api::query_proxy::{link_grants, row_filter};
+use crate::api::segments::decode;
+use crate::api::views::{PAGE_PATH, ROW_PATH, freshness, positions};
+use crate::request::framing::MAX_TARGET_BYTES;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::operation::{object, string};
+use crate::routes::{NodeRole, Permission, Rules};
+
+const MAX_QUERIES: usize = 100;
+const MAX_NAME_BYTES: usize = 200;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LiveRequest {
+    queries: BTreeMap<String, String>,
+    #[serde(default)]
+    cursors: BTreeMap<String, String>,
+}
+
+impl RequestBody for LiveRequest {
+    const EXPECTED: &'static str =
+        r#"{"queries": {"NAME": "/v1/views/..."}, "cursors": {"NAME": "..."}}"#;
+}
+
+impl LiveRequest {
+    pub(super) fn schema() -> Value {
+        let by_name = |description: &str| json!({"type": "object", "additionalProperties": string(), "description": description});
+        let properties = json!({
+            "queries": by_name("Up to 100 paths of views or rows, with their query strings, by a name of your choice."),
+            "cursors": by_name("The last `cursor` of each query. No result will be older."),
+        });
+        let mut schema = object(&["queries"], properties);
+        schema["examples"] = json!([{"queries": {"first": "/v1/views/accounts?limit=5"}}]);
+        schema
+    }
+
+    pub(super) fn validate(&self) -> Result<(), Problem> {
+        let is_name = |name: &String| (1..=MAX_NAME_BYTES).contains(&name.len());
+        let detail = if !(1..=MAX_QUERIES).contains(&self.queries.len()) {
+            format!("a stream takes 1 to {MAX_QUERIES} queries")
+        } else if !self.queries.keys().all(is_name) {
+            format!("the name of a query has 1 to {MAX_NAME_BYTES} bytes")
+        } else {
+            return Ok(());
+        };
+        Err(Problem::new(Code::MalformedBody, detail).with("pointer", "/queries"))
+    }
+
+    /// The queries that continue no earlier stream.
+    pub(super) fn count_new(&self) -> usize {
+        let names = self.queries.keys();
+        names.filter(|it| !self.cursors.contains_key(*it)).count()
+    }
+
+    /// Each name with its target, or with why it can never be served.
+    ///
+    /// # Errors
+    /// 503 when this node cannot tell whether a position is of this history.
+    pub(super) async fn targets(
+        self,
+        app: &App,
+    ) -> Result<Vec<(String, Result<Target, Problem>)>, Problem> {
+        let deadline = Instant::now() + app.limits.answer_within();
+        let (mut targets, mut verified) = (Vec::new(), BTreeSet::new());
+        for (name, path) in self.queries {
+            let target = async {
+                let (mut target, after) = Target::parse(app, &path)?;
+                let cursor = self.cursors.get(&name).map(|text| parse_cursor(text));
+                for &position in cursor.transpose()?.iter().flatten().chain(&after) {
+                    if !verified.contains(&(position.shard, position.number)) {
+                        require_shard(app, position)?;
+                        require_resumable(app, position, deadline).await?;
+                        verified.insert((position.shard, position.number));
+                    }
+                    target.floor.extend([position]);
+                }
+                for position in after {
+                    require_kept(app, position, deadline).await?;
+                }
+                Ok::<_, Problem>(target)
+            };
+            match Box::pin(target).await {
+                Err(problem) if problem.code().describe().status.is_server_error() => {
+                    return Err(problem);
+                }
+                target => targets.push((name, target)),
+            }
+        }
+        Ok(targets)
+    }
+}
+
+/// The upper bound of a cursor.
+fn parse_cursor(text: &str) -> Result<Vec<Position>, Problem> {
+    let upper = text.split_once('/').map_or(text, |(_, upper)| upper);
+    positions(upper)
+        .map_err(|_| Problem::query("cursors", "this is not the cursor of a live query"))
+}
+
+fn require_shard(app: &App, position: Position) -> Result<(), Problem> {
+    if position.shard < app.router.shards() {
+        return Ok(());
+    }
+    let detail = format!("position {position} is not in this history, which has fewer shards");
+    Err(Problem::new(Code::PositionUnknown, detail).with("position", position.to_string()))
+}
+
+/// What one query asks for.
+#[derive(Debug)]
+pub(super) struct Target {
+    pub(super) uri: Uri,
+    pub(super) view: String,
+    key: Option<String>,
+    /// What its next result must reflect.
+    pub(super) floor: Offsets,
+}
+
+impl Target {
+    /// Also gives the positions in `after`.
+    fn parse(app: &App, path: &str) -> Result<(Self, Vec<Position>), Problem> {
+        let invalid = || {
+            let detail = "a query is /v1/views/VIEW or /v1/views/VIEW/KEY with its parameters, percent-encoded, in at most 8 KiB";
+            Problem::query("queries", detail)
+        };
+        if !path.starts_with("/v1/views/") || path.len() > MAX_TARGET_BYTES || path.contains('#') {
+            return Err(invalid());
+        }
+        let (parts, ()) = Request::get(path)
+            .body(())
+            .map_err(|_| invalid())?
+            .into_parts();
+        let text = |segment| decode(segment).map(String::from).ok_or_else(invalid);
+        let (view, key) = match parts.uri.path().split('/').skip(3).collect::<Vec<_>>()[..] {
+            [view] => (text(view)?, None),
+            [view, key] if !matches!(key, "" | "changes") => (text(view)?, Some(text(key)?)),
+            _ => return Err(invalid()),
+        };
+        let (fresh, rest, _) = freshness(app, &parts)?;
+        if let Some((name, _)) = rest.first().filter(|_| key.is_some()) {
+            return Err(Problem::query(
+                name,
+                format!("unknown query parameter `{name}`"),
+            ));
+        }
+        let (uri, floor) = (parts.uri, Offsets::default());
+        Ok((
+            Self {
+                uri,
+                view,
+                key,
+                floor,
+            },
+            fresh.after,
+        ))
+    }
+
+    /// The query as this caller may run it, and the views that it reads, its own first.
+    pub(super) fn authorize(
+        &self,
+        app: &App,
+        caller: Option<&Caller>,
+    ) -> Result<(LiveQuery, Vec<String>), Box<Problem>> {
+        let (mut parts, ()) = Request::new(()).into_parts();
+        parts.uri = self.uri.clone();
+        let rules = match self.key {
+            Some(_) => Rules::new(ROW_PATH, Permission::ViewRow, NodeRole::Views),
+            None => Rules::new(PAGE_PATH, Permission::ViewPage, NodeRole::Views),
+        };
+        if let Some(caller) = caller {
+            access::authorize(app, caller, &rules, &mut parts)?;
+        }
+        let rows = match self.key {
+            Some(_) => caller.and_then(|caller| access::visible_rows(caller, &self.view)),
+            None => row_filter(&parts).map(|filter| (**filter).clone()),
+        };
+        let (_, pairs, _) = freshness(app, &parts)?;
+        let (served, followed) = (app.served(), listed(&pairs, "page[with]"));
+        let links = served
+            .view_links
+            .get(self.view.as_str())
+            .ok_or(ViewError::Unknown)?;
+        let links = links
+            .iter()
+            .filter(|(name, _)| followed.contains(&name.as_str()));
+        let mut views = vec![self.view.clone()];
+        views.extend(links.map(|(_, view)| view.clone()));
+        let owned = pairs
+            .iter()
+            .map(|(name, value)| (name.to_string().into(), value.to_string().into()));
+        let query = LiveQuery {
+            view: self.view.clone(),
+            key: self.key.clone(),
+            pairs: owned.collect(),
+            rows,
+            links: link_grants(&parts).cloned(),
+        };
+        Ok((query, views))
+    }
+}

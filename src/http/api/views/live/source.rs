@@ -1,0 +1,183 @@
+//! Gets the updates of a view and the results of its queries: here, or from the member that writes its rows.
+//!
+//! Invariant: a query runs where the updates come from. Another node's transactions end at other events, so its rows
+//! may pass through values that these updates never name.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use phalanx_cluster::protocol::{QueryRequest, QueryResponse};
+use phalanx_cluster::remote::queries::{Query, QueryTarget};
+use phalanx_projection::{LiveQuery, LiveResult, Mark, StoreRole, ViewError, ViewUpdate};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use crate::api::app::App;
+use crate::api::query_proxy::{SUBJECT, any_other, ask};
+use crate::api::views::source::needs_member;
+use crate::response::answers::timed_out;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+
+/// The target of a member's request. It is no URI, so earlier releases refuse it.
+pub(crate) const TARGET: &str = "<live>";
+/// The header with the JSON of a request or of its answer.
+const MESSAGE: &str = "phalanx-live";
+/// How long a poll waits for news, and so how old a view's lag may be.
+const POLL_WAIT: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Local,
+    Member(u64),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+enum Question {
+    Poll {
+        views: Vec<String>,
+        since: Option<Mark>,
+        /// A member whose view is not whole and running refuses.
+        wants_whole: bool,
+    },
+    Run(LiveQuery),
+}
+
+/// Whether this node needs no member to follow a view.
+pub(super) fn is_local(app: &App, view: &str) -> bool {
+    let store = app.views.of(view);
+    store.is_ok_and(|it| it.standing().state == StoreRole::Writing) && !needs_member(app, view)
+}
+
+/// Waits a moment for news. Like a GET, it prefers whole rows to this node's own.
+pub(super) async fn poll(
+    app: &App,
+    views: &[String],
+    since: Option<&Mark>,
+) -> Result<(Source, ViewUpdate), Box<Problem>> {
+    let view = views.first().ok_or(ViewError::Unknown)?;
+    let poll_member = |whom, wants_whole| async move {
+        let question = Question::Poll {
+            views: views.to_vec(),
+            since: since.cloned(),
+            wants_whole,
+        };
+        let (member, answer) = ask(app, &question.travelling(view, POLL_TIMEOUT), whom).await?;
+        Ok((Source::Member(member), message_of(&answer)?))
+    };
+    if needs_member(app, view)
+        && let Ok(polled) = poll_member(QueryTarget::Any, true).await
+    {
+        return Ok(polled);
+    }
+    if let Some(whom) = any_other(app, view) {
+        return poll_member(whom, false).await;
+    }
+    match app.views.of(view)?.poll_live(views, since, POLL_WAIT).await {
+        Err(ViewError::Elsewhere { writer }) if app.queries.is_some() => {
+            poll_member(
+                writer.parse().map_or(QueryTarget::Any, QueryTarget::First),
+                false,
+            )
+            .await
+        }
+        update => Ok((Source::Local, update?)),
+    }
+}
+
+pub(super) async fn run(
+    app: &App,
+    source: Source,
+    query: &LiveQuery,
+) -> Result<LiveResult, Box<Problem>> {
+    let Source::Member(member) = source else {
+        return run_here(app, query).await;
+    };
+    let question = Question::Run(query.clone()).travelling(&query.view, app.limits.answer_within());
+    let (_, answer) = ask(app, &question, QueryTarget::Only(member)).await?;
+    let mut result: LiveResult = message_of(&answer)?;
+    result.body = answer.body.into();
+    Ok(result)
+}
+
+async fn run_here(app: &App, query: &LiveQuery) -> Result<LiveResult, Box<Problem>> {
+    app.metrics.live_runs.increment(1);
+    let limit = app.limits.request_timeout();
+    match app.views.of(&query.view)?.run_live(query, limit).await {
+        Err(ViewError::Store(_)) if query.rows.is_some() => {
+            Err(crate::api::access::hidden_failure())
+        }
+        result => Ok(result?.ok_or_else(|| timed_out(false, limit))?),
+    }
+}
+
+impl Question {
+    fn travelling(&self, view: &str, within: Duration) -> Query {
+        let since = Instant::now();
+        Query {
+            posts: false,
+            target: TARGET.to_owned(),
+            headers: vec![message(self), (SUBJECT.to_owned(), view.into())],
+            is_large: true,
+            since,
+            deadline: since + within,
+        }
+    }
+}
+
+fn message(value: &impl Serialize) -> (String, Vec<u8>) {
+    (
+        MESSAGE.to_owned(),
+        serde_json::to_vec(value).unwrap_or_default(),
+    )
+}
+
+fn read_message<T: DeserializeOwned>(headers: &[(String, Vec<u8>)]) -> Option<T> {
+    let (_, json) = headers.iter().find(|(name, _)| name == MESSAGE)?;
+    serde_json::from_slice(json).ok()
+}
+
+fn message_of<T: DeserializeOwned>(answer: &QueryResponse) -> Result<T, Problem> {
+    read_message(&answer.headers).ok_or_else(|| Problem::parse(&answer.body))
+}
+
+/// Answers another member. `None` if this node is not the one to ask.
+pub(crate) async fn answer_member(app: &App, request: &QueryRequest) -> Option<QueryResponse> {
+    let answered = match read_message(&request.headers)? {
+        Question::Poll {
+            views,
+            since,
+            wants_whole,
+        } => {
+            let view = views.first()?;
+            let store = app.views.of(view).ok();
+            let store = store.filter(|it| !wants_whole || it.is_current(view))?;
+            let update = store.poll_live(&views, since.as_ref(), POLL_WAIT).await;
+            update
+                .map(|it| (message(&it), Vec::new()))
+                .map_err(Box::<Problem>::from)
+        }
+        Question::Run(query) => {
+            let left = Duration::from_millis(request.time_left_ms.into());
+            let result = timeout(left, run_here(app, &query)).await.ok()?;
+            result.map(|it| (message(&it), it.body))
+        }
+    };
+    let (status, headers, body) = match answered {
+        Ok((message, body)) => (StatusCode::OK, vec![message], body.into()),
+        Err(problem) if problem.code() == Code::UnknownView => return None,
+        Err(problem) => {
+            let (head, body) = problem.render("", "", "");
+            (head.status(), Vec::new(), body)
+        }
+    };
+    let status = status.as_u16();
+    Some(QueryResponse {
+        status,
+        headers,
+        body,
+    })
+}

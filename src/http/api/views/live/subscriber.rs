@@ -1,0 +1,186 @@
+//! Decides what a client is told next about one of its queries, and writes that message.
+//!
+//! Invariant: a result reflects every event that an earlier one, or the client's cursor, may have reflected.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_auth::Caller;
+use phalanx_projection::{Health, Lag, LiveCursor, Offsets, ViewError};
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::answer::Answer;
+use super::request::Target;
+use super::topic::{Snapshot, Subscription};
+use crate::api::app::App;
+use crate::api::views::max_lag::MaxLag;
+use crate::request::trace::new_trace_id;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+
+/// From this lag on, a view does not count as following.
+const MAX_FOLLOWING_LAG: Duration = Duration::from_secs(2);
+
+/// The last result or error that the client got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Sent {
+    Nothing,
+    Answer(u128),
+    Problem(Code),
+}
+
+pub(super) struct Subscriber {
+    /// As a JSON string.
+    name: String,
+    target: Target,
+    max_lag: Option<MaxLag>,
+    subscription: Result<Subscription, Box<Problem>>,
+    sent: Sent,
+    /// The lower bound of the last cursor sent.
+    sent_offsets: Offsets,
+    sent_health: Health,
+    sent_following: bool,
+    /// Since when it has had no answer that is new enough.
+    waiting_since: Option<Instant>,
+    may_send_status: bool,
+}
+
+impl Subscriber {
+    /// It has no view until it has [subscribed](Self::subscribe).
+    pub(super) fn new(name: &str, target: Target, max_lag: Option<MaxLag>) -> Self {
+        Self {
+            name: json!(name).to_string(),
+            target,
+            max_lag,
+            subscription: Err(ViewError::Unknown.into()),
+            sent: Sent::Nothing,
+            sent_offsets: Offsets::default(),
+            sent_health: Health::default(),
+            sent_following: true,
+            waiting_since: None,
+            may_send_status: false,
+        }
+    }
+
+    pub(super) fn subscribe(
+        &mut self,
+        app: &Arc<App>,
+        caller: Option<&Caller>,
+        news: &Arc<Notify>,
+    ) {
+        let authorized = self.target.authorize(app, caller);
+        let floor = &mut self.target.floor;
+        self.subscription =
+            authorized.map(|(query, views)| Subscription::new(app, query, views, floor, news));
+    }
+
+    pub(super) fn allow_status(&mut self) {
+        self.may_send_status = true;
+    }
+
+    /// The pieces of a message; none if the client knows everything.
+    pub(super) fn next_message(&mut self, app: &App) -> Vec<Bytes> {
+        let may_send_status = std::mem::take(&mut self.may_send_status);
+        let Snapshot { answer, health, .. } = match self.snapshot() {
+            Ok(snapshot) => snapshot,
+            Err(problem) if self.sent == Sent::Problem(problem.code()) => return Vec::new(),
+            Err(problem) => {
+                self.sent = Sent::Problem(problem.code());
+                return vec![self.error(app, *problem, "")];
+            }
+        };
+        let is_known = answer
+            .as_ref()
+            .is_some_and(|it| self.sent == Sent::Answer(it.hash));
+        let answer = answer.filter(|it| it.cursor.lower.covers(&self.target.floor));
+        self.waiting_since = match is_known || answer.is_some() {
+            true => None,
+            false => self.waiting_since.or_else(|| Some(Instant::now())),
+        };
+        match answer {
+            Some(answer) if !is_known => self.result(app, answer, health),
+            _ if may_send_status => Vec::from_iter(self.status(answer.map(|it| it.cursor), health)),
+            _ => Vec::new(),
+        }
+    }
+
+    fn snapshot(&self) -> Result<Snapshot, Box<Problem>> {
+        let subscription = self.subscription.as_ref().map_err(Clone::clone)?;
+        let mut snapshot = subscription.snapshot(&self.target.floor)?;
+        if snapshot.delay >= MAX_FOLLOWING_LAG {
+            snapshot.health.lag_seconds += snapshot.delay.as_secs_f64();
+        }
+        if let Some(max_lag) = self.max_lag {
+            max_lag.check_lag(lag_of(snapshot.health), snapshot.health.is_stale)?;
+        }
+        Ok(snapshot)
+    }
+
+    fn result(&mut self, app: &App, answer: Answer, health: Health) -> Vec<Bytes> {
+        (self.sent, self.sent_health) = (Sent::Answer(answer.hash), health);
+        let (cursor, lag) = (self.advance(answer.cursor), lag_of(health));
+        let Some((before, after)) = answer.around_lag else {
+            let missing = Problem::from(ViewError::NoRow {
+                lag: Lag::default(),
+            });
+            return vec![self.error(app, missing.with("lag", lag), &cursor)];
+        };
+        let head = format!("event: result\ndata: {{\"name\":{},\"result\":", self.name);
+        let tail = format!(
+            "\"lag\":{lag}{}{cursor}}}\n\n",
+            String::from_utf8_lossy(&after)
+        );
+        vec![head.into(), before, tail.into()]
+    }
+
+    /// `cursor` is where the client's result is known to hold.
+    fn status(&mut self, cursor: Option<LiveCursor>, health: Health) -> Option<Bytes> {
+        let following = !health.is_paused
+            && !health.is_stale
+            && health.lag_seconds < MAX_FOLLOWING_LAG.as_secs_f64()
+            && self
+                .waiting_since
+                .is_none_or(|at| at.elapsed() < MAX_FOLLOWING_LAG);
+        let cursor = cursor.filter(|it| !self.sent_offsets.covers(&it.lower));
+        if cursor.is_none() && (following, health) == (self.sent_following, self.sent_health) {
+            return None;
+        }
+        (self.sent_following, self.sent_health) = (following, health);
+        let cursor = cursor.map(|it| self.advance(it)).unwrap_or_default();
+        let (name, lag) = (&self.name, lag_of(health));
+        let data = format!(r#"{{"name":{name},"lag":{lag},"following":{following}{cursor}}}"#);
+        Some(format!("event: status\ndata: {data}\n\n").into())
+    }
+
+    /// Notes a cursor as sent, and gives it as the last member of a message.
+    fn advance(&mut self, cursor: LiveCursor) -> String {
+        let member = format!(r#","cursor":"{cursor}""#);
+        (self.sent_offsets, self.target.floor) = (cursor.lower, cursor.upper);
+        member
+    }
+
+    fn error(&self, app: &App, problem: Problem, cursor: &str) -> Bytes {
+        let members = format!(r#""name":{},"final":false{cursor}"#, self.name);
+        error_message(app, &members, self.target.uri.path(), problem)
+    }
+}
+
+/// The only message of a query that the stream will never serve.
+pub(super) fn final_error(app: &App, name: &str, problem: Problem) -> Bytes {
+    let members = format!(r#""name":{},"final":true"#, json!(name));
+    error_message(app, &members, "/v1/live", problem)
+}
+
+fn error_message(app: &App, members: &str, path: &str, problem: Problem) -> Bytes {
+    let (_, problem) = problem.render(app.public_url.path(), path, &new_trace_id());
+    let problem = String::from_utf8_lossy(&problem);
+    format!("event: error\ndata: {{{members},\"problem\":{problem}}}\n\n").into()
+}
+
+fn lag_of(health: Health) -> Value {
+    let (events, seconds) = (health.lag_events, health.lag_seconds);
+    Lag { events, seconds }.to_json(health.dead_letters)
+}

@@ -1,0 +1,182 @@
+//! A long poll for what has changed in a view. Nothing is kept for the caller, who brings its last mark.
+//!
+//! Invariant: an update accounts for every change between that mark and the offsets of its own.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::select_all;
+use phalanx_actors::replay::ports::FeedCursor;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::{LiveCursor, Offsets, Term};
+use crate::query::views::{Views, view_table};
+use crate::state::coverage::Coverage;
+use crate::state::error::ViewError;
+
+/// Stored bytes that are searched in a shard for the aggregates of a view on demand. Beyond them, all count as changed.
+const MAX_SCAN_BYTES: usize = 1 << 20;
+
+/// How far a caller has been told.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// Differs after whatever may have changed any result: another build or node, a retry, a linked row.
+    epoch: Vec<u64>,
+    /// The number of the next change in the view's window.
+    next: u64,
+    /// What the view and its linked ones have all reached.
+    pub offsets: Offsets,
+}
+
+/// The worst of a view and its linked ones.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct Health {
+    pub lag_events: u64,
+    pub lag_seconds: f64,
+    pub dead_letters: u64,
+    pub is_paused: bool,
+    pub is_stale: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ViewUpdate {
+    pub mark: Mark,
+    /// `None` if any row may have changed.
+    pub changed: Option<BTreeSet<Term>>,
+    pub health: Health,
+}
+
+impl Views {
+    /// Answers when there is news of the first view, or of the others that it links to, or after `wait`.
+    #[doc(hidden)]
+    pub async fn poll_live(
+        &self,
+        views: &[String],
+        since: Option<&Mark>,
+        wait: Duration,
+    ) -> Result<ViewUpdate, ViewError> {
+        let view = views.first().ok_or(ViewError::Unknown)?;
+        if self.0.on_demand.get(view).is_some() {
+            return self.poll_log(since, wait).await;
+        }
+        self.0.reader_activity.look();
+        let mut news = Vec::new();
+        for view in views {
+            self.await_coverage(view, tokio::time::Instant::now() + wait)
+                .await;
+            let build = self.entry(view)?.live();
+            news.push(build.changes.news());
+            news.extend(build.shards.iter().map(|progress| progress.subscribe()));
+        }
+        let update = self.update(views, since)?;
+        if since != Some(&update.mark) {
+            return Ok(update);
+        }
+        drop(
+            timeout(
+                wait,
+                select_all(news.iter_mut().map(|it| it.changed().boxed())),
+            )
+            .await,
+        );
+        self.update(views, since)
+    }
+
+    fn update(&self, views: &[String], since: Option<&Mark>) -> Result<ViewUpdate, ViewError> {
+        let (mut epoch, mut offsets, mut health) = (Vec::new(), Vec::new(), Health::default());
+        let mut own = None;
+        for view in views {
+            let entry = self.entry(view)?;
+            // Changes are noted before their offsets are published, so the offsets are read first.
+            let (build, reached) = self.shown(&entry)?;
+            let from = since.filter(|_| own.is_none()).map(|mark| mark.next);
+            let recent = build.changes.since(from);
+            let lag = self.lag(&build, &reached);
+            let is_stale = entry.coverage() == Coverage::Stale;
+            health.lag_events = lag.events.max(health.lag_events);
+            health.lag_seconds = lag.seconds.max(health.lag_seconds);
+            health.dead_letters += build.letters.load(Ordering::Relaxed);
+            health.is_paused |= entry.is_paused();
+            health.is_stale |= is_stale;
+            offsets.push(Offsets(reached.into_offsets()));
+            epoch.extend([recent.epoch, u64::from(is_stale)]);
+            match own {
+                Some(_) => epoch.push(recent.next),
+                None => own = Some((build, recent)),
+            }
+        }
+        self.fills()?;
+        let (build, recent) = own.ok_or(ViewError::Unknown)?;
+        let (table, tracked) = (view_table(&build)?, build.changes.tracked());
+        let rows = recent
+            .rows
+            .filter(|_| since.is_some_and(|mark| mark.epoch == epoch));
+        Ok(ViewUpdate {
+            changed: rows.and_then(|rows| self.changed_terms(table, &rows, &tracked)),
+            mark: Mark {
+                epoch,
+                next: recent.next,
+                offsets: LiveCursor::spanning(offsets).lower,
+            },
+            health,
+        })
+    }
+
+    /// The rows of a view on demand change with the events of their aggregates, and with its code.
+    async fn poll_log(
+        &self,
+        since: Option<&Mark>,
+        wait: Duration,
+    ) -> Result<ViewUpdate, ViewError> {
+        if let Some(mark) = since {
+            let shards = (0..).zip(&mark.offsets.0);
+            let news =
+                select_all(shards.map(|(shard, seen)| self.0.feed.wait_committed(shard, *seen)));
+            drop(timeout(wait, news).await);
+        }
+        if let shards @ 1.. = self.0.missing.load(Ordering::Relaxed) {
+            return Err(ViewError::Incomplete { shards });
+        }
+        let mark = Mark {
+            epoch: vec![self.0.on_demand.epoch()],
+            next: 0,
+            offsets: self.committed(),
+        };
+        let changed = match since.filter(|it| it.epoch == mark.epoch) {
+            Some(since) => self.written(&since.offsets, &mark.offsets).await,
+            None => None,
+        };
+        let health = Health {
+            lag_seconds: self.0.feed.isolated_for().as_secs_f64(),
+            ..Health::default()
+        };
+        Ok(ViewUpdate {
+            mark,
+            changed,
+            health,
+        })
+    }
+
+    /// The aggregates with events between these offsets; `None` if one read of each shard does not tell.
+    async fn written(&self, from: &Offsets, to: &Offsets) -> Option<BTreeSet<Term>> {
+        let mut terms = BTreeSet::new();
+        for (shard, (from, to)) in (0..).zip(from.0.iter().zip(&to.0)) {
+            if from >= to {
+                continue;
+            }
+            let mut cursor = FeedCursor::after(shard, *from);
+            let records = self
+                .0
+                .feed
+                .fetch_committed(&mut cursor, MAX_SCAN_BYTES)
+                .await;
+            let records = records.ok().filter(|_| cursor.position() >= *to)?;
+            terms.insert(Term::ANY);
+            terms.extend(records.iter().map(|it| Term::of_aggregate(it.stream.id())));
+        }
+        Some(terms)
+    }
+}
