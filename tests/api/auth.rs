@@ -10,6 +10,7 @@ mod grants;
 mod https;
 mod indirect;
 mod jwt;
+mod live;
 mod providers;
 mod reads;
 mod reports;

@@ -2,6 +2,7 @@
 
 mod changes;
 mod events;
+mod live;
 mod shards;
 mod transactions;
 mod watch;

@@ -11,6 +11,7 @@ mod everywhere;
 mod fewer_nodes;
 mod guard;
 mod kills;
+mod live;
 mod oracle;
 mod order;
 mod postgres;

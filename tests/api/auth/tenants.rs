@@ -50,6 +50,7 @@ fn neither_tenant_sees_or_changes_anything_of_the_other_on_any_route() {
             "views.orders.list",
             "followEvents",
             "followRows",
+            "followQueries",
             "watchState",
         ] {
             assert!(report.with_own_data.contains(operation), "{operation}");

@@ -18,6 +18,7 @@ mod growth;
 mod inboxes;
 mod isolation;
 mod large;
+mod live;
 mod logs;
 mod measurements;
 mod outages;

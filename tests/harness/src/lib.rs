@@ -31,6 +31,7 @@ pub mod fault;
 pub mod golden;
 pub mod http;
 pub mod inbox;
+pub mod live;
 pub mod load;
 pub mod node;
 pub mod otlp;

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::http::Request;
+
 /// Longer than the pause between two signs of life, by what a busy machine takes.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// In which an event must have come, on a busy machine as well.
@@ -63,13 +65,26 @@ impl Stream {
         last_id: Option<&str>,
         headers: &str,
     ) -> std::io::Result<Self> {
-        let mut socket = TcpStream::connect(address)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
         let resume = last_id.map_or(String::new(), |id| format!("Last-Event-ID: {id}\r\n"));
         let request = format!(
             "GET {target} HTTP/1.1\r\nHost: {address}\r\nAccept: text/event-stream\r\n{headers}{resume}\r\n"
         );
-        socket.write_all(request.as_bytes())?;
+        Self::connect(address, request.as_bytes(), last_id)
+    }
+
+    /// Opens the stream that answers any request.
+    pub fn try_send(address: SocketAddr, request: &Request) -> std::io::Result<Self> {
+        Self::connect(address, &request.to_bytes(address), None)
+    }
+
+    fn connect(
+        address: SocketAddr,
+        request: &[u8],
+        last_id: Option<&str>,
+    ) -> std::io::Result<Self> {
+        let mut socket = TcpStream::connect(address)?;
+        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.write_all(request)?;
         let mut lines = BufReader::new(socket);
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {

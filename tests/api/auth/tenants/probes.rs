@@ -264,6 +264,9 @@ impl<'a> Operation<'a> {
             "Prefer" => "return=representation",
             "traceparent" => "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01",
             "modules" => return json!({"shop": "export default {api: 1};"}),
+            "queries" => {
+                return json!({"all": "/v1/views/accounts?limit=1000", "one": "/v1/views/accounts/<id>"});
+            }
             "insert" => return json!([]),
             "commands" if self.template == "/v1/transactions" => {
                 return json!([

@@ -6,14 +6,14 @@ use std::thread::{self, JoinHandle};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use harness::http::{Request, Response};
+use harness::http::{Connection, Request, Response};
 use harness::sse::Stream;
 use harness::{client, wait};
 use serde_json::Value;
 
 use super::probes::{Names, Operation, Probe, TICKET};
 use super::site::{Site, Tenant};
-use crate::auth::SOON;
+use crate::auth::{SOON, bearing};
 
 /// What differs from one answer to the next, or describes the cluster.
 const VOLATILE_MEMBERS: [&str; 4] = ["trace_id", "instance", "lag", "served_by"];
@@ -192,10 +192,11 @@ impl<'a, 't> Walk<'a, 't> {
             if !answer.is_served() {
                 continue;
             }
-            let target = own.filled(&reader.own, &stranger.known).target;
-            let stream = Stream::open_as(reader.address, &target, &reader.token);
+            let own = own.filled(&reader.own, &stranger.known);
+            let request = bearing(&reader.token, own.request());
+            let stream = Stream::try_send(reader.address, &request).unwrap();
             // A stream of one aggregate shows no other.
-            let end = match target.contains(&reader.own.id) {
+            let end = match own.target.contains(&reader.own.id) {
                 true => reader.own.id.clone(),
                 false => format!("{}!{LAST}", reader.name),
             };
@@ -312,17 +313,30 @@ impl<'a, 't> Walk<'a, 't> {
 
 /// The pages of an answer. Of a stream that is served, only the head.
 fn exchange(operation: &Operation<'_>, sender: &Tenant, probe: &Probe) -> Vec<Response> {
-    let send = |method: &str| {
+    let request = |method: &str| {
         let mut probe = probe.clone();
         method.clone_into(&mut probe.method);
         if !probe.target.contains(TICKET) {
-            return sender.send(probe.request());
+            return bearing(&sender.token, probe.request());
         }
         let ticket = sender.send(Request::new("POST", "/v1/stream-tickets"));
         let ticket = ticket.json();
         probe.target = (probe.target).replace(TICKET, ticket["ticket"].as_str().unwrap());
-        sender.send_without_token(&probe.request())
+        probe.request()
     };
+    let send = |method: &str| sender.send_without_token(&request(method));
+    if operation.is_stream() && !operation.is_read() {
+        return vec![wait::until("the head of a stream", SOON, || {
+            let mut connection = Connection::open(sender.address).ok()?;
+            connection
+                .write(&request(&probe.method).to_bytes(sender.address))
+                .ok()?;
+            connection
+                .read_response(true)
+                .ok()
+                .filter(|it| it.status != 503)
+        })];
+    }
     if operation.is_stream() {
         let head = send("HEAD");
         if head.status == 200 {
