@@ -16,9 +16,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_actors::format::modules::revision_of;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
+use phalanx_actors::request::StateView;
 use phalanx_base::timeline;
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
@@ -171,6 +173,18 @@ async fn require_within_log(
     Err(Problem::new(Code::PositionUnknown, detail).with("position", position.to_string()))
 }
 
+/// Whether a deployment may have come after the last event of a state. Its sequence number then does not tell which
+/// code has folded the state that a client has.
+pub(crate) async fn may_be_refolded(app: &App, view: &StateView) -> bool {
+    let kind = view.stream.aggregate_type();
+    let Some(active) = app.router.current_types().activated_by(kind) else {
+        return false;
+    };
+    let deadline = Instant::now() + CHECKSUM_TIMEOUT;
+    let found = Box::pin(Checksums::new(app).find(view.position, deadline)).await;
+    !found.is_ok_and(|it| it.revision >= Some(active))
+}
+
 /// The refusal of an id whose checksum is not that of the record at its position.
 pub(crate) fn other_history(position: Position) -> Problem {
     let detail = format!(
@@ -201,6 +215,8 @@ struct Found {
     checksum: Checksum,
     is_gap: bool,
     is_left_out: bool,
+    /// That of the module's code which wrote it.
+    revision: Option<u64>,
 }
 
 impl Checksums {
@@ -252,6 +268,7 @@ impl Checksums {
                 checksum: Checksum::of(record),
                 is_gap: timeline::is_gap(record),
                 is_left_out: timeline::is_left_out(record),
+                revision: revision_of(record),
             };
             ahead.records.extend(records.iter().map(entry));
             if records.is_empty() {

@@ -1,5 +1,6 @@
 //! Watches, subscriptions and parked effects take up the code of a deployment.
 
+use harness::http::Request;
 use harness::sse::Stream;
 use serde_json::json;
 
@@ -39,6 +40,31 @@ fn an_open_watch_gets_the_state_of_new_code_if_it_differs() {
 
     site.deploy("tally?refold=true", &tally("tally", "t.stateVersion = 2;"));
     assert_eq!(next(&mut watch), json!(["state", "2", 6]));
+}
+
+#[test]
+fn an_etag_or_a_watch_id_from_before_a_deployment_gets_the_new_state() {
+    let site = serving(&["tally"]);
+    site.add("tally/a", 5);
+    let status_with = |tag| {
+        let read = Request::get("/v1/aggregates/tally/a").header("If-None-Match", tag);
+        site.answer(&read.header("Phalanx-Justification", "operator"))
+            .status
+    };
+    assert_eq!(status_with("\"1\""), 304);
+    site.deploy(
+        "tally",
+        &tally("tally", &format!("t.stateVersion = 2; {TIMES_100}")),
+    );
+    assert_eq!([status_with("\"1\""), status_with("*")], [200, 304]);
+    let mut watch = Stream::open(
+        site.setup.address,
+        "/v1/aggregates/tally/a/watch",
+        Some("1"),
+    );
+    assert_eq!(watch.event()["state"]["total"], 500);
+    site.add("tally/a", 1);
+    assert_eq!(status_with("\"2\""), 304);
 }
 
 #[test]

@@ -19,7 +19,8 @@ use crate::api::Endpoint;
 use crate::api::access;
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection};
-use crate::api::positions::{require_kept, require_reached};
+use crate::api::positions::{may_be_refolded, require_kept, require_reached};
+use crate::request::conditions::Tags;
 use crate::request::connection_state::ConnectionState;
 use crate::request::headers::{POSITION, ReadHeaders};
 use crate::request::query;
@@ -113,7 +114,7 @@ pub(crate) async fn answer(
 ) -> Answered {
     let known = ["after", "at_sequence", "as_of"];
     let [after, at_sequence, as_of] = query::parse(parts.uri.query(), known)?;
-    let headers = ReadHeaders::read(&parts.headers)?;
+    let mut headers = ReadHeaders::read(&parts.headers)?;
     let past = match (after.is_some(), at_sequence, as_of) {
         (_, None, None) => None,
         (false, Some(number), None) => {
@@ -158,6 +159,13 @@ pub(crate) async fn answer(
     };
     let view = timer.within(limit, read).await;
     let (view, node) = view.unwrap_or_else(|_| Err(Box::new(timed_out(false, limit))))?;
+    let names_it =
+        |tags: &Tags| !matches!(tags, Tags::Star) && tags.matches(view.sequence_number, true);
+    if headers.if_none_match.as_ref().is_some_and(names_it)
+        && Box::pin(may_be_refolded(app, &view)).await
+    {
+        headers.if_none_match = None;
+    }
     Ok(render_state(node, &view, &headers)?)
 }
 

@@ -108,9 +108,11 @@ async fn answer(
     } else {
         Duration::ZERO
     };
+    let hash = first.as_ref().map(|it| it.state_hash);
+    let shown = Box::pin(Shown::new(&app, &stream, hash, seen)).await;
     let watcher = Watcher {
         app: Arc::clone(&app),
-        shown: Shown::new(&app, &stream, first.as_ref().map(|it| it.state_hash)),
+        shown,
         stream,
         news,
         seen,

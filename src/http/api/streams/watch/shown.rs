@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::{RETRY_BACKOFF, id_of, state_at, state_message};
 use crate::api::app::App;
+use crate::api::positions::may_be_refolded;
 use crate::response::problem::Problem;
 
 /// The state that a client has.
@@ -33,14 +34,18 @@ fn code_revision(app: &App, stream: &StreamName) -> u64 {
 
 impl Shown {
     /// A first state is checked too: its leader may have been about to install a revision that this node had.
-    pub(super) fn new(app: &App, stream: &StreamName, hash: Option<u64>) -> Self {
+    /// So is that of an earlier stream, if a deployment has followed the event `seen`.
+    pub(super) async fn new(app: &App, stream: &StreamName, hash: Option<u64>, seen: u64) -> Self {
+        let active = code_revision(app, stream);
+        let is_current = hash.is_none()
+            && active > 0
+            && match state_at(app, stream, seen).await {
+                Ok(view) => !may_be_refolded(app, &view).await,
+                Err(_) => false,
+            };
         Self {
             hash,
-            revision: if hash.is_some() {
-                0
-            } else {
-                code_revision(app, stream)
-            },
+            revision: if is_current { active } else { 0 },
             check_at: Instant::now(),
             backoff: RETRY_BACKOFF,
         }
