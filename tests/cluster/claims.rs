@@ -1,6 +1,7 @@
 //! Claims from a view, with the module and the policy of their page in the manual.
 
 mod grants;
+mod live;
 mod removal;
 mod views;
 

@@ -5,7 +5,7 @@
 //! Invariant: nothing is served under a reading that is [`MAX_AGE`] older than the request or its data.
 
 pub(crate) mod lookup;
-pub(super) mod watch;
+pub(crate) mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -177,9 +177,11 @@ fn with_query(uri: &Uri, query: &str) -> Option<Uri> {
 }
 
 /// The rows of a view that the caller may read, unless that is all of them.
-pub(crate) fn visible_rows(caller: &Caller, view: &str) -> Option<RowFilter> {
+pub(crate) fn visible_rows(app: &App, caller: &Caller, view: &str) -> Option<RowFilter> {
     let granted = caller.row_filters(view);
-    let columns = granted.iter().map(|(name, it)| column_filter(name, it));
+    let columns = granted
+        .iter()
+        .map(|(name, it)| column_filter(app, view, name, it));
     (!caller.may(Need::View(view))).then(|| RowFilter(columns.collect()))
 }
 

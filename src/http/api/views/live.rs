@@ -21,6 +21,7 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use http::request::Parts;
 use phalanx_auth::Caller;
 use tokio::sync::Notify;
@@ -30,6 +31,7 @@ use self::request::{LiveRequest, Target};
 use self::subscriber::Subscriber;
 pub(crate) use self::topic::Topics;
 use super::max_lag::{self, MaxLag};
+use crate::api::access::claims::watch::ClaimWatch;
 use crate::api::app::{App, unknown_names};
 use crate::api::extract::{AppState, Connection, JsonBody, NoQuery};
 use crate::api::sse::{self, Ticket};
@@ -87,6 +89,7 @@ async fn open(
     }
     let mut reader = Reader {
         caller: access::caller(&parts).cloned(),
+        claims: ClaimWatch::new(&app, &parts),
         revision: 0,
         subscribers: subscribers.into(),
         news: Arc::default(),
@@ -118,6 +121,7 @@ async fn require_servable(app: &App, targets: &[&Target]) -> Result<(), Problem>
 struct Reader {
     app: Arc<App>,
     caller: Option<Arc<Caller>>,
+    claims: Option<ClaimWatch>,
     /// Of the modules, whose views and links the queries were authorized against.
     revision: u64,
     /// They take turns, so that a busy one cannot starve the others.
@@ -139,6 +143,25 @@ impl Reader {
         }
     }
 
+    /// Under outdated claims nothing may be sent, so it waits only for their renewal.
+    async fn wait(&mut self, has_current_claims: bool) {
+        let mut changed = None;
+        let renewed = OptionFuture::from(self.claims.as_mut().map(ClaimWatch::renew));
+        let news = timeout_at(self.status_at, self.news.notified());
+        let woken = async {
+            tokio::select! {
+                biased;
+                Some(caller) = renewed => changed = caller,
+                _ = news, if has_current_claims => {}
+            }
+        };
+        self.ticket.wait(woken).await;
+        if changed.is_some() {
+            self.caller = changed;
+            self.subscribe_all();
+        }
+    }
+
     /// Begins the next message, if one is due.
     fn fill(&mut self) {
         if self.revision != self.app.router.revisions().number() {
@@ -152,7 +175,7 @@ impl Reader {
         }
         for _ in 0..self.subscribers.len() {
             self.pieces
-                .extend(self.subscribers[0].next_message(&self.app));
+                .extend(self.subscribers[0].next_message(&self.app, self.claims.as_ref()));
             self.subscribers.rotate_left(1);
             if !self.pieces.is_empty() {
                 return self.app.metrics.streamed.increment(1);
@@ -174,10 +197,12 @@ impl sse::Reader for Reader {
             if self.ticket.is_over() {
                 return None;
             }
-            self.fill();
+            let is_current = self.claims.as_ref().is_none_or(ClaimWatch::is_current);
+            if is_current {
+                self.fill();
+            }
             if self.pieces.is_empty() {
-                let news = timeout_at(self.status_at, self.news.notified());
-                self.ticket.wait(async { drop(news.await) }).await;
+                self.wait(is_current).await;
             }
         }
         self.sent_at = Instant::now();

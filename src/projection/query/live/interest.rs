@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::LiveQuery;
 use crate::query::report::ReportKind;
-use crate::query::row_filter::RowFilter;
+use crate::query::row_filter::{RowFilter, list_items};
 use crate::query::selection::{Selection, column_at, parse_key, parse_value};
 use crate::query::views::{Views, view_table};
 use crate::state::changes::Noted;
@@ -82,12 +82,11 @@ impl Views {
             for &column in tracked {
                 let transition = row.transition(column)?;
                 for value in [&transition.before, &transition.after] {
-                    match value {
-                        Value::Text(list) if is_list(table, column) => {
-                            let items: Vec<String> = serde_json::from_str(list).ok()?;
-                            terms.extend(items.iter().map(|it| self.term(column, &it.into())));
-                        }
-                        value => terms.extend([self.term(column, value)]),
+                    if is_list(table, column) {
+                        let items = list_items(value);
+                        terms.extend(items.iter().map(|it| self.term(column, &it.into())));
+                    } else {
+                        terms.insert(self.term(column, value));
                     }
                 }
             }

@@ -20,6 +20,12 @@ impl Offsets {
         (other.positions()).all(|it| self.0.get(it.shard as usize) >= Some(&it.number))
     }
 
+    pub fn limit_to(&mut self, most: Position) {
+        if let Some(number) = self.0.get_mut(most.shard as usize) {
+            *number = most.number.min(*number);
+        }
+    }
+
     pub fn advance_to(&mut self, other: &Self) {
         self.extend(other.positions());
     }

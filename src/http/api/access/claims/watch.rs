@@ -11,6 +11,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::unfold;
 use http::request::Parts;
+use phalanx_actors::names::Position;
 use phalanx_auth::{Caller, ClaimState, ViewClaim};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -75,6 +76,16 @@ impl ClaimWatch {
     /// Whether what the caller has read so far may be sent.
     pub(crate) fn is_current(&self) -> bool {
         oldest(&self.caller).is_none_or(|as_of| as_of.elapsed() < MAX_AGE)
+    }
+
+    /// For each claim that has values, the positions that they reflect.
+    pub(crate) fn heads(&self) -> impl Iterator<Item = &Position> {
+        let readings = self
+            .caller
+            .view_claims()
+            .iter()
+            .filter_map(ViewClaim::reading);
+        readings.flat_map(|it| it.heads.iter())
     }
 
     /// Waits for the next readings, and gives their caller if the values differ. Cancel-safe.

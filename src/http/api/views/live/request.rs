@@ -187,7 +187,7 @@ impl Target {
             access::authorize(app, caller, &rules, &mut parts)?;
         }
         let rows = match self.key {
-            Some(_) => caller.and_then(|caller| access::visible_rows(caller, &self.view)),
+            Some(_) => caller.and_then(|caller| access::visible_rows(app, caller, &self.view)),
             None => row_filter(&parts).map(|filter| (**filter).clone()),
         };
         let (_, pairs, _) = freshness(app, &parts)?;

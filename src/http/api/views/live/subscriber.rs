@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::answer::Answer;
 use super::request::Target;
 use super::topic::{Snapshot, Subscription};
+use crate::api::access::claims::watch::ClaimWatch;
 use crate::api::app::App;
 use crate::api::views::max_lag::MaxLag;
 use crate::request::trace::new_trace_id;
@@ -82,7 +83,7 @@ impl Subscriber {
     }
 
     /// The pieces of a message; none if the client knows everything.
-    pub(super) fn next_message(&mut self, app: &App) -> Vec<Bytes> {
+    pub(super) fn next_message(&mut self, app: &App, claims: Option<&ClaimWatch>) -> Vec<Bytes> {
         let may_send_status = std::mem::take(&mut self.may_send_status);
         let Snapshot { answer, health, .. } = match self.snapshot() {
             Ok(snapshot) => snapshot,
@@ -102,7 +103,10 @@ impl Subscriber {
         };
         match answer {
             Some(answer) if !is_known => self.result(app, answer, health),
-            _ if may_send_status => Vec::from_iter(self.status(answer.map(|it| it.cursor), health)),
+            _ if may_send_status => {
+                let cursor = answer.map(|it| self.confirmed(it.cursor.lower, claims));
+                Vec::from_iter(self.status(cursor, health))
+            }
             _ => Vec::new(),
         }
     }
@@ -134,6 +138,17 @@ impl Subscriber {
             String::from_utf8_lossy(&after)
         );
         vec![head.into(), before, tail.into()]
+    }
+
+    /// How far an unchanged result holds. A write that the claims do not reflect yet may still add rows to it.
+    fn confirmed(&self, mut lower: Offsets, claims: Option<&ClaimWatch>) -> LiveCursor {
+        for head in claims.into_iter().flat_map(ClaimWatch::heads) {
+            lower.limit_to(*head);
+        }
+        lower.advance_to(&self.sent_offsets);
+        let mut upper = self.target.floor.clone();
+        upper.advance_to(&lower);
+        LiveCursor { lower, upper }
     }
 
     /// `cursor` is where the client's result is known to hold.
