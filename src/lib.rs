@@ -120,6 +120,10 @@ mod reports_page {}
 #[doc = include_str!("../docs/effects.md")]
 mod saga {}
 
+#[cfg(doctest)]
+#[doc = include_str!("../docs/cron.md")]
+mod cron_page {}
+
 /// So must this one.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/evolution.md")]

@@ -110,6 +110,8 @@ struct Effect {
     target: String,
     command: String,
     due: Option<String>,
+    cron: Option<String>,
+    zone: Option<String>,
     reason: Option<String>,
 }
 
@@ -315,7 +317,10 @@ fn render(page: Page) -> String {
     let mut text =
         format!("pending: {commands} commands, {timers} timers; parked: {parked}{paused}\n");
     let row = |effect: Effect| {
-        let due = effect.due.unwrap_or_else(|| "now".to_owned());
+        let mut due = effect.due.unwrap_or_else(|| "now".to_owned());
+        if let Some((cron, zone)) = effect.cron.zip(effect.zone) {
+            due = format!("{due} ({cron}, {zone})");
+        }
         let reason = effect.reason.unwrap_or_default();
         let cells = [effect.id, effect.target, effect.command, due, reason];
         cells.iter().map(|cell| output::printable(cell)).collect()

@@ -8,6 +8,7 @@
 pub mod calls;
 #[doc(hidden)]
 pub mod claims;
+mod cron;
 mod erasure;
 pub(crate) mod guard;
 
@@ -62,6 +63,11 @@ pub(crate) enum EffectError {
     TimerName,
     #[error("`erase` sets a timer, which could never fire")]
     TimerAfterErasure,
+    #[error("the cron timer `{expression}` is invalid: {source}")]
+    Cron {
+        expression: String,
+        source: cron::InvalidCron,
+    },
     #[error("a command for `{target_type}` does not read back from JSON: {reason}")]
     Command {
         target_type: &'static str,

@@ -104,7 +104,7 @@ impl Delivery {
             (true, None) => reply.command.clone(),
             (false, _) => reply.filled(""),
         };
-        self.done.iter().chain(&self.rejected).map(sample).collect()
+        self.replies().map(sample).collect()
     }
 }
 

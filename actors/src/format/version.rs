@@ -2,7 +2,7 @@
 
 use super::effects::{self, Action, Section, StoredEffect};
 use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordView};
-use super::{calls, erasure, group, modules, retries, schedule_id};
+use super::{calls, cron, erasure, group, modules, retries, schedule_id};
 use crate::api::names::PARTITION_END;
 
 /// The hidden type that holds the shapes of a cluster's events.
@@ -20,7 +20,11 @@ pub fn required(record: &Record) -> u32 {
         && RecordView::open(&record.bytes).is_ok_and(|it| it.head.command == NEW_SAMPLE_COMMAND.1);
     let has_step_id = record.flags & FLAG_LASTING_KEY != 0
         && RecordView::open(&record.bytes).is_ok_and(|it| matches!(it.step_id(), Ok(Some(_))));
-    if kind == retries::RETRIES_TYPE || modules::needs_format_4(record) {
+    let section = effects::section(record).unwrap_or_default();
+    if kind == retries::RETRIES_TYPE
+        || modules::needs_format_4(record)
+        || cron::has_cron(&section.effects)
+    {
         4
     } else if kind == SHAPES_TYPE
         || kind == modules::MODULES_TYPE
@@ -32,7 +36,7 @@ pub fn required(record: &Record) -> u32 {
         || schedule_id::group(&record.stream).is_some()
         || group::members(record) > 0
         || calls::is_in(record)
-        || effects::section(record).is_ok_and(|section| names_partition(&section))
+        || names_partition(&section)
     {
         3
     } else if record.flags & (FLAG_EFFECTS | FLAG_LASTING_KEY) != 0 {

@@ -180,7 +180,7 @@ impl Scripted {
             let checked = self.0.events.check_json(name, data);
             checked.map_err(|mismatch| violation("event", name, mismatch))?;
         }
-        let effects = effects::stored(self.name(), context.aggregate_id, decided.effects);
+        let effects = effects::stored(self.name(), context, decided.effects);
         let effects = effects.map_err(|(_, error)| effects::failure(&error));
         Ok(Ok(Decision {
             events: decided
@@ -285,9 +285,7 @@ impl Decider for Scripted {
             Ok(Erasure { effects, .. }) if effects.iter().any(Effect::is_timer) => {
                 Ok(Err((0, EffectError::TimerAfterErasure)))
             }
-            Ok(Erasure { effects, .. }) => {
-                Ok(effects::stored(self.name(), context.aggregate_id, effects))
-            }
+            Ok(Erasure { effects, .. }) => Ok(effects::stored(self.name(), context, effects)),
             Err(ScriptError::Unavailable(reason)) => Ok(Err((0, EffectError::Unavailable(reason)))),
             Err(error) => Ok(Err((0, EffectError::Module(error.to_string())))),
         }

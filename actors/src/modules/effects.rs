@@ -2,10 +2,12 @@
 
 use serde::Deserialize;
 
+use crate::api::aggregate::Context;
 use crate::api::effects::claims::{self, Claim, ClaimCommand};
 use crate::api::effects::{self, EffectError, MAX_TIMER_NAME_BYTES};
 use crate::api::names::{InvalidId, StreamName};
 use crate::api::request::{Failure, FailureKind};
+use crate::format::cron::Cron;
 use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
 use crate::format::erasure::{ERASE_COMMAND, ERASE_TIMER};
 use crate::format::variant::brief;
@@ -24,7 +26,8 @@ pub(super) struct Effect {
 enum Declaration {
     Timer {
         name: String,
-        at: i64,
+        #[serde(flatten)]
+        schedule: Schedule,
         command: JsonCommand,
     },
     Cancel {
@@ -59,6 +62,13 @@ enum Declaration {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(untagged)]
+enum Schedule {
+    Once { at: i64 },
+    Repeated { cron: String, zone: String },
+}
+
+#[derive(Debug, Deserialize)]
 struct Response {
     command: JsonCommand,
     field: Option<String>,
@@ -82,16 +92,25 @@ impl Effect {
     }
 }
 
-/// The effects of the aggregate with this type and id.
-pub(super) fn stored(aggregate_type: &str, id: &str, effects: Vec<Effect>) -> Declared {
-    let stored = |Effect { event, action }| match action_of(aggregate_type, id, action) {
+/// The effects of a command that an aggregate of this type has decided.
+pub(super) fn stored(
+    aggregate_type: &str,
+    context: &Context<'_>,
+    effects: Vec<Effect>,
+) -> Declared {
+    let stored = |Effect { event, action }| match action_of(aggregate_type, context, action) {
         Ok(action) => Ok(StoredEffect { event, action }),
         Err(error) => Err((event, error)),
     };
     effects.into_iter().map(stored).collect()
 }
 
-fn action_of(own_type: &str, own_id: &str, declared: Declaration) -> Result<Action, EffectError> {
+fn action_of(
+    own_type: &str,
+    context: &Context<'_>,
+    declared: Declaration,
+) -> Result<Action, EffectError> {
+    let own_id = context.aggregate_id;
     let owner = || format!("{own_type}/{own_id}");
     let erasure = || JsonCommand {
         name: ERASE_COMMAND.to_owned(),
@@ -111,8 +130,22 @@ fn action_of(own_type: &str, own_id: &str, declared: Declaration) -> Result<Acti
     {
         Declaration::Cancel { name } => return Ok(Action::Cancel(timer_name(name)?)),
         Declaration::EraseAt { at: None } => return Ok(Action::Cancel(ERASE_TIMER.to_owned())),
-        Declaration::Timer { name, at, command } => {
-            (timer(timer_name(name)?, at, command)?, None, None)
+        Declaration::Timer {
+            name,
+            schedule,
+            command,
+        } => {
+            let name = timer_name(name)?;
+            return Ok(Action::Deliver(Box::new(match &schedule {
+                Schedule::Once { at } => timer(name, *at, command)?,
+                Schedule::Repeated {
+                    cron: expression,
+                    zone,
+                } => {
+                    let delivery = Delivery::new(target(own_type, own_id)?, command);
+                    Cron { expression, zone }.timer(name, context.now, delivery)?
+                }
+            })));
         }
         Declaration::EraseAt { at: Some(at) } => {
             (timer(ERASE_TIMER.to_owned(), at, erasure())?, None, None)
@@ -226,7 +259,7 @@ pub(crate) fn check_targets(
             continue;
         };
         check(delivery.target.aggregate_type(), &delivery.command, None)?;
-        for reply in delivery.done.iter().chain(&delivery.rejected) {
+        for reply in delivery.replies() {
             let filled = match &reply.fill {
                 Fill::Code(field) | Fill::Outcome(field) => Some(field.as_str()),
                 Fill::Nothing => None,

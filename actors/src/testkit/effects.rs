@@ -95,6 +95,27 @@ impl<A: Aggregate> Outcome<A> {
         self.then_has(&wanted, |effects| effects.timer(name, at, command))
     }
 
+    /// Asserts that the timer of this name is set to [repeat](Effects::cron) this command.
+    ///
+    /// # Panics
+    /// When it is not.
+    #[track_caller]
+    pub fn then_sets_cron(
+        self,
+        name: &str,
+        expression: &str,
+        zone: &str,
+        command: A::Command,
+    ) -> Self
+    where
+        A::Command: Serialize,
+    {
+        let wanted = format!("set the timer `{name}` to `{expression}` in {zone} with {command:?}");
+        self.then_has(&wanted, |effects| {
+            effects.cron(name, expression, zone, command)
+        })
+    }
+
     /// Asserts that the timer of this name is cancelled.
     ///
     /// ```
@@ -216,6 +237,7 @@ fn is_same(a: &Action, b: &Action) -> bool {
     match (a, b) {
         (Action::Deliver(a), Action::Deliver(b)) => {
             (&a.target, &a.timer, &a.command.name) == (&b.target, &b.timer, &b.command.name)
+                && a.cron() == b.cron()
                 && is_same_body(&a.command, &b.command)
         }
         _ => a == b,
@@ -231,6 +253,9 @@ fn describe(action: &Action) -> String {
     match &delivery.timer {
         Some(timer) => {
             let due = Timestamp::from_microsecond(timer.due_us).unwrap_or(Timestamp::MAX);
+            let due = delivery.cron().map_or(due.to_string(), |it| {
+                format!("`{}` in {}", it.expression, it.zone)
+            });
             format!("set the timer `{}` to {due} with {name} {body}", timer.name)
         }
         None if target.aggregate_type() == Claim::TYPE => {

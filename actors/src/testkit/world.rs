@@ -313,9 +313,21 @@ impl World {
             };
             let ((due_us, _), timer) = next.remove_entry();
             self.now = (self.now).max(Timestamp::from_microsecond(due_us).unwrap_or(end));
+            self.repeat(&timer);
             self.queue.push_back(timer);
         }
         self.now = end;
+    }
+
+    /// Sets a cron timer again before it fires, so that its own command can cancel or replace it.
+    fn repeat(&mut self, fired: &Pending) {
+        let mut next = Box::new(fired.delivery.clone());
+        if let Some(due_us) = next.next_due_us(self.now.as_microsecond())
+            && let Some(timer) = &mut next.timer
+        {
+            timer.due_us = due_us;
+            self.schedule(&fired.source, vec![Action::Deliver(next)], None);
+        }
     }
 
     /// Delivers a command, and then the reply to its source.
@@ -335,8 +347,8 @@ impl World {
         } else {
             let rejection = self.guard(pending);
             match rejection.or_else(|| self.command(target, &delivery.command, pending)) {
-                None => delivery.done.as_ref().map(|reply| reply.filled("")),
-                Some(code) => delivery.rejected.as_ref().map(|reply| reply.filled(&code)),
+                None => delivery.reply(true).map(|reply| reply.filled("")),
+                Some(code) => delivery.reply(false).map(|reply| reply.filled(&code)),
             }
         };
         if let Some(reply) = reply {

@@ -9,6 +9,7 @@
 mod booking;
 mod builds;
 mod compare;
+mod cron;
 mod damage;
 mod effects;
 mod erasure;

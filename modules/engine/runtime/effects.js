@@ -1,5 +1,6 @@
 // Checks the effects that a module returns, and gives each the form that the node reads.
 
+import { parseCron } from "./cron.js";
 import { ContractError, fields, isPlain, kindOf, sealObject, text } from "./json.js";
 
 /** The years 1 to 9998, in epoch milliseconds. */
@@ -9,8 +10,8 @@ const REPLIES = ["done", "rejected"];
 /** @type {Record<string, {keys: string[], read: (effect: Record<string, any>) => object}>} */
 const KINDS = {
   timer: {
-    keys: ["at", "command", "body"],
-    read: (it) => ({ name: text(it.timer, "the name of a timer"), at: time(it.at, "`at` of a timer"), command: command(it) }),
+    keys: ["at", "cron", "zone", "command", "body"],
+    read: (it) => ({ name: text(it.timer, "the name of a timer"), ...schedule(it), command: command(it) }),
   },
   cancel: { keys: [], read: (it) => ({ name: text(it.cancel, "the name of a timer") }) },
   send: {
@@ -54,6 +55,14 @@ function target(effect, key) {
  */
 function claimed(effect, key) {
   return { namespace: text(effect[key], `the namespace in \`${key}\``), value: text(effect.value, `\`value\` of the effect \`${key}\``) };
+}
+
+/** @param {Record<string, any>} timer */
+function schedule({ at, cron, zone }) {
+  if (cron === undefined && zone === undefined) return { at: time(at, "`at` of a timer") };
+  if (at !== undefined) throw new ContractError("a timer has either `at`, or `cron` and `zone`");
+  parseCron(text(cron, "`cron` of a timer"));
+  return { cron, zone: zone === undefined ? "UTC" : text(zone, "`zone` of a timer") };
 }
 
 /** @param {Record<string, any>} owner */

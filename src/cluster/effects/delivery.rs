@@ -73,6 +73,8 @@ pub(super) enum Undeliverable {
     Overdue,
     #[error("the handler of the call has returned what cannot be stored: {0}")]
     Unstorable(String),
+    #[error("it has fired, but this build lacks its time zone; retry it after the upgrade")]
+    UnknownZone,
     /// The code that has failed was of this revision, or of a later one.
     #[error("{AWAITS_REVISION}{0}: {1}")]
     UnderRevision(u64, Box<Self>),
@@ -96,7 +98,9 @@ impl Undeliverable {
             Self::Reply(error) => format!("its source cannot take the reply: {:?}", error.kind()),
             Self::UnderRevision(_, failure) => failure.summary(),
             Self::Unstorable(_) => "the result of the call cannot be stored".to_owned(),
-            Self::TooDeep(_) | Self::TooWide | Self::Behind | Self::Overdue => self.to_string(),
+            Self::TooDeep(_) | Self::TooWide | Self::Behind | Self::Overdue | Self::UnknownZone => {
+                self.to_string()
+            }
         }
     }
 
@@ -225,7 +229,7 @@ impl Deliverer {
 
     /// Where the outcome of a call is.
     fn outcomes(&self, effect: &PendingEffect, traceparent: &str, cause: &Cause) -> Outcomes {
-        let key = effects::delivery_key(&effect.id, effect.time_us);
+        let key = effect.key();
         let request = request(
             effect,
             traceparent,
@@ -249,7 +253,7 @@ impl Deliverer {
     ) -> Result<Answer, RequestError> {
         let (id, delivery) = (&effect.id, &effect.delivery);
         let (command, precondition) = guard::apply(&self.router, effect, ATTEMPT_TIMEOUT).await?;
-        let key = effects::delivery_key(id, effect.time_us);
+        let key = effect.key();
         let mut command = request(effect, traceparent, command, key, delivery.occurred_at_us);
         command.precondition = precondition;
         let timer = (delivery.timer.as_ref()).map(|timer| (timer.name.clone(), id.clone()));
@@ -273,7 +277,7 @@ impl Deliverer {
             ..cause_of(shard, effect)
         };
         let refusal = Refusal::rejection(GIVEN_UP, "an operator has given the command up");
-        let key = effects::delivery_key(&effect.id, effect.time_us);
+        let key = effect.key();
         let command = request(effect, &effect.traceparent, refusal.command(), key, None);
         let command = CommandEnvelope::new(command).lasting(Some(cause.clone()), None);
         let outcome = self.send(&effect.delivery.target, &command).await;
@@ -310,7 +314,7 @@ impl Deliverer {
                     true,
                 )?;
             }
-            if delivery.done.is_some() || delivery.rejected.is_some() {
+            if delivery.replies().next().is_some() {
                 let (source, _) =
                     Box::pin(router.read_fresh(&effect.id.source, PROBE_TIMEOUT)).await;
                 source.map(drop).or_else(still_waits)?;
@@ -319,7 +323,7 @@ impl Deliverer {
                 return Ok(());
             }
             let (command, _) = guard::apply(router, effect, PROBE_TIMEOUT).await?;
-            let key = effects::delivery_key(&effect.id, effect.time_us);
+            let key = effect.key();
             let command = CommandRequest {
                 precondition: Precondition::Never,
                 dry_run: true,
@@ -343,11 +347,7 @@ impl Deliverer {
         outcome: &Outcome,
     ) -> Result<(), Undeliverable> {
         let (id, delivery) = (&effect.id, &effect.delivery);
-        let reply = match outcome.refusal {
-            None => &delivery.done,
-            Some(_) => &delivery.rejected,
-        };
-        let Some(reply) = reply else {
+        let Some(reply) = delivery.reply(outcome.refusal.is_none()) else {
             return Ok(());
         };
         let command = if delivery.fills_output(reply) {
@@ -365,7 +365,7 @@ impl Deliverer {
         if !outcome.events.is_empty() && !delivery.target.aggregate_type().starts_with('_') {
             cause.event_id = format!("{}/{}", delivery.target, outcome.sequence_number);
         }
-        let key = effects::reply_key(&effects::delivery_key(id, effect.time_us));
+        let key = effects::reply_key(&effect.key());
         let reply = request(effect, traceparent, command, key, None);
         let reply = CommandEnvelope::new(reply).lasting(Some(cause), None);
         let replied = self.send(&id.source, &reply).await;

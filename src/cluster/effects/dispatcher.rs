@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture};
-use phalanx_actors::format::effects::{EffectId, Update};
+use phalanx_actors::format::cron;
+use phalanx_actors::format::effects::{EffectId, PendingEffect, Update};
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::Failure;
@@ -22,6 +23,7 @@ use super::backlog::{Backlog, Entry};
 use super::delivery::Undeliverable;
 use super::loops::Loops;
 use super::metrics::ShardGauges;
+use super::outcome::{Step, record_of};
 use super::parked;
 use super::service::Effects;
 
@@ -37,8 +39,8 @@ pub(super) const MAX_UPDATES: usize = 256;
 const MAX_REASON_CHARS: usize = 500;
 const SETTLE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Where an effect's outcome is stored, or why it is to be parked.
-type Delivered = Result<Position, Undeliverable>;
+/// Where an effect's outcome is stored and when a cron timer is due again, or why it is to be parked.
+type Delivered = Result<(Position, Option<i64>), Undeliverable>;
 
 /// An effect that needs no more delivering.
 struct Finished {
@@ -200,10 +202,7 @@ impl<'a> Dispatcher<'a> {
         let journal = &self.effects.journal;
         let news = journal.take_effect_news(self.shard);
         journal.wait_indexed(self.shard, news.position).await?;
-        let newest_timers = EffectRange::timers(self.shard, news.oldest_time_us, i64::MAX);
-        if newest_timers.from < self.timers.head {
-            self.timers.head = newest_timers.from;
-        }
+        self.rewind_timers(news.oldest_time_us);
         self.counts = journal.fetch_effect_counts(self.shard).await?;
         self.gauges.set(self.counts);
         if self.counts.paused {
@@ -218,6 +217,14 @@ impl<'a> Dispatcher<'a> {
         }
         let pause = self.read_timers().await?;
         Ok(Some(Instant::now() + pause))
+    }
+
+    /// Makes the next read of timers begin no later than this time.
+    fn rewind_timers(&mut self, time_us: i64) {
+        let from = EffectRange::timers(self.shard, time_us, i64::MAX).from;
+        if from < self.timers.head {
+            self.timers.head = from;
+        }
     }
 
     /// Returns the time until the next timer.
@@ -293,6 +300,10 @@ impl<'a> Dispatcher<'a> {
         self.effects.announce_updates(self.shard);
         self.counts = self.effects.journal.fetch_effect_counts(self.shard).await?;
         for Finished { entry, result } in settled {
+            if let Ok((_, Some(due_us))) = result {
+                // The reader may have passed its next time while the backlog still had this occurrence.
+                self.rewind_timers(due_us);
+            }
             let backlog = self.backlog_of(&entry);
             if let Err(reason) = result {
                 if !matches!(reason, Undeliverable::Behind) {
@@ -325,7 +336,34 @@ async fn deliver(
     if is_loop {
         return Ok(Some(Err(Undeliverable::TooWide)));
     }
-    Ok(Some(effects.deliverer.deliver(shard, &effect).await))
+    Ok(Some(
+        match effects.deliverer.deliver(shard, &effect).await {
+            Ok(outcome) if effect.delivery.cron().is_some() => {
+                Box::pin(repeat(effects, &effect, outcome)).await?
+            }
+            delivered => delivered.map(|outcome| (outcome, None)),
+        },
+    ))
+}
+
+/// Counts from when the timer's command was decided. That may have been before an outage, which is then made up for.
+async fn repeat(
+    effects: &Effects,
+    timer: &PendingEffect,
+    outcome: Position,
+) -> Result<Delivered, JournalError> {
+    effects
+        .journal
+        .wait_indexed(outcome.shard, outcome.number)
+        .await?;
+    let step = Step::Key(timer.id.source.clone(), timer.key());
+    let record = record_of(effects, outcome.shard, &step).await?;
+    let now_us = effects.timer_time().as_microsecond();
+    let fired_us = record.map_or(now_us, |it| it.time_us.min(now_us));
+    Ok(match timer.delivery.next_due_us(fired_us) {
+        None => Err(Undeliverable::UnknownZone),
+        next => Ok((outcome, next)),
+    })
 }
 
 /// Stores what became of these effects, and gives them back. It tries until the term ends.
@@ -335,12 +373,15 @@ async fn settle(leadership: Leadership, batch: Vec<Finished>) -> Vec<Finished> {
     for Finished { entry, result } in &batch {
         let id = entry.id.clone();
         updates.push(match result {
-            Ok(position) => {
+            Ok((position, next)) => {
                 match outcomes.iter_mut().find(|at| at.shard == position.shard) {
                     Some(at) => at.number = at.number.max(position.number),
                     None => outcomes.push(*position),
                 }
-                Update::Settle(id)
+                match next {
+                    Some(due_us) => cron::repeat(id, *due_us),
+                    None => Update::Settle(id),
+                }
             }
             Err(reason) => {
                 Update::Park(id, reason.reason().chars().take(MAX_REASON_CHARS).collect())

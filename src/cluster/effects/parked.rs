@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use phalanx_actors::format::cron;
 use phalanx_actors::format::effects::{EffectId, PendingEffect, Update};
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
@@ -105,7 +106,7 @@ pub(super) async fn resolve_all(
             match resolution {
                 Resolution::Retry => updates.push(unparking(effects, effect)),
                 Resolution::Discard if is_scheduled(&effect.id) => schedules.push(effect),
-                Resolution::Discard => updates.push(Update::Settle(effect.id)),
+                Resolution::Discard => updates.push(ending(effects, &effect)),
             }
         }
         let given_up = join_all(schedules.iter().map(|it| give_up(effects, shard, it))).await;
@@ -191,9 +192,18 @@ async fn settle(
     effect: PendingEffect,
     outcome: Option<Position>,
 ) -> Result<(), Failure> {
-    let updates = vec![Update::Settle(effect.id.clone())];
+    let updates = vec![ending(effects, &effect)];
     (leadership.update_effects(updates, outcome.into_iter().collect())).await?;
     unpark(effects, leadership, &[effect]).await
+}
+
+/// The update that removes an effect, or one occurrence of a cron timer.
+fn ending(effects: &Effects, effect: &PendingEffect) -> Update {
+    let (id, now_us) = (effect.id.clone(), effects.timer_time().as_microsecond());
+    match effect.delivery.next_due_us(now_us) {
+        Some(due_us) => cron::repeat(id, due_us),
+        None => Update::Settle(id),
+    }
 }
 
 /// The update that unparks an effect. A call's `give_up_after_s` starts again with it.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::cron;
 use phalanx_actors::format::effects::{self, Change, EffectId, PendingEffect, Update};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
@@ -60,7 +61,10 @@ impl<'a> EffectIndex<'a> {
                 }
                 Change::Cancel(source, name) => self.cancel(&source, &name)?,
                 Change::Update(Update::Settle(id)) => drop(self.remove(&id)?),
-                Change::Update(Update::Park(id, reason)) => self.park(&id, Some(reason))?,
+                Change::Update(Update::Park(id, reason)) => match cron::repeats_at(&reason) {
+                    Some(due_us) => self.repeat(&id, due_us)?,
+                    None => self.park(&id, Some(reason))?,
+                },
                 Change::Update(Update::Unpark(id)) => self.park(&id, None)?,
                 Change::Update(Update::Pause(paused)) => self.counts.paused = paused,
             }
@@ -144,6 +148,20 @@ impl<'a> EffectIndex<'a> {
             effect.depth = 1;
         }
         effect.parked = reason;
+        self.add(&effect)
+    }
+
+    fn repeat(&mut self, id: &EffectId, due_us: i64) -> Result<()> {
+        let Some(mut effect) = self.remove(id)? else {
+            return Ok(());
+        };
+        // An update may be stored twice.
+        if let Some(timer) = &mut effect.delivery.timer
+            && timer.due_us < due_us
+        {
+            timer.due_us = due_us;
+            effect.parked = None;
+        }
         self.add(&effect)
     }
 

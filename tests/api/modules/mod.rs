@@ -6,6 +6,7 @@ mod access;
 mod backup;
 mod bills;
 mod commands;
+mod cron;
 mod deployments;
 mod doctor;
 mod effects;

@@ -4,6 +4,7 @@
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::calls::has_call;
+use crate::format::cron::has_cron;
 use crate::format::effects::StoredEffect;
 use crate::format::version::targets_partition;
 use crate::runtime::shard_term::ShardTerm;
@@ -47,10 +48,12 @@ pub(crate) fn check_format_gate(term: &ShardTerm) -> Result<(), Failure> {
     Err(Failure::format_gate())
 }
 
-/// Refuses effects while a member may run a release that would take a call for a command, or could not read
-/// the target's id.
+/// Refuses effects while a member may run a release that would take a call for a command, fire a cron timer
+/// only once, or could not read the target's id.
 pub(super) fn check_effect_gate(term: &ShardTerm, effects: &[StoredEffect]) -> Result<(), Failure> {
-    if has_call(effects) {
+    if has_cron(effects) && !term.services().journal.accepts_format_4() {
+        Err(gate_closed("a cron timer", 4))
+    } else if has_call(effects) {
         check_format_3_gate(term, "a call")
     } else if targets_partition(effects) {
         check_format_3_gate(term, "an effect for an id with `!`")
@@ -70,9 +73,13 @@ pub(crate) fn check_format_3_gate(term: &ShardTerm, what: &str) -> Result<(), Fa
     if term.services().journal.accepts_format_3() {
         return Ok(());
     }
+    Err(gate_closed(what, 3))
+}
+
+fn gate_closed(what: &str, format: u32) -> Failure {
     let detail = format!(
-        "{what} needs data format 3, which is written only after every member of the cluster reads it; \
+        "{what} needs data format {format}, which is written only after every member of the cluster reads it; \
          start or upgrade the others. Nothing was stored"
     );
-    Err(Failure::new(FailureKind::NotReady, detail))
+    Failure::new(FailureKind::NotReady, detail)
 }

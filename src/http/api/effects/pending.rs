@@ -157,6 +157,10 @@ struct Shown<'a> {
     body: Option<&'a RawValue>,
     timer: Option<&'a str>,
     due: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cron: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zone: Option<&'a str>,
     time: Option<Timestamp>,
     correlationid: &'a str,
     reason: Option<&'a str>,
@@ -296,6 +300,8 @@ fn show(effect: &PendingEffect) -> Shown<'_> {
         body: serde_json::from_str(&delivery.command.body).ok(),
         timer: delivery.timer.as_ref().map(|timer| timer.name.as_str()),
         due: delivery.timer.as_ref().and_then(|timer| time(timer.due_us)),
+        cron: delivery.cron().map(|it| it.expression),
+        zone: delivery.cron().map(|it| it.zone),
         time: time(effect.time_us),
         correlationid: &effect.correlation_id,
         reason: effect.parked.as_deref(),

@@ -192,6 +192,8 @@ fn add_effects(components: &mut Components) {
         "body": any_object(),
         "timer": nullable_string(),
         "due": nullable_string(),
+        "cron": described(string(), "Of a timer that repeats; `due` is its next time."),
+        "zone": described(string(), "The time zone of `cron`."),
         "time": string(),
         "correlationid": string(),
         "reason": described(nullable_string(), "Why it is parked."),

@@ -71,7 +71,8 @@ export function effectTable(effects, schedules = []) {
       aggregateLink(effect.target),
       effect.state === "parked"
         ? [badge("bad", "parked"), h("div", { class: "reason" }, effect.reason)]
-        : [badge("info", effect.timer ? `timer ${effect.timer}` : "pending"), h("div", {}, effect.due ? due(effect.due) : h("small", {}, "since ", time(effect.time)))],
+        : [badge("info", effect.timer ? `timer ${effect.timer}` : "pending"), h("div", {}, effect.due ? due(effect.due) : h("small", {}, "since ", time(effect.time))),
+          effect.cron && h("small", {}, `repeats ${effect.cron} in ${effect.zone}`)],
       effect.state === "parked" && may("operate") && buttons(effect)];
   }));
 }

@@ -45,7 +45,7 @@
  * @typedef {{name: string, publication: string, sink: string | null, state: string, paused_reason: string | null, lag: Lag,
  *   parked: number, breaker: string, last_error: string | null, unavailable_shards: number[]}} Subscription
  * @typedef {{id: string, state: string, source: string, sequence_number: number, target: string, command: string,
- *   body: Json, timer: string | null, due: string | null, time: string | null, reason: string | null}} Effect
+ *   body: Json, timer: string | null, due: string | null, cron?: string, zone?: string, time: string | null, reason: string | null}} Effect
  * @typedef {{effects: Effect[], next_cursor: string | null}} EffectPage
  * @typedef {EffectPage & {totals: {commands: number, timers: number, parked: number}, paused: boolean}} Effects
  * @typedef {{schedule_id: string, due: string, aggregate_type: string, aggregate_id: string, command: string, body: Json,

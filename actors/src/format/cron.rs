@@ -1,0 +1,98 @@
+//! The stored form of a cron timer. Format 4.
+//!
+//! It is one pending effect for all its occurrences. The released types of effects cannot grow, so its schedule
+//! takes the place of the reply `done`, which no timer has, and a reserved reason for parking sets its next time.
+//! That time is stored, not derived, so replicas agree whatever tz database they have.
+
+use super::effects::{
+    self, Action, Delivery, EffectId, Fill, JsonCommand, PendingEffect, Reply, StoredEffect, Update,
+};
+
+/// Starts the reason; the time follows. It is stored: never change it.
+const REPEATS_AT: &str = "\0repeats at ";
+
+/// When a timer repeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Cron<'a> {
+    /// Such as `0 3 * * *`.
+    pub expression: &'a str,
+    /// An IANA name.
+    pub zone: &'a str,
+}
+
+impl Cron<'_> {
+    pub(crate) fn stored(self) -> Reply {
+        let command = JsonCommand {
+            name: self.zone.to_owned(),
+            body: self.expression.to_owned(),
+        };
+        Reply {
+            command,
+            fill: Fill::Nothing,
+        }
+    }
+}
+
+impl Delivery {
+    /// Its schedule, if it is a cron timer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cron(&self) -> Option<Cron<'_>> {
+        let stored = &self.timer.as_ref().and(self.done.as_ref())?.command;
+        Some(Cron {
+            expression: &stored.body,
+            zone: &stored.name,
+        })
+    }
+
+    /// The replies that its source has asked for.
+    #[doc(hidden)]
+    pub fn replies(&self) -> impl Iterator<Item = &Reply> {
+        self.reply(true).into_iter().chain(self.reply(false))
+    }
+
+    /// The reply to one outcome.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reply(&self, is_accepted: bool) -> Option<&Reply> {
+        let reply = if is_accepted {
+            &self.done
+        } else {
+            &self.rejected
+        };
+        reply.as_ref().filter(|_| self.timer.is_none())
+    }
+}
+
+impl PendingEffect {
+    /// Its [`delivery_key`](effects::delivery_key). Each occurrence of a cron timer has its own, and so its own
+    /// [`StepId`](effects::StepId).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key(&self) -> String {
+        let key = effects::delivery_key(&self.id, self.time_us);
+        match self.delivery.cron().and(self.delivery.timer.as_ref()) {
+            Some(timer) => format!("{key} {}", timer.due_us),
+            None => key,
+        }
+    }
+}
+
+/// The update that moves a cron timer on to a later occurrence, and unparks it.
+#[must_use]
+pub fn repeat(id: EffectId, due_us: i64) -> Update {
+    Update::Park(id, format!("{REPEATS_AT}{due_us}"))
+}
+
+/// The time of a [`repeat`], given the reason of any [`Update::Park`].
+#[must_use]
+pub fn repeats_at(reason: &str) -> Option<i64> {
+    reason.strip_prefix(REPEATS_AT)?.parse().ok()
+}
+
+pub(crate) fn has_cron(effects: &[StoredEffect]) -> bool {
+    effects
+        .iter()
+        .any(|effect| matches!(&effect.action, Action::Deliver(it) if it.cron().is_some()))
+}

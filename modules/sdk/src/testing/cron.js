@@ -1,0 +1,76 @@
+// Finds the next time of a cron timer, as a node does. A local time is written as if its zone were UTC.
+
+import { parseCron } from "../../runtime/cron.js";
+import { ContractError } from "../../runtime/json.js";
+
+const DAY = 86_400_000;
+/** The sandbox replaces these globals. */
+const [{ DateTimeFormat }, PlainDate] = [Intl, Date];
+
+/**
+ * The first occurrence that is later than `after`, in epoch milliseconds.
+ * @param {string} cron
+ * @param {string} zone
+ * @param {number} after
+ * @returns {number}
+ */
+export function nextTime(cron, zone, after) {
+  const { seconds, minutes, hours, days, months, weekdays } = parseCron(cron);
+  const offsetAt = offsetsOf(zone);
+  const start = after + offsetAt(after);
+  for (let day = Math.floor(start / DAY) * DAY; ; day += DAY) {
+    const date = new PlainDate(day);
+    const isDay = days ? days.includes(date.getUTCDate()) : new PlainDate(day + DAY).getUTCDate() === 1;
+    if (!isDay || !months.includes(date.getUTCMonth() + 1) || !weekdays.includes(date.getUTCDay())) continue;
+    for (const hour of hours) {
+      for (const minute of minutes) {
+        for (const second of seconds) {
+          const local = day + ((hour * 60 + minute) * 60 + second) * 1000;
+          if (local <= start) continue;
+          const time = firstInstant(local, offsetAt);
+          if (time > after) return time;
+        }
+      }
+    }
+  }
+}
+
+/**
+ * When the clocks first show this local time, or jump over it.
+ * @param {number} local
+ * @param {(time: number) => number} offsetAt
+ */
+function firstInstant(local, offsetAt) {
+  let [high, low] = [local - offsetAt(local - DAY), local - offsetAt(local + DAY)];
+  const exact = [high, low].find((time) => time + offsetAt(time) === local);
+  if (exact !== undefined) return exact;
+  while (high - low > 1) {
+    const middle = Math.floor((low + high) / 2);
+    if (middle + offsetAt(middle) > local) high = middle;
+    else low = middle;
+  }
+  return high;
+}
+
+/**
+ * @param {string} zone
+ * @returns {(time: number) => number}
+ */
+function offsetsOf(zone) {
+  const format = formatOf(zone);
+  // Later versions of Node.js take an offset for a zone.
+  if (!format || /^[+-]/.test(zone)) throw new ContractError(`\`${zone}\` is no IANA time zone, such as Europe/Berlin`);
+  return (time) => {
+    const [, sign, hours = 0, minutes = 0, seconds = 0] = /GMT(.)(\d+):(\d+)(?::(\d+))?/.exec(format.format(time)) ?? [];
+    return ((Number(hours) * 60 + Number(minutes)) * 60 + Number(seconds)) * (sign === "+" ? 1000 : -1000);
+  };
+}
+
+/** @param {string} timeZone */
+function formatOf(timeZone) {
+  try {
+    return new DateTimeFormat("en-US", { timeZone, timeZoneName: "longOffset" });
+  } catch {
+    return null;
+  }
+}
