@@ -76,12 +76,13 @@ pub mod settings {
     #[doc(inline)]
     pub use phalanx_base::settings::{
         ActorSettings, AppSettings, AppSettingsError, AuthSettings, BackupSettings, CallSettings,
-        ClusterSettings, EffectSettings, Entry, ErasureSettings, ExtraClusterSettings,
-        ExtraHttpSettings, ExtraProjectionSettings, ExtraSettings, HttpSettings, HttpTlsSettings,
-        InboxSettings, IssuerSettings, JournalSettings, LoadedSettings, LogFormat, LogSettings,
-        ModuleSettings, NodeSettings, Origin, Peer, Problem, ProblemKind, ProjectionSettings,
-        PublicUrl, RaftSettings, ReadMode, SaslMechanism, Settings, SettingsError, SignatureScheme,
-        SinkKind, SinkSettings, StoreText, TlsSettings, TracingSettings, TransportSettings, values,
+        ClusterSettings, EffectSettings, EndpointSettings, Entry, ErasureSettings,
+        ExtraClusterSettings, ExtraHttpSettings, ExtraProjectionSettings, ExtraSettings,
+        HttpSettings, HttpTlsSettings, InboxSettings, IssuerSettings, JournalSettings,
+        LoadedSettings, LogFormat, LogSettings, ModuleSettings, NodeSettings, Origin, Peer,
+        Problem, ProblemKind, ProjectionSettings, PublicUrl, RaftSettings, ReadMode, SaslMechanism,
+        Settings, SettingsError, SignatureScheme, SinkKind, SinkSettings, StoreText, TlsSettings,
+        TracingSettings, TransportSettings, values,
     };
 }
 

@@ -3,8 +3,6 @@
 pub mod calls;
 pub mod catalog;
 pub mod codec;
-#[doc(hidden)]
-pub mod cron;
 pub mod effects;
 pub mod erasure;
 #[doc(hidden)]

@@ -3,6 +3,8 @@
 //! A [`Module`] adapts one version of that code to the interfaces that Rust types have, so the runtime treats
 //! both alike. A [`Revision`] is a set of active modules. The code itself runs behind the port [`Script`].
 
+#[doc(hidden)]
+pub mod calls;
 mod commands;
 mod effects;
 mod fences;

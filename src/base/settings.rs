@@ -37,7 +37,7 @@ pub use self::schema::VARIABLE_PREFIX;
 pub use self::sections::actors::ActorSettings;
 pub use self::sections::auth::{AuthSettings, IssuerSettings};
 pub use self::sections::backup::BackupSettings;
-pub use self::sections::calls::CallSettings;
+pub use self::sections::calls::{CallSettings, EndpointSettings};
 pub use self::sections::cluster::{ClusterSettings, ExtraClusterSettings, Peer, ReadMode};
 pub use self::sections::effects::EffectSettings;
 pub use self::sections::erasure::ErasureSettings;

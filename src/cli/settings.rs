@@ -13,7 +13,7 @@ use phalanx_base::settings::{LoadedSettings, SettingsError};
 use phalanx_http::Inboxes;
 use phalanx_net::otlp;
 use phalanx_net::tls::{HttpsCertificate, TlsFiles};
-use phalanx_outbox::Sinks;
+use phalanx_outbox::{Sinks, endpoints};
 
 /// Loads the settings and looks whether the certificates, the policy and the key files can be used.
 pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
@@ -27,6 +27,8 @@ pub(crate) fn check_files(loaded: LoadedSettings) -> Result<LoadedSettings, Sett
     let of_tls = found.iter().map(|error| (error.key(), error.to_string()));
     let of_auth = Authenticator::load(&loaded.settings.auth).err();
     loaded.refuse_for(of_tls.chain(of_auth.map(|error| (error.key(), error.to_string()))))?;
+    let of_endpoints = endpoints::open(&loaded.extra.endpoints).err();
+    loaded.refuse_for_key(of_endpoints.map(|error| (error.key(), error.to_string())))?;
     let of_sinks = Sinks::new(&loaded.settings.sinks).err();
     loaded.refuse_for_key(of_sinks.map(|error| (error.key(), error.to_string())))?;
     for (name, section) in &loaded.extra.inboxes {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, Source, Variant};
 use phalanx_actors::projection::DEFAULT_STORE;
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -243,7 +244,8 @@ pub(super) fn changed_upcasters<'a>(
     })
 }
 
-/// The active commands that `next` lacks or describes differently, by type and name.
+/// The active commands that `next` lacks or describes differently, by type and name; and the calls of the
+/// modules that it replaces.
 pub(super) fn changed_commands<'a>(
     active: &'a Installed,
     next: &Installed,
@@ -257,6 +259,16 @@ pub(super) fn changed_commands<'a>(
             }
         }
     }
+    for (module, manifest) in active.manifests() {
+        if active.entry(module).active_number() != next.entry(module).active_number() {
+            changed.extend(
+                manifest
+                    .calls
+                    .iter()
+                    .map(|it| (CALL_TYPE, it.input.name.as_str())),
+            );
+        }
+    }
     changed
 }
 
@@ -268,6 +280,11 @@ fn command<'a>(modules: &'a Installed, kind: &str, name: &str) -> Option<&'a Var
 pub(super) fn warnings(active: &Installed, next: &Installed) -> Vec<String> {
     let (mut warnings, mut removed) = (moves(active, next), Vec::new());
     warnings.extend(lost_values(active, next));
+    let [old_calls, new_calls] = [active, next].map(|modules| {
+        let calls = modules.manifests().flat_map(|(_, it)| &it.calls);
+        BTreeSet::from_iter(calls.map(|it| format!("the call `{}`", it.input.name)))
+    });
+    removed.extend(&old_calls - &new_calls);
     for (kind, old) in active.manifests().flat_map(|(_, it)| it.readers()) {
         let (name, mut readers) = (&old.name, next.manifests().flat_map(|(_, it)| it.readers()));
         match readers.find(|(it, new)| *it == kind && new.name == *name) {

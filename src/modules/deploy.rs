@@ -1,6 +1,7 @@
 //! Checks versions of modules, stores them and activates them on every shard, as one revision.
 
 mod checks;
+mod endpoints;
 pub(crate) mod pins;
 mod views;
 
@@ -342,7 +343,13 @@ impl Modules {
         }
         let views = before.views().map(|(_, it)| it.reader.name.clone());
         let rebuilds = views.filter(|view| !is_built(&index, view)).collect();
-        let mut warnings = [compatibility::warnings(before, &next), found.warnings].concat();
+        let of_endpoints = self.endpoint_warnings(&next).await;
+        let mut warnings = [
+            of_endpoints,
+            compatibility::warnings(before, &next),
+            found.warnings,
+        ]
+        .concat();
         // Several shards may find the same.
         let mut seen = BTreeSet::new();
         warnings.retain(|it| seen.insert(it.clone()));

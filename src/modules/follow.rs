@@ -15,6 +15,7 @@ use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{ModuleSettings, Settings};
 use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_base::util::log_throttle::LogThrottle;
@@ -105,6 +106,7 @@ impl Modules {
             missed: parking_lot::Mutex::default(),
             checks: Checks::default(),
             verify_sample: own.verify_sample,
+            may_lead: settings.node.roles.contains(&Role::Command),
             allows_deployments: own
                 .allow_deploy
                 .unwrap_or(settings.auth.is_on() || is_loopback),

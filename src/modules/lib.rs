@@ -82,6 +82,8 @@ pub struct Modules {
     missed: parking_lot::Mutex<Option<(Instant, u64)>>,
     checks: Checks,
     verify_sample: usize,
+    /// Whether this node has the role `command`.
+    may_lead: bool,
     pub allows_deployments: bool,
     pub max_source_bytes: usize,
 }

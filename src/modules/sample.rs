@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use phalanx_actors::Aggregate as _;
+use phalanx_actors::format::calls::{CALL_TYPE, provider_key};
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
 use phalanx_actors::format::erasure::is_erased;
 use phalanx_actors::modules::is_unavailable;
@@ -355,10 +356,12 @@ impl Sampler<'_> {
         if changed.is_empty() {
             return Ok(());
         }
-        for mut range in [
-            EffectRange::pending(self.shard),
-            EffectRange::parked(self.shard),
-        ] {
+        // No timer is a call.
+        let pending = match changed.iter().all(|(kind, _)| *kind == CALL_TYPE) {
+            true => EffectRange::ready(self.shard),
+            false => EffectRange::pending(self.shard),
+        };
+        for mut range in [pending, EffectRange::parked(self.shard)] {
             loop {
                 let page = self
                     .journal
@@ -386,27 +389,53 @@ impl Sampler<'_> {
         Ok(())
     }
 
+    /// No refusal, because a request that keeps failing must be correctable.
+    fn compare_requests(&mut self, effect: &PendingEffect) {
+        let JsonCommand { name, body } = &effect.delivery.command;
+        let request = |types: &TypeRegistry| {
+            let call = types.call(name)?.of_module()?;
+            call.request(body, &provider_key(effect)).ok()
+        };
+        if self.found.warnings.len() < MAX_FINDINGS
+            && let Some(sent) = request(self.active)
+            && request(self.candidate) != Some(sent)
+        {
+            self.found.warnings.push(format!(
+                "the pending call {} changes its request but keeps its key; a provider that has seen the key may refuse it",
+                effect.id
+));
+        }
+    }
+
     fn check_effect(
         &mut self,
         effect: &PendingEffect,
         changed: &BTreeSet<(&str, &str)>,
     ) -> Result<(), Failure> {
         let (source, delivery) = (&effect.id.source, &effect.delivery);
-        let mut commands = vec![(delivery.target.clone(), delivery.command.clone())];
+        let mut commands = vec![(delivery.target.clone(), delivery.command.clone(), None)];
         commands.extend(
             delivery
-                .sample_replies(None)
-                .into_iter()
-                .map(|reply| (source.clone(), reply)),
+                .replies()
+                .map(|it| (source.clone(), it.command.clone(), Some(it))),
         );
         if delivery.timer.is_some() && source.aggregate_type() == Schedule::TYPE {
-            commands
-                .extend(schedule::command_of(self.journal, self.shard, source).map_err(not_ready)?);
+            let scheduled =
+                schedule::command_of(self.journal, self.shard, source).map_err(not_ready)?;
+            commands.extend(scheduled.map(|(target, command)| (target, command, None)));
         }
-        for (target, JsonCommand { name, body }) in commands {
+        if let Some(name) = delivery.call_name()
+            && changed.contains(&(CALL_TYPE, name))
+        {
+            self.compare_requests(effect);
+        }
+        for (target, JsonCommand { name, body }, reply) in commands {
             let kind = target.aggregate_type();
-            let check =
-                |types: &TypeRegistry| types.check_command(kind, &name, body.as_bytes(), true);
+            let check = |types: &TypeRegistry| match reply {
+                Some(reply) => types.check_reply(kind, delivery, reply),
+                None if kind == CALL_TYPE => types.check_call(&name, &body),
+                None => types.check_command(kind, &name, body.as_bytes(), true),
+            };
             if changed.contains(&(kind, &name))
                 && self.found.reasons.len() < MAX_FINDINGS
                 && let Err(failure) = check(self.candidate)
@@ -423,10 +452,16 @@ impl Sampler<'_> {
                 } else {
                     "effect"
                 };
-                self.found.reasons.push(ReasonCode::PendingCommand.because(format!(
-                    "the {what} {} has yet to send `{name}` to {target}, which this version would refuse: {}",
-                    effect.id, failure.detail
-                )));
+                let action = match kind {
+                    CALL_TYPE => format!("make the call `{name}`"),
+                    _ => format!("send `{name}` to {target}"),
+                };
+                self.found
+                    .reasons
+                    .push(ReasonCode::PendingCommand.because(format!(
+                        "the {what} {} has yet to {action}, which this version would refuse: {}",
+                        effect.id, failure.detail
+                    )));
             }
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! What a deployment asks of the shards' leaders and of the members, as JSON.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +35,8 @@ pub(super) enum Request {
     Progress(Argument<u64, Reply<Progress, Json>>),
     /// The same for all shards, of the head's leader.
     Sum(Argument<u64, Reply<Progress, Json>>),
+    /// Which of these endpoints the member needs and lacks.
+    Lacks(Argument<BTreeSet<String>, Reply<BTreeSet<String>, Json>>),
 }
 
 /// The only argument of a call, with its reply. A variant of two fields would be an array in JSON.
@@ -86,6 +89,7 @@ impl LeaderService for Modules {
                 Request::Sum(Argument(revision, reply)) => {
                     reply.with(self.checks.progress(None, revision))
                 }
+                Request::Lacks(Argument(names, reply)) => reply.with(self.lacked_endpoints(names)),
                 Request::Try(Argument(trial, reply)) => {
                     reply.with(self.try_on_shard(&term, trial).await?)
                 }
@@ -100,6 +104,7 @@ impl LeaderService for Modules {
                     self.reach(revision, INSTALL_TIMEOUT).await?;
                     reply.with(())
                 }
+                Request::Lacks(Argument(names, reply)) => reply.with(self.lacked_endpoints(names)),
                 _ => Err(internal("only a leader checks a module")),
             }
         })

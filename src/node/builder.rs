@@ -119,7 +119,7 @@ impl NodeBuilder {
     pub(crate) fn check_calls(&self, extra: &ExtraSettings) -> Result<(), CallSetupError> {
         match &self.refused_call {
             Some(error) => Err(error.clone()),
-            None => calls::check_settings(&self.types, &extra.calls),
+            None => calls::check_settings(&self.types, extra),
         }
     }
 

@@ -144,6 +144,8 @@ pub(crate) enum NodeFailure {
     #[error(transparent)]
     Sink(#[from] SinkError),
     #[error(transparent)]
+    Endpoint(#[from] phalanx_outbox::endpoints::EndpointError),
+    #[error(transparent)]
     Tracing(#[from] OtlpError),
     #[error(transparent)]
     Backup(#[from] BackupError),
@@ -181,6 +183,7 @@ impl From<NodeFailure> for NodeError {
             NodeFailure::Application(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Schema(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Sink(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Endpoint(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Tracing(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Backup(error) => io::Error::other(error),
             NodeFailure::Shapes(error) => io::Error::new(InvalidInput, error),

@@ -18,6 +18,7 @@
 mod calls;
 mod context;
 mod delivery;
+pub mod endpoints;
 mod erasures;
 mod error;
 mod message;

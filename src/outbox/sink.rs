@@ -7,6 +7,7 @@ mod connection;
 mod kafka;
 #[cfg(feature = "nats")]
 mod nats;
+pub(crate) mod sender;
 mod traced;
 mod webhook;
 
@@ -121,7 +122,7 @@ impl SinkError {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum SetupError {
+pub(crate) enum SetupError {
     #[error(transparent)]
     Secret(#[from] SecretError),
     #[error("`url` is not a URL: {0}")]

@@ -7,7 +7,7 @@ use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
-use phalanx_actors::request::FailureKind;
+use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_cluster::effects::schedule::{self, Schedule};
 use phalanx_journal::{EffectRange, Journal};
@@ -24,13 +24,15 @@ pub(super) fn check(
 ) -> Result<Option<String>, JournalError> {
     let (mut named, mut unnamed) = (Vec::new(), 0);
     let mut outage = None;
-    let mut parse = |what: &str, target: &StreamName, command: &JsonCommand| {
+    let parse = |target: &StreamName, command: &JsonCommand| {
         let (name, body) = (&command.name, command.body.as_bytes());
-        let checked = match target.aggregate_type() {
+        match target.aggregate_type() {
             CALL_TYPE => types.check_call(name, &command.body),
             kind => types.check_command(kind, name, body, true),
-        };
-        match checked {
+        }
+    };
+    let mut note =
+        |what: &str, target: &StreamName, name: &str, checked: Result<(), Failure>| match checked {
             Ok(()) => {}
             Err(failure) if failure.kind == FailureKind::Overloaded => outage = Some(failure),
             Err(_) if named.len() >= MAX_NAMED => unnamed += 1,
@@ -38,15 +40,26 @@ pub(super) fn check(
                 "{what}, `{name}` for {target}, does not parse: {}",
                 failure.detail
             )),
-        }
-    };
+        };
     let mut has_timer = false;
     journal.for_each_effect(EffectRange::of_stream(shard, stream), |effect| {
         let (id, delivery) = (&effect.id, &effect.delivery);
         has_timer |= delivery.timer.is_some();
-        parse(&format!("effect {id}"), &delivery.target, &delivery.command);
-        for reply in delivery.sample_replies(None) {
-            parse(&format!("a reply to effect {id}"), stream, &reply);
+        let (target, command) = (&delivery.target, &delivery.command);
+        note(
+            &format!("effect {id}"),
+            target,
+            &command.name,
+            parse(target, command),
+        );
+        for reply in delivery.replies() {
+            let checked = types.check_reply(stream.aggregate_type(), delivery, reply);
+            note(
+                &format!("a reply to effect {id}"),
+                stream,
+                &reply.command.name,
+                checked,
+            );
         }
     })?;
     // Until its time, a scheduled command is in its schedule's first event, not in an effect.
@@ -54,7 +67,12 @@ pub(super) fn check(
         && stream.aggregate_type() == Schedule::TYPE
         && let Some((target, command)) = schedule::command_of(journal, shard, stream)?
     {
-        parse("the scheduled command", &target, &command);
+        note(
+            "the scheduled command",
+            &target,
+            &command.name,
+            parse(&target, &command),
+        );
     }
     if let Some(failure) = outage {
         return Err(JournalError::Io(Arc::new(failure)));

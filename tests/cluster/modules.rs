@@ -1,6 +1,7 @@
 //! JavaScript modules on three nodes: every node decides by the version that was deployed last, and no reader
 //! skips an event for lack of its code.
 
+mod calls;
 mod deployments;
 mod logs;
 mod members;

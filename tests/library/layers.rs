@@ -30,7 +30,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "src/outbox",
-        "error model store restore message sink calls erasures context metrics delivery registry shard operations",
+        "error model store restore message sink endpoints calls erasures context metrics delivery registry shard operations",
     ),
     ("src/projection", "state store pipeline query control"),
     (

@@ -77,7 +77,9 @@ pub(crate) enum EffectError {
     UnknownTarget(String),
     #[error("the call `{name}`: {reason}")]
     Call { name: &'static str, reason: String },
-    #[error("the call `{0}` has no handler on this node; add one with `NodeBuilder::call`")]
+    #[error(
+        "the call `{0}` has no handler on this node; add one with `NodeBuilder::call`, or to a module's `calls`"
+    )]
     UnknownCall(String),
     #[error("the command has {count} effects; effects.max_per_command allows {limit}")]
     TooMany { count: usize, limit: usize },

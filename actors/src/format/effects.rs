@@ -5,6 +5,9 @@
 //!
 //! These types are stored in bincode: never reorder their fields or variants.
 
+#[doc(hidden)]
+pub mod cron;
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -65,7 +68,7 @@ pub struct Delivery {
     pub command: JsonCommand,
     /// `None` for a command that is delivered at once.
     pub timer: Option<Timer>,
-    /// For the source, when the target accepts. Of a timer, its [schedule](super::cron).
+    /// For the source, when the target accepts. Of a timer, its [schedule](cron).
     pub done: Option<Reply>,
     /// For the source, when the target rejects.
     pub rejected: Option<Reply>,
@@ -202,7 +205,7 @@ impl FromStr for EffectId {
 pub enum Update {
     /// It has its outcome, or was discarded.
     Settle(EffectId),
-    /// It waits for an operator, for this reason; or it [repeats](super::cron::repeat).
+    /// It waits for an operator, for this reason; or it [repeats](cron::repeat).
     Park(EffectId, String),
     /// It is to be tried again, as the start of a chain.
     Unpark(EffectId),

@@ -1,8 +1,8 @@
 //! The data format that a record needs. A replica raises its directory to it before it stores the record.
 
-use super::effects::{self, Action, Section, StoredEffect};
+use super::effects::{self, Action, Section, StoredEffect, cron};
 use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordView};
-use super::{calls, cron, erasure, group, modules, retries, schedule_id};
+use super::{calls, erasure, group, modules, retries, schedule_id};
 use crate::api::names::PARTITION_END;
 
 /// The hidden type that holds the shapes of a cluster's events.

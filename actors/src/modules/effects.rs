@@ -3,11 +3,13 @@
 use serde::Deserialize;
 
 use crate::api::aggregate::Context;
+use crate::api::effects::calls::is_call_name;
 use crate::api::effects::claims::{self, Claim, ClaimCommand};
 use crate::api::effects::{self, EffectError, MAX_TIMER_NAME_BYTES};
 use crate::api::names::{InvalidId, StreamName};
 use crate::api::request::{Failure, FailureKind};
-use crate::format::cron::Cron;
+use crate::format::calls;
+use crate::format::effects::cron::Cron;
 use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
 use crate::format::erasure::{ERASE_COMMAND, ERASE_TIMER};
 use crate::format::variant::brief;
@@ -59,6 +61,12 @@ enum Declaration {
     EraseAt {
         at: Option<i64>,
     },
+    Call {
+        name: String,
+        body: String,
+        done: Option<Response>,
+        rejected: Option<Response>,
+    },
 }
 
 #[derive(Debug, Deserialize)]
@@ -74,11 +82,11 @@ struct Response {
     field: Option<String>,
 }
 
-impl From<Response> for Reply {
-    fn from(Response { command, field }: Response) -> Self {
-        Self {
-            command,
-            fill: field.map_or(Fill::Nothing, Fill::Code),
+impl Response {
+    fn stored(self, fill: fn(String) -> Fill) -> Reply {
+        Reply {
+            command: self.command,
+            fill: self.field.map_or(Fill::Nothing, fill),
         }
     }
 }
@@ -183,6 +191,22 @@ fn action_of(
             );
             (effects::delivery::<Claim>(&id, &command)?, done, rejected)
         }
+        Declaration::Call {
+            name,
+            body,
+            done,
+            rejected,
+        } => {
+            let log = calls::target(&name, &target(own_type, own_id)?)
+                .ok()
+                .filter(|_| is_call_name(&name));
+            let log = log.ok_or_else(|| EffectError::UnknownCall(brief(name.clone())))?;
+            (
+                Delivery::new(log, JsonCommand { name, body }),
+                done,
+                rejected,
+            )
+        }
         Declaration::Release { namespace, value } => {
             let (id, command) = (
                 claims::id(&namespace, &value),
@@ -191,7 +215,8 @@ fn action_of(
             (effects::delivery::<Claim>(&id, &command)?, None, None)
         }
     };
-    let (done, rejected) = (done.map(Reply::from), rejected.map(Reply::from));
+    let done = done.map(|it| it.stored(Fill::Outcome));
+    let rejected = rejected.map(|it| it.stored(Fill::Code));
     Ok(Action::Deliver(Box::new(Delivery {
         done,
         rejected,
@@ -236,35 +261,35 @@ pub(crate) fn check_targets(
     effects: Declared,
 ) -> Result<Vec<StoredEffect>, Failure> {
     let effects = effects.map_err(|(_, error)| failure(&error))?;
-    // `filled` is the field that gets a rejection's code, of which its schema may allow only some.
-    let check = |kind: &str, JsonCommand { name, body }: &JsonCommand, filled: Option<&str>| {
-        let Err(refused) = types.check_command(kind, name, body.as_bytes(), true) else {
-            return Ok(());
-        };
+    let explain = |what: String, refused: Failure| {
         let place = match (refused.kind, refused.pointer.as_deref().unwrap_or_default()) {
             (FailureKind::MalformedBody | FailureKind::UnknownCommand, "") => String::new(),
-            (FailureKind::MalformedBody, pointer) if pointer.get(1..) == filled => return Ok(()),
             (FailureKind::MalformedBody, pointer) => format!(" at {pointer}"),
-            _ => return Err(refused),
+            _ => return refused,
         };
-        let reason = format!(
-            "`{}` for `{kind}`{place}: {}",
-            brief(name.clone()),
+        failure(&EffectError::Module(format!(
+            "{what}{place}: {}",
             refused.detail
-        );
-        Err(failure(&EffectError::Module(reason)))
+        )))
     };
+    let command = |name: &str, kind: &str| format!("`{}` for `{kind}`", brief(name.to_owned()));
     for effect in &effects {
         let Action::Deliver(delivery) = &effect.action else {
             continue;
         };
-        check(delivery.target.aggregate_type(), &delivery.command, None)?;
+        let (kind, JsonCommand { name, body }) =
+            (delivery.target.aggregate_type(), &delivery.command);
+        if delivery.call_name().is_some() {
+            let checked = types.check_call(name, body);
+            checked.map_err(|it| explain(format!("the call `{name}`"), it))?;
+        } else {
+            let checked = types.check_command(kind, name, body.as_bytes(), true);
+            checked.map_err(|it| explain(command(name, kind), it))?;
+        }
         for reply in delivery.replies() {
-            let filled = match &reply.fill {
-                Fill::Code(field) | Fill::Outcome(field) => Some(field.as_str()),
-                Fill::Nothing => None,
-            };
-            check(source.aggregate_type(), &reply.filled("rejected"), filled)?;
+            let kind = source.aggregate_type();
+            let checked = types.check_reply(kind, delivery, reply);
+            checked.map_err(|it| explain(command(&reply.command.name, kind), it))?;
         }
     }
     Ok(effects)

@@ -33,6 +33,8 @@ pub struct Manifest {
     pub inboxes: Vec<InboxManifest>,
     #[serde(default)]
     pub transactions: Vec<TransactionManifest>,
+    #[serde(default)]
+    pub calls: Vec<CallManifest>,
     pub views: Vec<ViewManifest>,
     pub publications: Vec<PublicationManifest>,
     /// Versions of other modules' events that its handlers are ready for.
@@ -143,6 +145,15 @@ pub struct Variant {
     /// The same without `evolve`. Release 0.3.0 has not stored it.
     #[serde(default)]
     pub upcast_hash: Option<u32>,
+}
+
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct CallManifest {
+    /// It has the name of the call.
+    #[serde(flatten)]
+    pub input: Variant,
+    pub endpoint: String,
 }
 
 fn first_api() -> u8 {

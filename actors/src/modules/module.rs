@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::calls::ModuleCall;
 use super::inboxes::InboxCode;
 use super::manifest::{AggregateManifest, JustificationManifest, Manifest, Variant};
 use super::names::intern;
@@ -127,6 +128,7 @@ pub struct Module {
     pub(super) types: Vec<DeployedType>,
     pub(super) inboxes: Vec<Arc<InboxDefinition>>,
     pub(super) transactions: Vec<Arc<TransactionCode>>,
+    pub(super) calls: Vec<ModuleCall>,
     pub(super) views: Vec<Arc<ViewCode>>,
     pub(super) publications: Vec<Arc<PublicationCode>>,
 }
@@ -169,6 +171,7 @@ impl Module {
             (manifest.inboxes.iter()).map(|it| Arc::new(InboxCode::definition(&code, it)));
         let transactions =
             (manifest.transactions.iter()).map(|it| TransactionCode::new(&code, it).map(Arc::new));
+        let calls = manifest.calls.iter().map(|it| ModuleCall::new(&code, it));
         let views =
             (0..manifest.views.len()).map(|index| ViewCode::new(&code, index).map(Arc::new));
         let publications = (0..manifest.publications.len())
@@ -177,6 +180,7 @@ impl Module {
             types: types.collect::<Result<_, InvalidModule>>()?,
             inboxes: inboxes.collect(),
             transactions: transactions.collect::<Result<_, _>>()?,
+            calls: calls.collect::<Result<_, _>>()?,
             views: views.collect::<Result<_, _>>()?,
             publications: publications.collect::<Result<_, _>>()?,
             code,

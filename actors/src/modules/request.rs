@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::calls::HttpReply;
 use super::manifest::Pins;
 use super::transactions::TransactionContext;
 use crate::api::aggregate::Context;
@@ -160,6 +161,23 @@ pub(super) enum Request<'a> {
         kind: &'a str,
         name: &'a str,
         data: &'a RawValue,
+    },
+    /// Checks the input of a call.
+    Input {
+        call: &'a str,
+        body: &'a RawValue,
+    },
+    /// Runs its `request`.
+    Prepare {
+        call: &'a str,
+        body: &'a RawValue,
+        key: &'a str,
+    },
+    /// Runs its `response`.
+    Interpret {
+        call: &'a str,
+        body: &'a RawValue,
+        reply: &'a HttpReply,
     },
     /// `rows` are keys with their rows, or with null.
     Project {

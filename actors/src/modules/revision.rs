@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 
+use super::calls::Endpoints;
 use super::fences::Fences;
 use super::module::Module;
 use super::readers::view::{CodeSource, ViewCode};
@@ -134,6 +135,8 @@ pub struct Revisions {
     behind: Notify,
     /// What deployments keep from being stored.
     pub fences: Fences,
+    /// Where calls go. A node sets them before it assembles a revision.
+    pub endpoints: OnceLock<Endpoints>,
 }
 
 impl Revisions {
@@ -207,6 +210,8 @@ impl Revisions {
             types.inboxes_mut().extend(&module.inboxes);
             types.add_deployed_transactions(&module.transactions);
         }
+        let calls = modules.iter().flat_map(|module| &module.calls);
+        let types = types.with_calls(calls.map(|call| call.bound(self.endpoints.get())));
         let mut conflicts = taken_names(program, modules);
         conflicts.extend(
             modules
@@ -343,13 +348,23 @@ fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
         .publications
         .iter()
         .map(|it| ("publication", it.name));
+    let calls = program
+        .types
+        .call_names()
+        .into_iter()
+        .map(|it| ("call", it));
     let inboxes = program.types.inboxes().iter().map(|it| ("inbox", it.name));
     let transactions = program
         .types
         .transactions()
         .map(|it| ("transaction", it.name));
     let entry_points = inboxes.chain(transactions);
-    for name in types.chain(views).chain(publications).chain(entry_points) {
+    for name in types
+        .chain(calls)
+        .chain(views)
+        .chain(publications)
+        .chain(entry_points)
+    {
         owners.insert(
             name,
             "the node's program (`[modules] samples = false` frees the samples' names)".to_owned(),
@@ -366,7 +381,16 @@ fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
             .manifest
             .readers()
             .map(|(kind, it)| (kind, it.name.as_str()));
-        for (kind, name) in types.chain(readers).chain(code.manifest.entry_points()) {
+        let calls = code
+            .manifest
+            .calls
+            .iter()
+            .map(|it| ("call", it.input.name.as_str()));
+        for (kind, name) in types
+            .chain(calls)
+            .chain(readers)
+            .chain(code.manifest.entry_points())
+        {
             if let Some(owner) = owners.insert(
                 (kind, name),
                 format!(

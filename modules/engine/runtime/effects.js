@@ -22,6 +22,10 @@ const KINDS = {
   release: { keys: ["value"], read: (it) => claimed(it, "release") },
   erase: { keys: ["id", ...REPLIES], read: (it) => ({ ...target(it, "erase"), ...replies(it) }) },
   eraseAt: { keys: [], read: (it) => ({ at: it.eraseAt === null ? null : time(it.eraseAt, "`eraseAt`") }) },
+  call: {
+    keys: ["body", ...REPLIES],
+    read: (it) => ({ ...command({ command: text(it.call, "the name of a call"), body: it.body }), ...replies(it) }),
+  },
 };
 const KIND_NAMES = Object.keys(KINDS);
 
@@ -72,17 +76,19 @@ function command(owner) {
 }
 
 /** @param {Record<string, any>} effect */
-function replies({ done, rejected }) {
-  return {
-    done: done === undefined ? null : { command: command(fields(done, "`done`", ["command", "body"])) },
-    rejected:
-      rejected === undefined
-        ? null
-        : {
-            command: command(fields(rejected, "`rejected`", ["command", "body", "field"])),
-            field: rejected.field === undefined ? null : text(rejected.field, "`rejected.field`"),
-          },
-  };
+function replies({ call, done, rejected }) {
+  if (call === undefined && done !== undefined) fields(done, "`done`", ["command", "body"]);
+  return { done: reply(done, "done"), rejected: reply(rejected, "rejected") };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} key
+ */
+function reply(value, key) {
+  if (value === undefined) return null;
+  const it = fields(value, `\`${key}\``, ["command", "body", "field"]);
+  return { command: command(it), field: it.field === undefined ? null : text(it.field, `\`${key}.field\``) };
 }
 
 /**

@@ -1,10 +1,12 @@
 // Answers the node's requests to one module, each a JSON text. `actors/src/modules/request.rs` is the other side.
 
+import { buildRequest, readResponse } from "./calls.js";
 import { withClock } from "./clock.js";
 import { receive } from "./inboxes.js";
 import { seal } from "./json.js";
 import { describe } from "./manifest.js";
 import { Runner } from "./runner.js";
+import { validate } from "./schema.js";
 import { participants, transact } from "./transactions.js";
 
 /** The bytes of heap that a byte of a state's JSON takes. */
@@ -59,6 +61,11 @@ export function start(module, cacheBytes, nextEvent) {
   const manifest = JSON.stringify(describe(module));
   const runner = new Runner(module, { replaysWithZones: true });
   const cache = new StateCache(cacheBytes);
+  /** @type {(name: string, hook: string) => Record<string, any>} */
+  const enterCall = (name, hook) => {
+    runner.enter(`the call ${name}`, "", hook);
+    return module.calls[name];
+  };
 
   /** @type {Record<string, (request: any) => object>} */
   const operations = {
@@ -84,6 +91,9 @@ export function start(module, cacheBytes, nextEvent) {
       if (checked.invalid) return checked;
       return kind === "events" ? { data: seal(checked.value, "the event") } : {};
     },
+    input: ({ call, body }) => ({ invalid: validate(enterCall(call, "schema").schema, body).invalid }),
+    prepare: ({ call, body, key }) => buildRequest(enterCall(call, "request"), body, key),
+    interpret: ({ call, body, reply }) => readResponse(enterCall(call, "response"), body, reply),
     project: ({ view, events, rows }) => runner.project(view, events, rows, nextEvent),
     row: ({ view, state, meta }) => ({ row: runner.row(view, state, meta) }),
     publish: ({ publication, type, event, meta, state }) => ({ event: runner.publish(publication, type, event, meta, state) }),

@@ -9,6 +9,7 @@ const TYPE = { pattern: /^[a-z0-9][a-z0-9_]{0,63}$/, rule: "1 to 64 of a-z, 0-9 
 const SQL = { pattern: /^[a-z][a-z0-9_]{0,47}$/, rule: "a letter, then up to 47 of a-z, 0-9 and _" };
 const VARIANT = { pattern: /^[A-Za-z][A-Za-z0-9_-]{0,63}$/, rule: "a letter, then up to 63 of A-Z, a-z, 0-9, _ and -" };
 const TRANSACTION = { pattern: /^[A-Za-z][A-Za-z0-9_]{0,63}$/, rule: "a letter, then up to 63 of A-Z, a-z, 0-9 and _" };
+const CALL = { pattern: /^[a-z0-9][a-z0-9_-]{0,63}$/, rule: "1 to 64 of a-z, 0-9, _ and -, starting with a letter or digit" };
 const PUBLIC_EVENT = { pattern: /^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/, rule: "up to 128 of A-Z, a-z, 0-9, ., _ and -" };
 const COLUMN_TYPES = ["text", "integer", "boolean", "time", "float", "list", "json"];
 /** Higher numbers mark other records in the log. */
@@ -20,7 +21,7 @@ const MAX_VERSION = 60_000;
  */
 export function describe(definition) {
   if (definition === undefined) throw new ContractError("the module needs `export default {api: 1, ...}`");
-  const module = fields(definition, "the default export", ["api", "description", "aggregates", "views", "publications", "inboxes", "transactions", "accepts"]);
+  const module = fields(definition, "the default export", ["api", "description", "aggregates", "views", "publications", "calls", "inboxes", "transactions", "accepts"]);
   if (module.api !== 1 && module.api !== 2) throw new ContractError("the default export needs `api: 2` or `api: 1`, the versions that this release runs");
   const aggregates = each(module.aggregates, "aggregates", TYPE, aggregate);
   const inboxes = each(module.inboxes, "inboxes", TYPE, inbox);
@@ -31,6 +32,7 @@ export function describe(definition) {
     if (module.api > 1 && type.isErasable) for (const it of views) checkErasure(it, type.name);
   }
   const publications = each(module.publications, "publications", TYPE, publication);
+  const calls = each(module.calls, "calls", CALL, call);
   const readsMeta = aggregates.some((type) => type.events.some((/** @type {any} */ it) => it.readsMeta));
   return {
     // First, because the log tells by this beginning which releases can read the manifest.
@@ -39,6 +41,7 @@ export function describe(definition) {
     ...(module.api > 1 && { format: 4, api: module.api }),
     ...(inboxes.length > 0 && { format: 4, inboxes }),
     ...(transactions.length > 0 && { format: 4, transactions }),
+    ...(calls.length > 0 && { format: 4, calls }),
     description: description(module, "the default export"),
     aggregates,
     views,
@@ -147,6 +150,19 @@ function transaction(value, path) {
     ...describeFields(it.schema, "input", `${path}.schema`),
     rejections: each(it.rejections, `${path}.rejections`, VARIANT, bareSchema),
   };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function call(value, path) {
+  const it = fields(value, path, ["description", "endpoint", "schema", "request", "response"]);
+  for (const hook of ["request", "response"]) callable(it[hook], `${path}.${hook}`);
+  if (!CALL.pattern.test(text(it.endpoint, `${path}.endpoint`))) {
+    throw new ContractError(`${path}.endpoint must be the NAME of an [endpoints.NAME] in the node's settings: ${CALL.rule}`);
+  }
+  return { description: description(it, path), endpoint: it.endpoint, ...describeFields(it.schema, "input", `${path}.schema`) };
 }
 
 /**

@@ -30,6 +30,7 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
     "json.js",
     "schema.js",
     "manifest.js",
+    "calls.js",
     "cron.js",
     "effects.js",
     "rows.js",

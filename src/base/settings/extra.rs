@@ -8,8 +8,9 @@ use figment::value::{Dict, Value};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AppSettings, CallSettings, ErasureSettings, ExtraClusterSettings, ExtraHttpSettings,
-    ExtraProjectionSettings, InboxSettings, ModuleSettings, Settings, StoreSettings,
+    AppSettings, CallSettings, EndpointSettings, ErasureSettings, ExtraClusterSettings,
+    ExtraHttpSettings, ExtraProjectionSettings, InboxSettings, ModuleSettings, Settings,
+    StoreSettings,
 };
 
 /// The settings that [`Settings`] has no field for.
@@ -38,6 +39,8 @@ pub struct ExtraSettings {
     pub inboxes: BTreeMap<String, InboxSettings>,
     /// `[calls.NAME]`: the limits of calls, by name.
     pub calls: BTreeMap<String, CallSettings>,
+    /// `[endpoints.NAME]`: the services that modules may call, by name.
+    pub endpoints: BTreeMap<String, EndpointSettings>,
     /// `[erasure]`: the purge of erased aggregates.
     pub erasure: ErasureSettings,
     /// `[modules]`: JavaScript modules.

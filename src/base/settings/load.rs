@@ -290,6 +290,16 @@ fn merge(
             resolve(&format!("sinks.{name}.{key}"), path);
         }
     }
+    for (name, it) in &mut extra.endpoints {
+        for (key, path) in [
+            ("headers_file", &mut it.headers_file),
+            ("ca_file", &mut it.ca_file),
+        ] {
+            if let Some(path) = path {
+                resolve(&format!("endpoints.{name}.{key}"), path);
+            }
+        }
+    }
     for (name, inbox) in &mut extra.inboxes {
         for path in &mut inbox.secret_files {
             resolve(&format!("inboxes.{name}.secret_files"), path);

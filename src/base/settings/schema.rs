@@ -9,7 +9,8 @@ use super::error::SettingsError;
 use super::sections::auth::IssuerSettings;
 use super::sections::cluster::Peer;
 use super::{
-    CallSettings, ExtraSettings, InboxSettings, Settings, SinkSettings, StoreSettings, extra, tree,
+    CallSettings, EndpointSettings, ExtraSettings, InboxSettings, Settings, SinkSettings,
+    StoreSettings, extra, tree,
 };
 
 /// What the name of a variable starts with when it overrides a key.
@@ -67,6 +68,15 @@ impl Schema {
             ..StoreSettings::default()
         };
         extra_example.stores.insert(ANY_NAME.to_owned(), store);
+        let endpoint = EndpointSettings {
+            url: "x".into(),
+            headers_file: Some("x".into()),
+            proxy: "x".into(),
+            ca_file: Some("x".into()),
+        };
+        extra_example
+            .endpoints
+            .insert(ANY_NAME.to_owned(), endpoint);
         let call = CallSettings::default();
         extra_example.calls.insert(ANY_NAME.to_owned(), call);
         Ok(Self {
@@ -98,8 +108,9 @@ impl Schema {
         let key = without_numbers(key);
         let (section, name) = split(&key);
         let named = section.split_once('.');
-        let named =
-            named.filter(|(kind, _)| ["sinks", "calls", "inboxes", "stores"].contains(kind));
+        let named = named.filter(|(kind, _)| {
+            ["sinks", "calls", "endpoints", "inboxes", "stores"].contains(kind)
+        });
         let mut names = Vec::new();
         collect_names(&self.example, "", &mut names);
         names

@@ -22,12 +22,12 @@ use parking_lot::Mutex;
 use phalanx_actors::effects::Attempt;
 use phalanx_actors::effects::calls::Returned;
 use phalanx_actors::format::calls::provider_key;
-use phalanx_actors::format::effects::{EffectId, PendingEffect};
+use phalanx_actors::format::effects::{EffectId, JsonCommand, PendingEffect};
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{CallSetupError, TypeRegistry};
-use phalanx_base::settings::CallSettings;
+use phalanx_base::settings::{CallSettings, ExtraSettings};
 use phalanx_base::util::Backoff;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -35,19 +35,21 @@ use tokio::task::JoinSet;
 use self::outcomes::Outcomes;
 use self::provider::{Claim, Provider, Slot};
 use self::status::CallStatus;
-use super::delivery::Undeliverable;
+use super::delivery::{ATTEMPT_TIMEOUT, Undeliverable};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
 /// The end of an attempt; `None` if there is to be another.
 type Attempted = Result<Option<Outcome>, Undeliverable>;
 
-/// Refuses a section that would be ignored, as after a typing error.
+/// Refuses a section that would be ignored, as after a typing error. With endpoints, it may be for a module that
+/// is yet to be deployed.
 pub fn check_settings(
     types: &TypeRegistry,
-    settings: &BTreeMap<String, CallSettings>,
+    settings: &ExtraSettings,
 ) -> Result<(), CallSetupError> {
-    let unknown = settings.keys().find(|name| types.call(name).is_none());
+    let mut names = settings.calls.keys();
+    let unknown = names.find(|name| settings.endpoints.is_empty() && types.call(name).is_none());
     unknown.map_or(Ok(()), |name| Err(CallSetupError::Unknown(name.clone())))
 }
 
@@ -55,6 +57,7 @@ pub fn check_settings(
 #[derive(Debug)]
 pub(super) struct Calls {
     clock: Arc<dyn Clock>,
+    settings: BTreeMap<String, CallSettings>,
     providers: Mutex<BTreeMap<String, Arc<Provider>>>,
     /// When calls were unparked, in microseconds since the Unix epoch. Another leader does not know it, and
     /// parks them again if they are too old.
@@ -71,20 +74,35 @@ impl Calls {
     ) -> Self {
         let provider = |name: &str| {
             let settings = settings.get(name).cloned().unwrap_or_default();
-            let provider = Provider::new(name, types.call(name).cloned(), settings);
+            let provider = Provider::new(name, settings);
             (name.to_owned(), Arc::new(provider))
         };
         Self {
             clock,
+            settings: settings.clone(),
             providers: Mutex::new(types.call_names().into_iter().map(provider).collect()),
             renewed: Mutex::default(),
             attempts: Mutex::default(),
         }
     }
 
-    pub(super) fn status(&self) -> Vec<CallStatus> {
+    /// Of the calls that have a handler or are being delivered.
+    pub(super) fn status(&self, types: &TypeRegistry) -> Vec<CallStatus> {
+        for name in types.call_names() {
+            self.provider(name);
+        }
         let providers = self.providers.lock();
-        providers.values().map(|it| it.status()).collect()
+        let listed = providers.iter().filter_map(|(name, provider)| {
+            let handler = types.call(name);
+            let status = provider.status(handler.is_some_and(|it| it.missing_endpoint().is_none()));
+            (handler.is_some() || status.in_flight + status.waiting > 0).then_some(status)
+        });
+        listed.collect()
+    }
+
+    /// Undoes [`Self::renew`].
+    pub(super) fn keep_age(&self, effect: &PendingEffect) {
+        self.renewed.lock().remove(&effect.id);
     }
 
     /// Gives an effect that is being unparked another `give_up_after_s`, if it is a call.
@@ -133,12 +151,16 @@ impl Calls {
         if left.is_zero() {
             return Err(Undeliverable::Overdue);
         }
+        let command = &effect.delivery.command;
+        if !Box::pin(has_current_code(&command.name, outcomes)).await {
+            return Ok(None);
+        }
         let admitted = provider.admit(attempt.number());
         let Ok(slot) = tokio::time::timeout(left, admitted).await else {
             return Ok(None);
         };
-        let input = effect.delivery.command.body.clone();
-        let running = run(claim, slot, input, attempt, outcomes.clone());
+
+        let running = run(claim, slot, command.clone(), attempt, outcomes.clone());
         let (sender, ended) = oneshot::channel();
         self.spawn(async move { drop(sender.send(running.await)) });
         ended.await.unwrap_or(Ok(None))
@@ -150,11 +172,12 @@ impl Calls {
         attempts.spawn(Tasks::current().supervise("call", task));
     }
 
-    /// A name that this build does not know gets one without a handler, so that its calls wait visibly.
+    /// A name without a handler gets one too, so that its calls wait visibly.
     fn provider(&self, name: &str) -> Arc<Provider> {
         let mut providers = self.providers.lock();
-        let unknown = || Arc::new(Provider::new(name, None, CallSettings::default()));
-        Arc::clone(providers.entry(name.to_owned()).or_insert_with(unknown))
+        let settings = self.settings.get(name).cloned().unwrap_or_default();
+        let new = || Arc::new(Provider::new(name, settings));
+        Arc::clone(providers.entry(name.to_owned()).or_insert_with(new))
     }
 
     fn time_left(&self, provider: &Provider, effect: &PendingEffect) -> Duration {
@@ -166,17 +189,35 @@ impl Calls {
     }
 }
 
+/// A new leader that has missed a deployment must not send the request of the replaced code.
+async fn has_current_code(name: &str, Outcomes { router, target, .. }: &Outcomes) -> bool {
+    if router.compiled_types().call(name).is_some() || router.current_types().call(name).is_none() {
+        return true;
+    }
+    let marked = router
+        .marked_revision(target.shard(router.shards()), ATTEMPT_TIMEOUT)
+        .await;
+    marked.is_ok_and(|revision| router.revisions().has(revision))
+}
+
 /// Runs the handler once, and stores its outcome. The claim is held until that is stored.
 async fn run(
     _claim: Claim,
     slot: Slot,
-    input: String,
+    call: JsonCommand,
     attempt: Attempt,
     outcomes: Outcomes,
 ) -> Attempted {
-    let stored = match slot.run(input, attempt).await {
+    let revision = outcomes.router.revisions().number();
+    let handler = outcomes.router.current_types().call(&call.name).cloned();
+    let is_module = handler.as_ref().is_some_and(|it| it.of_module().is_some());
+    let stored = match slot.run(handler, call.body, attempt).await {
         Returned::Done(output) => outcomes.store_output(&output).await,
         Returned::Rejected(code) => outcomes.store_rejection(&code).await,
+        Returned::Unstorable(reason) if is_module => {
+            let failure = Box::new(Undeliverable::ModuleCall(reason));
+            return Err(Undeliverable::UnderRevision(revision, failure));
+        }
         Returned::Unstorable(reason) => return Err(Undeliverable::Unstorable(reason)),
         _ => return Ok(None),
     };

@@ -73,6 +73,8 @@ pub(super) enum Undeliverable {
     Overdue,
     #[error("the handler of the call has returned what cannot be stored: {0}")]
     Unstorable(String),
+    #[error("the call has no outcome, and may have taken effect: {0}")]
+    ModuleCall(String),
     #[error("it has fired, but this build lacks its time zone; retry it after the upgrade")]
     UnknownZone,
     /// The code that has failed was of this revision, or of a later one.
@@ -97,6 +99,7 @@ impl Undeliverable {
             Self::Target(error) => format!("its target cannot take it: {:?}", error.kind()),
             Self::Reply(error) => format!("its source cannot take the reply: {:?}", error.kind()),
             Self::UnderRevision(_, failure) => failure.summary(),
+            Self::ModuleCall(_) => "a module has failed on the call".to_owned(),
             Self::Unstorable(_) => "the result of the call cannot be stored".to_owned(),
             Self::TooDeep(_) | Self::TooWide | Self::Behind | Self::Overdue | Self::UnknownZone => {
                 self.to_string()
@@ -160,7 +163,13 @@ impl Deliverer {
     pub(super) fn involves_module(&self, effect: &PendingEffect) -> bool {
         let types = self.router.current_types();
         let is_deployed = |it: &StreamName| types.activated_by(it.aggregate_type()).is_some();
-        is_deployed(&effect.id.source) || is_deployed(&effect.delivery.target)
+        let call = effect
+            .delivery
+            .call_name()
+            .and_then(|name| types.call(name));
+        call.is_some_and(|it| it.of_module().is_some())
+            || is_deployed(&effect.id.source)
+            || is_deployed(&effect.delivery.target)
     }
 
     /// A revision that the leaders of both source and target have reached; 0 if one does not answer.
@@ -299,13 +308,20 @@ impl Deliverer {
     ) -> Result<(), RequestError> {
         let (router, delivery) = (&self.router, &effect.delivery);
         let probed = async {
-            let (is_call, mut output) = (delivery.call_name().is_some(), None);
+            let is_call = delivery.call_name().is_some();
+            let mut replies = delivery.sample_replies(None);
             if is_call {
                 let outcomes = self.outcomes(effect, "", &cause_of(shard, effect));
                 let stored = outcomes.find_within(PROBE_TIMEOUT).await?;
-                output = stored.and_then(|stored| stored.output);
+                replies = Vec::from_iter(stored.and_then(|stored| {
+                    let reply = delivery.reply(stored.outcome.refusal.is_none())?;
+                    Some(match &stored.output {
+                        Some(output) => reply.filled_with(output),
+                        None => filled(reply, &stored.outcome),
+                    })
+                }));
             }
-            for reply in delivery.sample_replies(output.as_deref()) {
+            for reply in replies {
                 let kind = effect.id.source.aggregate_type();
                 (router.current_types()).check_command(
                     kind,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture};
-use phalanx_actors::format::cron;
+use phalanx_actors::format::effects::cron;
 use phalanx_actors::format::effects::{EffectId, PendingEffect, Update};
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};

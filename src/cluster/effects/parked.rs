@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use phalanx_actors::format::cron;
+use phalanx_actors::format::effects::cron;
 use phalanx_actors::format::effects::{EffectId, PendingEffect, Update};
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};

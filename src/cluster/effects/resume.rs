@@ -80,7 +80,18 @@ async fn round(
     }
     if !ready.is_empty() {
         let _stopped = effects.interrupt(leadership).await?;
-        parked::unpark(effects, leadership, &ready).await?;
+        let unparked = parked::unpark(effects, leadership, &ready).await;
+        // The provider may have forgotten the key of a call that was attempted. Only an operator takes that risk.
+        for effect in &ready {
+            if !effect
+                .parked
+                .as_deref()
+                .is_some_and(Undeliverable::is_behind)
+            {
+                effects.deliverer.calls.keep_age(effect);
+            }
+        }
+        unparked?;
         phalanx_base::info!(shard, count = ready.len(), "parked effects are resumed");
     }
     Ok(true)

@@ -201,7 +201,8 @@ impl Effects {
             }
             Call::Calls(reply) => {
                 let node = self.deliverer.router.node_id();
-                reply.with((node, self.deliverer.calls.status()))
+                let types = self.deliverer.router.current_types();
+                reply.with((node, self.deliverer.calls.status(&types)))
             }
             Call::Pause(paused, reply) => {
                 let _stopped = self.interrupt(leadership).await?;

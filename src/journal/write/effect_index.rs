@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::cron;
+use phalanx_actors::format::effects::cron;
 use phalanx_actors::format::effects::{self, Change, EffectId, PendingEffect, Update};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};

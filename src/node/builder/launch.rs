@@ -76,6 +76,7 @@ impl NodeBuilder {
         application.check_exposure(&settings)?;
         application.configure_calls(&extra.app)?;
         let mut sinks = Sinks::new(&settings.sinks)?;
+        let endpoints = phalanx_outbox::endpoints::open(&extra.endpoints)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);
         phalanx_net::metrics::describe_replica_repairs();
@@ -90,6 +91,12 @@ impl NodeBuilder {
         let store = backup_store.as_ref();
         let joining = Launch::join(&settings, &extra, types, journal, clock, store);
         let (members, outsiders, mut launch) = joining.await?;
+        launch
+            .core
+            .model
+            .revisions()
+            .endpoints
+            .get_or_init(|| endpoints);
         if let Some(tracer) = tracer {
             sinks.trace_with(&tracer);
             launch.core.router.trace_with(tracer);
@@ -118,8 +125,7 @@ impl NodeBuilder {
             let types = model.current_types();
             Catalog::new(&types, &views, routes.clone())
         };
-        let leader_zones = extra.cluster.leader_zones.clone();
-        let doctor = Doctor::new(&settings, leader_zones, settings_warnings, catalog.clone());
+        let doctor = Doctor::new(&settings, &extra, settings_warnings, catalog.clone());
         launch.keep(access.start(&mut app.callers, catalog));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);

@@ -1,28 +1,24 @@
 //! Webhooks: one CloudEvent per `POST`, signed as Standard Webhooks specifies.
 
 mod excerpt;
-mod headers;
 
 use std::error::Error as _;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use http::header::{CONTENT_TYPE, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
-use http::uri::Scheme;
-use http::{HeaderMap, Request, Response, StatusCode, Uri};
+use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::capture_connection;
 use jiff::Timestamp;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_base::settings::SinkSettings;
-use phalanx_base::util::secret::SecretFile;
-use phalanx_net::http_client::{self, HttpClient, Proxy};
+use phalanx_net::http_client;
 use phalanx_net::webhook_signature::{self, WebhookSecrets};
 
-use self::headers::Headers;
+use super::sender::Sender;
 use super::{Delivery, DeliveryError, SetupError, Sink, SinkLimits, within};
 use crate::message::{MEDIA_TYPE, Message, Run};
 
@@ -32,12 +28,8 @@ const RESPONSE_BODY_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 pub(super) struct Webhook {
-    client: HttpClient<Full<Bytes>>,
-    url: Uri,
+    sender: Sender,
     content_type: String,
-    headers: Option<Arc<SecretFile<Headers>>>,
-    /// Whether a proxy reads the requests. Those in a tunnel must not carry its login.
-    is_read_by_proxy: bool,
     secrets: WebhookSecrets,
     timeout: Duration,
     max_in_flight: usize,
@@ -45,48 +37,35 @@ pub(super) struct Webhook {
 
 impl std::fmt::Debug for Webhook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The URL's path may be a secret.
         f.debug_struct("Webhook").finish_non_exhaustive()
     }
 }
 
 impl Webhook {
     pub(super) fn new(settings: &SinkSettings) -> Result<Self, SetupError> {
-        let (url, timeout): (Uri, _) = (settings.url.trim().parse()?, settings.timeout());
-        let read = |file| SecretFile::parsed(file, Headers::parse).map(Arc::new);
-        let headers = settings.headers_file.as_deref().map(read).transpose()?;
-        let proxy = settings.proxy_url().map(|url| url.parse::<Uri>());
-        let login = headers.clone();
-        let proxy = proxy.transpose()?.map(|url| Proxy {
-            url,
-            authorization: Arc::new(move || login.as_ref()?.current().for_proxy.clone()),
-        });
         let content_type = match settings.content_type.trim() {
             "" => MEDIA_TYPE,
             given => given,
         };
         Ok(Self {
-            is_read_by_proxy: proxy.is_some() && url.scheme() == Some(&Scheme::HTTP),
-            client: http_client::build_with_proxy(settings.ca_file.as_deref(), timeout, proxy)?,
-            url,
+            sender: Sender::new(settings)?,
             content_type: content_type.to_owned(),
-            headers,
             secrets: WebhookSecrets::read(&settings.secret_files)?,
-            timeout,
+            timeout: settings.timeout(),
             max_in_flight: settings.max_in_flight(),
         })
     }
 
     async fn post(&self, message: &Message) -> Result<(), DeliveryError> {
-        let headers = self.headers.as_ref().map(|file| file.current());
-        let request = self.request(message, headers.as_deref());
-        let request = request.map_err(|error| DeliveryError::unavailable(error.to_string()))?;
+        let request = self.request(message);
+        let mut request = request.map_err(|error| DeliveryError::unavailable(error.to_string()))?;
+        let headers = self.sender.add_headers(request.headers_mut());
         let (head, body) = self.send(request).await?.into_parts();
         let body = read_body(body).await;
         if head.status.is_success() {
             return Ok(());
         }
-        let secrets = excerpt::secrets(&self.url, headers.iter().flat_map(|it| it.values()));
+        let secrets = excerpt::secrets(&self.sender.url, headers.iter());
         let reason = match excerpt::of(&body, secrets).as_str() {
             "" => format!("the sink answered {}", head.status),
             words => format!("the sink answered {}: {words}", head.status),
@@ -94,31 +73,18 @@ impl Webhook {
         Err(failure(head.status, retry_after(&head.headers), reason))
     }
 
-    fn request(
-        &self,
-        message: &Message,
-        headers: Option<&Headers>,
-    ) -> Result<Request<Full<Bytes>>, http::Error> {
+    fn request(&self, message: &Message) -> Result<Request<Full<Bytes>>, http::Error> {
         let timestamp = Timestamp::now().as_second();
         let signatures = self.secrets.sign(&message.id, timestamp, &message.body);
-        let mut request = Request::post(self.url.clone())
+        let mut request = Request::post(self.sender.url.clone())
             .header(CONTENT_TYPE, &self.content_type)
-            .header(USER_AGENT, concat!("phalanx/", env!("CARGO_PKG_VERSION")))
             .header(webhook_signature::ID, &message.id)
             .header(webhook_signature::TIMESTAMP, timestamp)
             .header(webhook_signature::SIGNATURE, signatures);
         if let Some(trace) = message.outgoing_trace {
             request = request.header("traceparent", trace.to_string());
         }
-        let mut request = request.body(Full::new(message.body.clone()))?;
-        if let Some(headers) = headers {
-            let all = request.headers_mut();
-            all.extend(headers.for_receiver.clone());
-            if let (Some(login), true) = (&headers.for_proxy, self.is_read_by_proxy) {
-                all.insert(PROXY_AUTHORIZATION, login.clone());
-            }
-        }
-        Ok(request)
+        request.body(Full::new(message.body.clone()))
     }
 
     /// Once there is a connection, a missing answer may be the message's fault.
@@ -127,7 +93,7 @@ impl Webhook {
         mut request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, DeliveryError> {
         let connection = capture_connection(&mut request);
-        let sent = async { Ok(self.client.request(request).await) };
+        let sent = async { Ok(self.sender.client.request(request).await) };
         match within(self.timeout, sent).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => {

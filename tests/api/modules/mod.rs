@@ -5,6 +5,7 @@
 mod access;
 mod backup;
 mod bills;
+mod calls;
 mod commands;
 mod cron;
 mod deployments;

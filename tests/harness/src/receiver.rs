@@ -16,6 +16,9 @@ const SOON: Duration = Duration::from_secs(90);
 #[derive(Debug, Clone)]
 pub struct Received {
     pub at: Instant,
+    /// Such as `POST /hook HTTP/1.1`.
+    pub line: String,
+    /// Null if the body is no JSON.
     pub event: Value,
     /// Its `headers` and `body`.
     pub message: Value,
@@ -109,7 +112,8 @@ fn serve(mut socket: &TcpStream, state: &Weak<Mutex<State>>) -> Option<()> {
     let mut reader = BufReader::new(socket);
     loop {
         let mut headers = BTreeMap::new();
-        for line in reader.by_ref().lines().skip(1) {
+        let line = reader.by_ref().lines().next()?.ok()?;
+        for line in reader.by_ref().lines() {
             match line.ok()?.split_once(": ") {
                 Some((name, value)) => headers.insert(name.to_lowercase(), value.to_owned()),
                 None => break,
@@ -117,13 +121,17 @@ fn serve(mut socket: &TcpStream, state: &Weak<Mutex<State>>) -> Option<()> {
         }
         let mut body = vec![0; headers.get("content-length")?.parse().ok()?];
         reader.read_exact(&mut body).ok()?;
-        let (at, event) = (Instant::now(), serde_json::from_slice(&body).ok()?);
+        let (at, event) = (
+            Instant::now(),
+            serde_json::from_slice(&body).unwrap_or_default(),
+        );
         let answer = {
             let state = state.upgrade()?;
             let mut state = state.lock().ok()?;
             let answer = (state.policy)(&event);
             state.received.push(Received {
                 at,
+                line,
                 event,
                 message: json!({"headers": headers, "body": String::from_utf8(body).ok()?}),
                 is_accepted: answer.starts_with('2'),

@@ -137,7 +137,7 @@ pub enum Returned {
     Rejected(String),
     /// Why it is to be tried again.
     Failed(String),
-    /// Why its outcome cannot be stored.
+    /// Why its outcome cannot be stored, or how a module's code has failed.
     Unstorable(String),
 }
 
@@ -152,18 +152,23 @@ impl Returned {
         let read_back =
             |json: Box<RawValue>| serde_json::from_str::<C::Output>(json.get()).map(|_| json);
         match output.and_then(read_back) {
-            Ok(json) if json.get().len() <= MAX_CALL_OUTPUT_BYTES => Self::Done(json),
-            Ok(json) => Self::Unstorable(format!(
-                "its output has {} bytes, more than {MAX_CALL_OUTPUT_BYTES}",
-                json.get().len()
-            )),
+            Ok(json) => Self::of_json(json),
             Err(error) => {
                 Self::Unstorable(format!("its output does not read back from JSON: {error}"))
             }
         }
     }
 
-    fn of_error(CallError { is_rejection, text }: CallError) -> Self {
+    pub(crate) fn of_json(output: Box<RawValue>) -> Self {
+        match output.get().len() {
+            ..=MAX_CALL_OUTPUT_BYTES => Self::Done(output),
+            bytes => Self::Unstorable(format!(
+                "its output has {bytes} bytes, more than {MAX_CALL_OUTPUT_BYTES}"
+            )),
+        }
+    }
+
+    pub(crate) fn of_error(CallError { is_rejection, text }: CallError) -> Self {
         match is_rejection {
             false => Self::Failed(text),
             true if (1..=MAX_CODE_BYTES).contains(&text.len()) => Self::Rejected(text),

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::{EffectError, Effects, delivery};
 use crate::api::aggregate::Aggregate;
-use crate::format::cron::Cron;
+use crate::format::effects::cron::Cron;
 use crate::format::effects::{Delivery, Timer};
 use crate::format::variant::brief;
 

@@ -4,8 +4,8 @@
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::calls::has_call;
-use crate::format::cron::has_cron;
 use crate::format::effects::StoredEffect;
+use crate::format::effects::cron::has_cron;
 use crate::format::version::targets_partition;
 use crate::runtime::shard_term::ShardTerm;
 

@@ -6,15 +6,23 @@ use std::sync::Arc;
 use super::TypeRegistry;
 use crate::api::effects::calls::{Attempt, Call, CallError, Returned, is_call_name};
 use crate::api::request::{Failure, FailureKind};
+use crate::format::effects::{Delivery, Fill, Reply};
+use crate::modules::calls::ModuleCall;
 use crate::replay::ports::BoxFuture;
 
 type Run = dyn Fn(&str, Attempt) -> BoxFuture<'static, Returned> + Send + Sync;
 
 /// The handler of one call. Cheap to clone.
 #[derive(Clone)]
-pub struct CallHandler {
-    run: Arc<Run>,
-    parse: fn(&str) -> serde_json::Result<()>,
+pub struct CallHandler(Handler);
+
+#[derive(Clone)]
+enum Handler {
+    Rust {
+        run: Arc<Run>,
+        parse: fn(&str) -> serde_json::Result<()>,
+    },
+    Module(ModuleCall),
 }
 
 impl fmt::Debug for CallHandler {
@@ -26,8 +34,27 @@ impl fmt::Debug for CallHandler {
 impl CallHandler {
     /// Runs it with a stored input. None of the application's code runs before the first poll.
     pub async fn run(self, input: String, attempt: Attempt) -> Returned {
-        let running = (self.run)(&input, attempt);
-        running.await
+        match self.0 {
+            Handler::Rust { run, .. } => run(&input, attempt).await,
+            Handler::Module(call) => call.run(&input, &attempt).await,
+        }
+    }
+
+    /// `None` for a handler in Rust.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_module(&self) -> Option<&ModuleCall> {
+        match &self.0 {
+            Handler::Rust { .. } => None,
+            Handler::Module(call) => Some(call),
+        }
+    }
+
+    /// The endpoint that it needs and this node lacks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missing_endpoint(&self) -> Option<&str> {
+        self.of_module()?.missing_endpoint()
     }
 }
 
@@ -74,12 +101,18 @@ impl TypeRegistry {
                 }
             })
         };
-        let handler = CallHandler {
+        let handler = Handler::Rust {
             run: Arc::new(run),
             parse: |input| serde_json::from_str::<C>(input).map(drop),
         };
-        self.calls.insert(C::NAME, handler);
+        self.calls.insert(C::NAME, CallHandler(handler));
         Ok(())
+    }
+
+    pub(crate) fn with_calls(mut self, calls: impl Iterator<Item = ModuleCall>) -> Self {
+        self.calls
+            .extend(calls.map(|call| (call.name, CallHandler(Handler::Module(call)))));
+        self
     }
 
     /// The handler of the call with this name.
@@ -103,7 +136,41 @@ impl TypeRegistry {
             let detail = format!("the call `{name}` has no handler");
             return Err(Failure::new(FailureKind::UnknownCommand, detail));
         };
-        (handler.parse)(input)
-            .map_err(|error| Failure::new(FailureKind::MalformedBody, error.to_string()))
+        match &handler.0 {
+            Handler::Rust { parse, .. } => parse(input)
+                .map_err(|error| Failure::new(FailureKind::MalformedBody, error.to_string())),
+            Handler::Module(call) => call.check(input),
+        }
+    }
+
+    /// Checks that an aggregate of this type will take a reply to its effect, whose outcome is not known yet.
+    ///
+    /// # Errors
+    /// The failure that sending it would give.
+    #[doc(hidden)]
+    pub fn check_reply(
+        &self,
+        source_type: &str,
+        delivery: &Delivery,
+        reply: &Reply,
+    ) -> Result<(), Failure> {
+        let is_module = self.activated_by(source_type).is_some();
+        // Only Rust has a placeholder of the output's type.
+        let sample = match delivery.fills_output(reply) && !is_module {
+            true => reply.command.clone(),
+            false => reply.filled("rejected"),
+        };
+        let checked = self.check_command(source_type, &sample.name, sample.body.as_bytes(), true);
+        let pointer = checked
+            .as_ref()
+            .err()
+            .and_then(|it| it.pointer.as_deref()?.get(1..));
+        match &reply.fill {
+            // Its schema may allow only some codes, or an output that is no text.
+            Fill::Code(field) | Fill::Outcome(field) if is_module && pointer == Some(field) => {
+                Ok(())
+            }
+            _ => checked,
+        }
     }
 }

@@ -1,10 +1,10 @@
-//! The rules of `[sinks.NAME]`. Messages never repeat an address, which may hold a secret.
+//! The rules of `[sinks.NAME]` and `[endpoints.NAME]`. Messages never repeat an address, which may hold a secret.
 
 use figment::value::Value;
 use http::{HeaderName, HeaderValue, Uri};
 
 use super::{Violation, is_host_port};
-use crate::settings::{Settings, SinkKind, SinkSettings};
+use crate::settings::{ExtraSettings, Settings, SinkKind, SinkSettings};
 
 /// Keys that every kind takes.
 const COMMON_KEYS: &[&str] = &["kind", "ca_file", "timeout_ms"];
@@ -72,6 +72,26 @@ pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
         for (key, is_valid, rule) in value_rules(sink) {
             if !is_valid {
                 broken(key, rule);
+            }
+        }
+    }
+}
+
+pub(super) fn check_endpoints(extra: &ExtraSettings, found: &mut Vec<Violation>) {
+    for (name, endpoint) in &extra.endpoints {
+        let in_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"_-".contains(&b);
+        let own = [
+            (
+                "url",
+                (1..=64).contains(&name.len()) && name.bytes().all(in_name),
+                "is in an endpoint whose name is not 1 to 64 characters of a-z 0-9 _ -",
+            ),
+            ("url", !endpoint.url.is_empty(), "must be set"),
+        ];
+        for (key, is_valid, rule) in own.into_iter().chain(value_rules(&endpoint.as_sink())) {
+            if !is_valid {
+                let key = format!("endpoints.{name}.{key}");
+                found.push(Violation::new(&[&key], format!("`{key}` {rule}")));
             }
         }
     }

@@ -1,8 +1,10 @@
-//! Sections `[calls.NAME]`: the limits of one call's handler.
+//! Sections `[calls.NAME]` and `[endpoints.NAME]`: the limits of calls, and where those of modules go.
+
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The settings of the call that the program has registered under the section's name.
+/// The settings of the call that the program or a module has under the section's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -28,6 +30,45 @@ impl Default for CallSettings {
             timeout_ms: 30_000,
             max_in_flight: 32,
             give_up_after_s: 82_800,
+        }
+    }
+}
+
+/// An HTTP service that modules may call.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct EndpointSettings {
+    /// The `http` or `https` URL that every request stays below. Required.
+    pub url: String,
+    /// A file with secret headers, one `Name: value` a line. `Proxy-Authorization` goes only to the proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub headers_file: Option<PathBuf>,
+    /// An HTTP proxy, as `http://host:port` or `host:port`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub proxy: String,
+    /// The certificates to trust, in place of the system's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
+}
+
+impl EndpointSettings {
+    /// The settings of a webhook that connects in the same way.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn as_sink(&self) -> super::sinks::SinkSettings {
+        let Self {
+            url,
+            headers_file,
+            proxy,
+            ca_file,
+        } = self.clone();
+        super::sinks::SinkSettings {
+            url,
+            headers_file,
+            proxy,
+            ca_file,
+            ..Default::default()
         }
     }
 }

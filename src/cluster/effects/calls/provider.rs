@@ -92,7 +92,7 @@ pub(super) struct Provider {
 }
 
 impl Provider {
-    pub(super) fn new(name: &str, handler: Option<CallHandler>, settings: CallSettings) -> Self {
+    pub(super) fn new(name: &str, settings: CallSettings) -> Self {
         describe_counter!(ATTEMPTS, "Runs of a call's handler, by result.");
         describe_histogram!(DURATION, Unit::Seconds, "The time of one such run.");
         describe_gauge!(BREAKER_OPEN, "1 while the call's breaker is open.");
@@ -102,7 +102,7 @@ impl Provider {
         Self {
             name: name.to_owned(),
             settings,
-            runner: Runner::new(handler),
+            runner: Runner::default(),
             state: watch::Sender::new(State::default()),
             lanes: Default::default(),
             waiters: Default::default(),
@@ -116,11 +116,11 @@ impl Provider {
         Duration::from_secs(self.settings.give_up_after_s)
     }
 
-    pub(super) fn status(&self) -> CallStatus {
+    pub(super) fn status(&self, has_handler: bool) -> CallStatus {
         let state = self.state.borrow();
         CallStatus {
             name: self.name.clone(),
-            has_handler: self.runner.has_handler(),
+            has_handler,
             breaker: match (state.is_open(), state.in_flight) {
                 (false, _) => Breaker::Closed,
                 (true, 0) => Breaker::Open,
@@ -281,10 +281,15 @@ impl Drop for Claim {
 pub(super) struct Slot(Arc<Provider>);
 
 impl Slot {
-    pub(super) async fn run(self, input: String, attempt: Attempt) -> Returned {
+    pub(super) async fn run(
+        self,
+        handler: Option<CallHandler>,
+        input: String,
+        attempt: Attempt,
+    ) -> Returned {
         let (provider, lane, started) = (&self.0, Lane::of(attempt.number()), Instant::now());
         let timeout = Duration::from_millis(provider.settings.timeout_ms);
-        let ran = provider.runner.run(input, attempt, timeout).await;
+        let ran = provider.runner.run(handler, input, attempt, timeout).await;
         let result = match &ran {
             Ok(Returned::Done(_)) => "done",
             Ok(Returned::Rejected(_)) => "rejected",
@@ -319,7 +324,7 @@ mod tests {
     fn provider(max_in_flight: usize) -> Arc<Provider> {
         let mut settings = CallSettings::default();
         settings.max_in_flight = max_in_flight;
-        Arc::new(Provider::new("charge", None, settings))
+        Arc::new(Provider::new("charge", settings))
     }
 
     async fn wait_for_slot(provider: &Arc<Provider>) -> u128 {
@@ -341,17 +346,17 @@ mod tests {
             provider.failed(Lane::First, "down");
         }
         for pause_ms in [500, 1000, 2000, 4000, 8000, 10_000, 10_000] {
-            assert_eq!(provider.status().breaker, Breaker::Open);
+            assert_eq!(provider.status(true).breaker, Breaker::Open);
             assert!(wait_for_attempt(&provider, 2).await.abs_diff(pause_ms) <= 2);
             provider.failed(Lane::Retry, "down");
         }
         provider.passed();
         assert_eq!(wait_for_slot(&provider).await, 0);
-        assert_eq!(provider.status().last_error, None);
+        assert_eq!(provider.status(true).last_error, None);
 
         (0..FAILURES_TO_OPEN).for_each(|_| provider.failed(Lane::First, "down"));
         drop(pending);
-        assert_eq!(provider.status().breaker, Breaker::Closed);
+        assert_eq!(provider.status(true).breaker, Breaker::Closed);
     }
 
     #[tokio::test(start_paused = true)]
@@ -371,7 +376,7 @@ mod tests {
         }
         for _ in 0..3 {
             tokio::time::sleep(Duration::from_secs(21)).await;
-            assert_eq!(provider.status().breaker, Breaker::Open);
+            assert_eq!(provider.status(true).breaker, Breaker::Open);
             assert_eq!(wait_for_slot(&provider).await, 0);
             provider.passed();
         }

@@ -16,7 +16,7 @@ const THREADS: usize = 2;
 /// Why a handler has returned nothing.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RunError {
-    #[error("this node has no handler for it; deploy a build that has one")]
+    #[error("this node has no handler for it; deploy a build or a module that has one")]
     NoHandler,
     #[error("failed to start the handler's threads: {0}")]
     Threads(#[from] io::Error),
@@ -26,31 +26,22 @@ pub(super) enum RunError {
     Panic,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Runner {
-    handler: Option<CallHandler>,
     /// Started by the first attempt.
     runtime: Mutex<Option<Runtime>>,
 }
 
 impl Runner {
-    pub(super) fn new(handler: Option<CallHandler>) -> Self {
-        let runtime = Mutex::new(None);
-        Self { handler, runtime }
-    }
-
-    pub(super) fn has_handler(&self) -> bool {
-        self.handler.is_some()
-    }
-
     /// The handler is cancelled at the timeout, and when this future is dropped.
     pub(super) async fn run(
         &self,
+        handler: Option<CallHandler>,
         input: String,
         attempt: Attempt,
         timeout: Duration,
     ) -> Result<Returned, RunError> {
-        let handler = self.handler.clone().ok_or(RunError::NoHandler)?;
+        let handler = handler.ok_or(RunError::NoHandler)?;
         let mut task = JoinSet::new();
         task.spawn_on(handler.run(input, attempt), &self.handle()?);
         let ended = tokio::time::timeout(timeout, task.join_next()).await;

@@ -134,6 +134,8 @@ struct ActiveModule {
     transactions: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     inboxes: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    calls: Vec<String>,
     views: Vec<String>,
     publications: Vec<String>,
     /// All that are stored.
@@ -192,6 +194,11 @@ fn describe(installed: &Installed, name: &str) -> Option<ActiveModule> {
             .collect(),
         transactions: Vec::from_iter(manifest.transactions.iter().map(|it| it.body.name.clone())),
         inboxes: manifest.inboxes.iter().map(|it| it.name.clone()).collect(),
+        calls: manifest
+            .calls
+            .iter()
+            .map(|it| it.input.name.clone())
+            .collect(),
         views: manifest
             .views
             .iter()

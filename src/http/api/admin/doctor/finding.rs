@@ -147,6 +147,10 @@ pub(super) const SUBSCRIPTION_PAUSED: Kind = Kind(
     "subscription-paused",
     "Resume or delete it with `phalanx subscriptions`.",
 );
+pub(super) const ENDPOINT_MISSING: Kind = Kind(
+    "endpoint-missing",
+    "Add the section to the member's settings, and restart it.",
+);
 pub(super) const EFFECTS_PAUSED: Kind = Kind("effects-paused", "Run `phalanx effects resume`.");
 pub(super) const EFFECTS_PARKED: Kind = Kind(
     "effects-parked",

@@ -4,7 +4,8 @@ use std::fmt;
 
 use http::StatusCode;
 use phalanx_auth::{Catalog, policy};
-use phalanx_base::settings::{AuthSettings, IssuerSettings, Settings};
+use phalanx_base::settings::values::roles::Role;
+use phalanx_base::settings::{AuthSettings, ExtraSettings, IssuerSettings, Settings};
 use phalanx_cluster::protocol::QueryResponse;
 use phalanx_erasure::LeftoverSearch;
 use phalanx_net::NodeId;
@@ -28,7 +29,7 @@ pub(super) type Digest = [u8; 32];
 /// What a node keeps for its examination.
 pub struct Doctor {
     settings: Box<Settings>,
-    leader_zones: Vec<String>,
+    extra: Box<ExtraSettings>,
     warnings: Vec<String>,
     catalog: Box<dyn Fn() -> Catalog + Send + Sync>,
     pub(super) leftovers: LeftoverSearch,
@@ -38,13 +39,13 @@ impl Doctor {
     /// `warnings` are those about the settings, and `catalog` gives the names that a policy can refer to.
     pub fn new(
         settings: &Settings,
-        leader_zones: Vec<String>,
+        extra: &ExtraSettings,
         warnings: Vec<String>,
         catalog: impl Fn() -> Catalog + Send + Sync + 'static,
     ) -> Self {
         Self {
             settings: Box::new(settings.clone()),
-            leader_zones,
+            extra: Box::new(extra.clone()),
             warnings,
             catalog: Box::new(catalog),
             leftovers: LeftoverSearch::default(),
@@ -103,7 +104,8 @@ async fn examine(app: &App) -> Option<MemberReport> {
     for overlap in review.iter().flat_map(|it| &it.overlaps) {
         findings.push(finding::PATTERNS_OVERLAP.found(overlap));
     }
-    findings.extend(of_leader_zones(app, &doctor.leader_zones));
+    findings.extend(of_leader_zones(app, &doctor.extra.cluster.leader_zones));
+    findings.extend(of_calls(app, doctor));
     findings.extend(of_backup(app).await);
     findings.extend(of_views(app).await);
     findings.extend(of_view_definitions(app));
@@ -161,6 +163,28 @@ fn of_leader_zones(app: &App, preferred: &[String]) -> Vec<Finding> {
                 format!("`cluster.leader_zones` has `{zone}`, which no member has announced");
             findings.push(finding::LEADER_ZONE_UNKNOWN.found(detail));
         }
+    }
+    findings
+}
+
+fn of_calls(app: &App, doctor: &Doctor) -> Vec<Finding> {
+    let (types, mut findings) = (app.router.current_types(), Vec::new());
+    for name in types.call_names() {
+        if let Some(endpoint) = types.call(name).and_then(|it| it.missing_endpoint())
+            && doctor.settings.node.roles.contains(&Role::Command)
+        {
+            let detail = format!("the call `{name}` needs [endpoints.{endpoint}]");
+            findings.push(finding::ENDPOINT_MISSING.found(detail));
+        }
+    }
+    for name in doctor
+        .extra
+        .calls
+        .keys()
+        .filter(|it| types.call(it).is_none())
+    {
+        let detail = format!("[calls.{name}] names no call of the program or of a module");
+        findings.push(finding::SETTINGS_WARNING.found(detail));
     }
     findings
 }

@@ -4,7 +4,7 @@
 //! takes the place of the reply `done`, which no timer has, and a reserved reason for parking sets its next time.
 //! That time is stored, not derived, so replicas agree whatever tz database they have.
 
-use super::effects::{
+use crate::format::effects::{
     self, Action, Delivery, EffectId, Fill, JsonCommand, PendingEffect, Reply, StoredEffect, Update,
 };
 

@@ -1,4 +1,4 @@
-//! Parses a webhook's `headers_file`: one `Name: value` a line.
+//! Parses a `headers_file`: one `Name: value` a line.
 
 use http::header::PROXY_AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -31,7 +31,9 @@ impl Headers {
             let malformed = || Expected(format!("`Name: value` in line {number}"));
             let (name, value) = header(line).ok_or_else(malformed)?;
             if name == "content-type" {
-                return Err(Expected(format!("no `{name}`: set `content_type`")));
+                return Err(Expected(format!(
+                    "no `{name}`: set `content_type` of a sink, or `headers` of a call"
+                )));
             } else if RESERVED.contains(&name.as_str()) {
                 return Err(Expected(format!("no `{name}`, which the node sets")));
             } else if name == PROXY_AUTHORIZATION {

@@ -1,0 +1,204 @@
+//! The calls of a module: its `request` and `response` around one exchange with an endpoint of the node.
+//!
+//! Invariant: only `response` makes an outcome. The provider may have acted before any failure, so none is a rejection.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::manifest::CallManifest;
+use super::module::{Code, VariantSchemas};
+use super::names::intern;
+use super::request::{Request, ScriptError};
+use super::rules::{Checked, read_object};
+use crate::api::effects::calls::{Attempt, CallError, Returned};
+use crate::api::request::Failure;
+use crate::replay::ports::BoxFuture;
+use crate::runtime::types::{SchemaError, malformed};
+
+/// The maximum size of the body of an endpoint's reply.
+pub const MAX_REPLY_BYTES: usize = 1 << 20;
+
+/// A node's `[endpoints.NAME]`, by name.
+pub type Endpoints = BTreeMap<String, Arc<dyn Endpoint>>;
+
+/// An HTTP service whose address and credentials only the node knows.
+pub trait Endpoint: Debug + Send + Sync {
+    /// Sends one request. The caller limits its time.
+    fn exchange<'a>(
+        &'a self,
+        request: HttpRequest,
+        attempt: &'a Attempt,
+    ) -> BoxFuture<'a, Result<HttpReply, ExchangeError>>;
+}
+
+/// What `request` has returned, encoded.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct HttpRequest {
+    /// In upper case.
+    pub method: String,
+    /// The path and query below the endpoint's URL.
+    pub target: String,
+    /// By lower-case name.
+    pub headers: BTreeMap<String, String>,
+    /// JSON or a form.
+    pub body: Option<String>,
+}
+
+/// What `response` gets.
+#[derive(Debug, Serialize)]
+pub struct HttpReply {
+    status: u16,
+    headers: BTreeMap<String, String>,
+    text: String,
+}
+
+impl HttpReply {
+    /// It must hold none of the endpoint's secrets.
+    #[must_use]
+    pub fn new(status: u16, headers: BTreeMap<String, String>, text: String) -> Self {
+        Self {
+            status,
+            headers,
+            text,
+        }
+    }
+}
+
+/// Why an endpoint has no reply for `response`. It quotes neither request nor reply, because it is logged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExchangeError {
+    /// Nothing was sent.
+    #[error("was not asked, because the request's {0} is invalid or too long")]
+    Refused(&'static str),
+    /// The connection has failed.
+    #[error("has not answered: {0}")]
+    Connection(String),
+    /// A status that says nothing of the call's outcome.
+    #[error("answered {0}")]
+    Status(u16),
+    /// See [`MAX_REPLY_BYTES`].
+    #[error("answered with more than {MAX_REPLY_BYTES} bytes")]
+    TooLarge,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Verdict {
+    Output(Box<RawValue>),
+    Rejection(String),
+    Retry(String),
+}
+
+/// One call of one version of a module.
+#[derive(Debug, Clone)]
+pub struct ModuleCall {
+    pub(crate) name: &'static str,
+    code: Arc<Code>,
+    schema: Arc<VariantSchemas>,
+    endpoint_name: &'static str,
+    endpoint: Option<Arc<dyn Endpoint>>,
+}
+
+impl ModuleCall {
+    pub(super) fn new(code: &Arc<Code>, declared: &CallManifest) -> Result<Self, SchemaError> {
+        let name = intern(&declared.input.name);
+        Ok(Self {
+            name,
+            code: Arc::clone(code),
+            schema: Arc::new(VariantSchemas::compile(
+                name,
+                std::slice::from_ref(&declared.input),
+            )?),
+            endpoint_name: intern(&declared.endpoint),
+            endpoint: None,
+        })
+    }
+
+    pub(super) fn bound(&self, endpoints: Option<&Endpoints>) -> Self {
+        let endpoint = endpoints
+            .and_then(|all| all.get(self.endpoint_name))
+            .cloned();
+        Self {
+            endpoint,
+            ..self.clone()
+        }
+    }
+
+    /// The name of its endpoint, if this node lacks that.
+    #[must_use]
+    pub fn missing_endpoint(&self) -> Option<&str> {
+        self.endpoint.is_none().then_some(self.endpoint_name)
+    }
+
+    pub(crate) fn check(&self, input: &str) -> Result<(), Failure> {
+        let value = read_object(input.as_bytes()).map_err(malformed)?;
+        if self.schema.is_checked_here(self.name) {
+            return self.schema.check(self.name, &value).map_err(malformed);
+        }
+        let (call, body) = (self.name, raw(input)?);
+        let checked: Checked = Request::Input { call, body }.send(&*self.code.script)?;
+        checked
+            .invalid
+            .map_or(Ok(()), |it| Err(malformed(it.into())))
+    }
+
+    /// The endpoint's name, and what it is sent for this input. It blocks.
+    ///
+    /// # Errors
+    /// See [`ScriptError`].
+    pub fn request(
+        &self,
+        input: &str,
+        key: &str,
+    ) -> Result<(&'static str, HttpRequest), ScriptError> {
+        let (call, body) = (self.name, raw(input)?);
+        let request = Request::Prepare { call, body, key }.send(&*self.code.script)?;
+        Ok((self.endpoint_name, request))
+    }
+
+    pub(crate) async fn run(&self, input: &str, attempt: &Attempt) -> Returned {
+        match self.exchange(input, attempt).await {
+            Ok(Verdict::Output(json)) => Returned::of_json(json),
+            Ok(Verdict::Rejection(code)) => Returned::of_error(CallError::rejected(code)),
+            Ok(Verdict::Retry(reason)) => Returned::Failed(reason),
+            Err(ScriptError::Failed { detail, .. }) => Returned::Unstorable(detail),
+            Err(outage) => Returned::Failed(outage.to_string()),
+        }
+    }
+
+    async fn exchange(&self, input: &str, attempt: &Attempt) -> Result<Verdict, ScriptError> {
+        let name = self.endpoint_name;
+        let Some(endpoint) = &self.endpoint else {
+            return Ok(Verdict::Retry(format!(
+                "the settings of the shard's leader lack [endpoints.{name}]"
+            )));
+        };
+        let (_, request) = self.request(input, attempt.key())?;
+        let reply = match endpoint.exchange(request, attempt).await {
+            Ok(reply) => reply,
+            Err(error) => {
+                let reason = format!("the endpoint `{name}` {error}");
+                return match error {
+                    ExchangeError::Connection(_) | ExchangeError::Status(_) => {
+                        Ok(Verdict::Retry(reason))
+                    }
+                    ExchangeError::Refused(_) | ExchangeError::TooLarge => {
+                        Err(ScriptError::failed(reason))
+                    }
+                };
+            }
+        };
+        let (call, body, reply) = (self.name, raw(input)?, &reply);
+        Request::Interpret { call, body, reply }.send(&*self.code.script)
+    }
+}
+
+fn raw(input: &str) -> Result<&RawValue, ScriptError> {
+    serde_json::from_str(input).map_err(ScriptError::failed)
+}

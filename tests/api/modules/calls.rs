@@ -1,0 +1,267 @@
+//! Calls from the module of `docs/modules/calls.md` to a provider.
+
+use std::fs;
+use std::time::Duration;
+
+use harness::backup::Ran;
+use harness::http::Request;
+use harness::node::{Node, NodeSetup};
+use harness::receiver::Receiver;
+use harness::{temp_dir, wait};
+use serde_json::{Value, json};
+
+use super::{Modules as _, command, patched, put, reasons, text, two_shards};
+
+const PAGE: &str = include_str!("../../../docs/modules/calls.md");
+const TOKEN: &str = "sk_test_0123456789";
+const CHARGED: &str = "200 OK\r\n\r\n{\"id\": \"ch_1\"}";
+
+fn block(language: &str) -> &'static str {
+    PAGE.split("```")
+        .find_map(|it| it.strip_prefix(language))
+        .unwrap()
+}
+
+/// The page's module after statements about its `charge` and its `cart`.
+fn module(statements: &str) -> String {
+    patched(
+        block("js"),
+        &format!("const {{charge}} = m.calls, {{cart}} = m.aggregates; {statements}"),
+    )
+}
+
+struct Shop {
+    node: Node,
+    setup: NodeSetup,
+    provider: Receiver,
+    _home: tempfile::TempDir,
+}
+
+impl Shop {
+    fn start(statements: &str, settings: &str) -> Self {
+        let (home, provider) = (temp_dir(), Receiver::start());
+        let file = home.path().join("payments.headers");
+        fs::write(&file, format!("Authorization: Bearer {TOKEN}\n")).unwrap();
+        let section = block("toml")
+            .replace(
+                "https://payments.example.com",
+                &format!("http://{}", provider.address),
+            )
+            .replace("payments.headers", file.to_str().unwrap());
+        assert!(!section.contains("example"));
+        let setup = two_shards(NodeSetup::new(home.path())).with_config(&(section + settings));
+        let node = setup.start();
+        assert_eq!(
+            node.deploy("shop", &module(statements))["warnings"],
+            json!([])
+        );
+        Self {
+            node,
+            setup,
+            provider,
+            _home: home,
+        }
+    }
+
+    /// The provider gives these answers in turn, and then the last one.
+    fn check_out(&self, id: &str, answers: &[&'static str]) {
+        let mut answers = answers.to_vec();
+        self.provider.answer(move |_| {
+            if answers.len() > 1 {
+                answers.remove(0)
+            } else {
+                answers[0]
+            }
+        });
+        self.node
+            .run(&format!("cart/{id}"), "CheckOut", json!({"cents": 500}));
+    }
+
+    #[track_caller]
+    fn wait_reply(&self, id: &str, data: Value) {
+        self.node
+            .wait_for(&format!("/v1/aggregates/cart/{id}/events"), "/1/data", data);
+    }
+
+    #[track_caller]
+    fn wait_parked(&self, id: &str, words: &str) {
+        let mut last = Value::Null;
+        let found = wait::poll(super::SOON, || {
+            last = self.node.get(&format!("/v1/aggregates/cart/{id}/effects"));
+            last["effects"][0]["reason"]
+                .as_str()?
+                .contains(words)
+                .then_some(())
+        });
+        assert!(found.is_some(), "no {words:?} in {last}");
+    }
+
+    fn keys(&self) -> Vec<Value> {
+        let received = self.provider.received().into_iter();
+        received
+            .map(|it| it.message["headers"]["idempotency-key"].clone())
+            .collect()
+    }
+}
+
+#[test]
+fn a_call_is_repeated_under_one_key_until_its_response_gives_an_outcome() {
+    let shop = Shop::start("", "");
+    shop.check_out("a", &["", "409 Conflict", CHARGED]);
+    shop.wait_reply("a", json!({"receipt": "ch_1"}));
+    shop.check_out("b", &["402 Payment Required"]);
+    shop.wait_reply("b", json!({"reason": "card-declined"}));
+    let keys = shop.keys();
+    assert!(
+        keys[0] == keys[1] && keys[1] == keys[2] && keys[2] != keys[3],
+        "{keys:?}"
+    );
+    let first = shop.provider.received().remove(0);
+    assert_eq!(first.line, "POST /v1/charges HTTP/1.1");
+    assert_eq!(
+        first.message["body"],
+        "amount=500&metadata%5Bshop%5D=A%20%26%20B"
+    );
+    assert_eq!(
+        first.message["headers"]["authorization"],
+        format!("Bearer {TOKEN}")
+    );
+    assert_eq!(shop.node.get("/v1/calls")["calls"][0]["has_handler"], true);
+    assert_eq!(
+        shop.node.get("/v1/modules/shop")["calls"],
+        json!(["charge"])
+    );
+    let rival = module("delete m.aggregates;");
+    assert_eq!(
+        reasons(&shop.node.answer(&put("rival", rival))),
+        ["name-taken"]
+    );
+
+    shop.node
+        .deploy("shop", &module("charge.schema = {required: ['euros']};"));
+    let refused = shop
+        .node
+        .answer(&command("cart/c", "CheckOut", json!({"cents": 1})));
+    assert!(
+        refused.status == 500 && refused.text().contains("the call `charge`"),
+        "{}",
+        refused.text()
+    );
+}
+
+#[test]
+fn a_module_sees_no_secret_and_no_reply_that_is_not_about_its_call() {
+    let shop = Shop::start(
+        "charge.response = ({text, headers}) => ({output: [text, headers.echo, 'set-cookie' in headers]});",
+        "",
+    );
+    let echo = |status| {
+        &*format!("{status}\r\nEcho: Bearer {TOKEN}\r\nSet-Cookie: a=b\r\n\r\nkey {TOKEN}").leak()
+    };
+    shop.check_out(
+        "a",
+        &[
+            "307 Moved\r\nLocation: /other",
+            "401 Unauthorized",
+            echo("503 Down"),
+            echo("200 OK"),
+        ],
+    );
+    shop.wait_reply("a", json!({"receipt": ["key ***", "***", false]}));
+    let received = shop.provider.received();
+    assert!(received.len() == 4 && received.iter().all(|it| it.line.contains("/v1/charges")));
+    assert!(!shop.node.log().contains(TOKEN));
+
+    shop.check_out(
+        "b",
+        &[format!("200 OK\r\n\r\n{}", "x".repeat((1 << 20) + 1)).leak()],
+    );
+    shop.wait_parked("b", "more than 1048576 bytes");
+    shop.node.deploy(
+        "shop",
+        &module("charge.request = () => ({path: '/../other'});"),
+    );
+    shop.wait_parked("b", "must stay below");
+    assert_eq!(shop.provider.received().len(), 5);
+}
+
+#[test]
+fn a_response_that_throws_parks_the_call_until_a_deployment_mends_it() {
+    let strict = "cart.commands.Confirm.schema = {properties: {receipt: {type: 'object'}}, required: ['receipt']};";
+    let mut shop = Shop::start(
+        &format!("{strict} charge.response = ({{json}}) => json.no.id;"),
+        "",
+    );
+    shop.check_out("a", &[CHARGED]);
+    shop.wait_parked("a", "`response` of the call charge");
+    for change in [
+        "delete m.calls;",
+        "delete cart.commands.Confirm;",
+        "charge.schema = {required: ['euros']};",
+    ] {
+        assert_eq!(
+            reasons(&shop.node.answer(&put("shop", module(change)))),
+            ["pending-command"],
+            "{change}"
+        );
+    }
+    let changed = shop
+        .node
+        .deploy("shop?dry_run=true", &module("charge.request = () => ({});"));
+    assert!(
+        text(&changed["warnings"][0]).contains("cart:a:1:0 changes its request"),
+        "{changed}"
+    );
+
+    shop.node.stop();
+    Ran::of(shop.setup.subcommand(&["verify"])).ok();
+    shop.node = shop.setup.start();
+    // The receipt is no object, so the stored output waits for the third version.
+    shop.node.deploy("shop", &module(strict));
+    shop.wait_parked("a", "cannot take the reply");
+    shop.node.deploy("shop", &module(""));
+    shop.wait_reply("a", json!({"receipt": "ch_1"}));
+    let keys = shop.keys();
+    assert!(keys.len() == 2 && keys[0] == keys[1], "{keys:?}");
+}
+
+#[test]
+fn a_deployment_does_not_repeat_a_call_whose_key_may_be_forgotten() {
+    let shop = Shop::start(
+        "charge.response = () => ({});",
+        "[calls.charge]\ngive_up_after_s = 2\n",
+    );
+    shop.check_out("a", &[CHARGED]);
+    shop.wait_parked("a", "no outcome");
+    wait::let_pass(Duration::from_secs(2));
+    let before = shop.keys();
+    shop.node.deploy("shop", &module(""));
+    shop.wait_parked("a", "give_up_after_s");
+    assert_eq!(shop.keys(), before);
+    shop.node
+        .ok(&Request::new("POST", "/v1/effects/cart:a:1:0/reject"));
+    shop.wait_reply("a", json!({"reason": "given-up"}));
+}
+
+#[test]
+fn check_config_names_what_is_wrong_with_an_endpoint() {
+    for (keys, words) in [
+        ("proxy = 'localhost:1'", "`endpoints.pay.url` must be set"),
+        ("url = 'http://a:b@localhost'", "without a user or password"),
+        (
+            "url = 'http://localhost'\nheader_file = 'a'",
+            "endpoints.pay.headers_file",
+        ),
+        (
+            "url = 'http://localhost'\nheaders_file = 'absent.headers'",
+            "absent.headers",
+        ),
+    ] {
+        let home = temp_dir();
+        let file = home.path().join("node.toml");
+        fs::write(&file, format!("[endpoints.pay]\n{keys}\n")).unwrap();
+        let mut check = std::process::Command::new(harness::build::binary());
+        check.arg("check-config").arg(file);
+        Ran::of(check).fails(2, words);
+    }
+}
