@@ -242,7 +242,7 @@ function privateTable(value, path) {
  * @param {Record<string, any>} it A view in the manifest.
  * @param {string} type An erasable one.
  */
-function checkErasure(it, type) {
+export function checkErasure(it, type) {
   if (it.isScoped || it.keepsErased || !it.sources.some((/** @type {any} */ source) => source.name === type && !source.handlesErasure)) return;
   throw new ContractError(
     `the view \`${it.name}\` would keep the rows of an erased \`${type}\` until a purge; ` +

@@ -1,8 +1,12 @@
-// The test kit. Its documentation is in `types/testing.d.ts`.
+// The test kit. Its documentation is in `types/testing.d.ts` and `types/world.d.ts`.
 
 import { Given } from "./testing/aggregate.js";
 import { LoadedModule } from "./testing/module.js";
 import { PublicationTest, ViewTest } from "./testing/readers.js";
+import { World } from "./testing/world/world.js";
+
+/** @param {Record<string, any>[]} definitions */
+export const world = (...definitions) => new World(definitions);
 
 /** @param {Record<string, any>} definition */
 export function testkit(definition) {

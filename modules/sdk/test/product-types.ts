@@ -1,8 +1,9 @@
-// What the types of calls, cron timers, inboxes, transactions and private tables infer and refuse. Nothing executes this file.
+// What the types of calls, cron timers, inboxes, transactions, tables and the world infer and refuse. Nothing executes this file.
 
 import { defineAggregate, defineCall, defineModule, defineTransaction, type Call, type CloudEvent } from "phalanx-sdk";
-import { testkit } from "phalanx-sdk/testing";
+import { testkit, world } from "phalanx-sdk/testing";
 import { z } from "zod";
+import club from "./club.js";
 import { is } from "./is.js";
 import { cart, stock } from "./shop.js";
 
@@ -126,3 +127,20 @@ defineModule({ api: 2, views: { bad: { key: "id", columns: { id: "text" }, table
 defineModule({ api: 2, views: { bad: { key: "id", columns: { id: "text" }, keepErased: true } } });
 // @ts-expect-error There is no such version.
 defineModule({ api: 3 });
+
+const memory = world(product, club);
+is<number>()(memory.state("stock", "a").left, true);
+is<string>()(memory.state("member", "a").email, true);
+is<number | undefined>()(memory.view("members").rows[0]?.paid, true);
+is<"Changed" | undefined>()(memory.send("stock", "a", "Take").events[0]?.type, true);
+memory.transact("Buy", { cart: "c", items: [] }).thenRejected("short", { left: 0 }).thenRejected("sold-out");
+// @ts-expect-error The command needs a body.
+memory.send("cart", "c", "Add");
+// @ts-expect-error That is a command of another type.
+memory.send("cart", "c", "Take");
+// @ts-expect-error That is a rejection of another type.
+memory.send("cart", "c", "Order").thenRejected("sold-out");
+// @ts-expect-error `items` is missing.
+memory.transact("Buy", { cart: "c" });
+// @ts-expect-error There is no such inbox.
+memory.receive("other", {});

@@ -5,6 +5,9 @@ import type { Module } from "./index.js";
 import type { Meta, NewRow, Row, Sources, TablesOf } from "./readers.js";
 import type { Frozen, OneEvent, Outputs } from "./schema.js";
 
+export { world } from "./world.js";
+export type { Answer, EndpointRequest, EndpointResponse, World } from "./world.js";
+
 /** A stored event. One of an earlier `version` passes through its upcasters. */
 export type Stored<Data> = (OneEvent<Data> & { version?: never }) | { type: keyof Data; version: number; data?: object };
 

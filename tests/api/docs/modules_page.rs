@@ -13,6 +13,7 @@ use crate::docs::history_page::has_curl_with_json;
 use crate::tooling::npm::{has_sdk_tools, script};
 
 const PAGE: &str = include_str!("../../../docs/modules.md");
+const TESTING: &str = include_str!("../../../docs/modules/testing.md");
 const README: &str = include_str!("../../../README.md");
 const TEST: &str = "the page about modules";
 
@@ -125,7 +126,9 @@ fn the_steps_of_the_page_give_what_it_shows() {
         variables: String::new(),
     };
 
-    let blocks = PAGE.split("\n```").skip(1).step_by(2);
+    // The page about tests goes on in the same project.
+    let pages = format!("{PAGE}{TESTING}");
+    let blocks = pages.split("\n```").skip(1).step_by(2);
     let mut blocks = blocks
         .map(|block| block.split_once('\n').expect("a language"))
         .peekable();

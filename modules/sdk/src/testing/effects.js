@@ -2,12 +2,13 @@
 
 import { readEffects } from "../../runtime/effects.js";
 import { ContractError } from "../../runtime/json.js";
+import { nextTime } from "./cron.js";
 import { violation } from "./module.js";
 
 /** @typedef {import("./module.js").LoadedModule} LoadedModule */
 /** @typedef {ReturnType<typeof readEffects>} Effects */
 
-const ID = /^(?!\.\.?$)(?=.{1,200}$)[\w.~:@+|=-]+(![\w.~:@+|=-]+)?$/;
+export const ID = /^(?!\.\.?$)(?=.{1,200}$)[\w.~:@+|=-]+(![\w.~:@+|=-]+)?$/;
 
 /**
  * Throws if a target in this module would refuse its command, or the source a reply.
@@ -21,10 +22,16 @@ export function checkEffects(module, source, effects) {
     if (!module.has(type)) return;
     const value = field ? { ...JSON.parse(body), [field]: "rejected" } : JSON.parse(body);
     const mismatch = module.mismatch(module.aggregate(type), "commands", name, value);
-    // The field's schema may allow only some codes.
-    if (!mismatch || (field && mismatch.pointer === `/${field}`)) return;
+    // The field's schema may allow only some codes, or describe the output of a call.
+    if (!mismatch || (field && `${mismatch.pointer}/`.startsWith(`/${field}/`))) return;
     throw new ContractError(`an effect is invalid: \`${name}\` for ${type} ${violation(mismatch)}`);
   };
+  for (const { call, timer } of effects.map(({ action }) => action)) {
+    // It throws for an unknown zone.
+    if (timer?.cron) nextTime(timer.cron, timer.zone, 0);
+    const mismatch = call && module.has(call.name, "calls") && module.bodyMismatch("calls", call.name, JSON.parse(call.body));
+    if (mismatch) throw new ContractError(`an effect is invalid: the call \`${call.name}\` ${violation(mismatch)}`);
+  }
   for (const { type = source, id, command, done, rejected } of effects.flatMap(({ action }) => Object.values(action))) {
     if (id !== undefined && !ID.test(id)) throw new ContractError(`an effect is invalid: ${JSON.stringify(id)} is not an id`);
     if (command) check(type, command);
@@ -40,12 +47,13 @@ export function checkEffects(module, source, effects) {
  */
 export function asWritten(effects) {
   return effects.flatMap(({ action }) =>
-    Object.entries(action).map(([kind, { name, type, namespace, at, command, done, rejected, ...rest }]) => {
+    Object.entries(action).map(([kind, { name, type, namespace, at, command, body = "{}", done, rejected, ...rest }]) => {
       if (kind === "eraseAt") return { eraseAt: at };
       return {
         [kind]: name ?? type ?? namespace,
         ...rest,
         ...(at !== undefined && { at }),
+        ...(body !== "{}" && { body: JSON.parse(body) }),
         ...(command && commandOf({ command })),
         ...(done && { done: commandOf(done) }),
         ...(rejected && { rejected: commandOf(rejected) }),

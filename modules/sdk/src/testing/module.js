@@ -11,6 +11,7 @@ import { sandboxed } from "./sandbox.js";
 /** @typedef {import("../../runtime/schema.js").Mismatch} Mismatch */
 /** @typedef {Record<string, any>} Described An aggregate, a view or a publication in the manifest, or a part of one. */
 /** @typedef {"commands" | "events" | "rejections"} Kind */
+/** @typedef {"aggregates" | "views" | "publications" | "calls" | "inboxes" | "transactions"} Group */
 
 export class LoadedModule {
   #manifest;
@@ -21,13 +22,16 @@ export class LoadedModule {
   /** @param {Record<string, any>} definition */
   constructor(definition) {
     this.#manifest = describe(definition);
+    /** @type {number} */
+    this.api = definition.api;
     this.#runner = new Runner(definition);
-    for (const group of ["aggregates", "publications"]) {
-      for (const owner of this.#manifest[group]) {
+    for (const group of /** @type {Group[]} */ (["aggregates", "publications", "calls", "transactions"])) {
+      for (const owner of this.all(group)) {
+        if (owner.schema) this.#validators.set(owner, validator(owner, definition[group][owner.name], `${group}.${owner.name}`, this.api));
         for (const kind of ["commands", "events", "rejections"]) {
           for (const part of owner[kind] ?? []) {
             const written = definition[group][owner.name][kind][part.name];
-            this.#validators.set(part, validator(part, written, `${group}.${owner.name}.${kind}.${part.name}`, definition.api));
+            this.#validators.set(part, validator(part, written, `${group}.${owner.name}.${kind}.${part.name}`, this.api));
           }
         }
       }
@@ -46,7 +50,7 @@ export class LoadedModule {
    */
   run(call) {
     try {
-      return sandboxed(() => call(this.#runner), this.#manifest.api);
+      return sandboxed(() => call(this.#runner), this.api);
     } catch (error) {
       if (!(error instanceof Error)) throw error;
       const explained = new Error(`${error.message} (in ${this.#runner.place})`, { cause: error });
@@ -55,17 +59,28 @@ export class LoadedModule {
     }
   }
 
-  /** @param {string} name */
-  has(name, group = "aggregates") {
-    return this.#manifest[group].some((/** @type {Described} */ it) => it.name === name);
+  /**
+   * @param {Group} group
+   * @returns {Described[]}
+   */
+  all(group) {
+    return this.#manifest[group] ?? [];
   }
 
   /**
-   * @param {"aggregates" | "views" | "publications"} group
+   * @param {string} name
+   * @param {Group} group
+   */
+  has(name, group = "aggregates") {
+    return this.all(group).some((it) => it.name === name);
+  }
+
+  /**
+   * @param {Group} group
    * @param {string} name
    */
   described(group, name) {
-    return find(this.#manifest[group], name, `the module's ${group}`);
+    return find(this.all(group), name, `the module's ${group}`);
   }
 
   /** @param {string} type */
@@ -98,6 +113,15 @@ export class LoadedModule {
    */
   mismatch(owner, kind, name, value) {
     return this.#validators.get(this.part(owner, kind, name))?.(value);
+  }
+
+  /**
+   * @param {"calls" | "transactions"} group
+   * @param {string} name
+   * @param {unknown} body
+   */
+  bodyMismatch(group, name, body) {
+    return this.#validators.get(this.described(group, name))?.(body);
   }
 
   /**

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
 import { splitAddress } from "../../runtime/rows.js";
-import { expectedEvents } from "./aggregate.js";
+import { expectedEvents } from "./answer.js";
 import { Table, checkLinks } from "./table.js";
 
 /** @typedef {import("./module.js").LoadedModule} LoadedModule */

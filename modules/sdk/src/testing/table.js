@@ -112,8 +112,8 @@ export class Table {
 }
 
 /**
- * Only a deployment can check a link's target in another module.
- * @param {import("./module.js").LoadedModule} module
+ * Only a world or a deployment can check a link's target in another module.
+ * @param {Pick<import("./module.js").LoadedModule, "has" | "described">} module
  * @param {Table} view
  */
 export function checkLinks(module, view) {

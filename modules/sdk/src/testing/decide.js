@@ -1,0 +1,73 @@
+// Decides a command or an erasure of one aggregate, with the checks that a node makes of the result.
+
+import { ContractError, sealObject } from "../../runtime/json.js";
+import { checkEffects } from "./effects.js";
+
+/** @typedef {import("./module.js").LoadedModule} LoadedModule */
+/** @typedef {import("./answer.js").Reply} Reply */
+/** @typedef {import("../../types/testing.js").Circumstances} Circumstances */
+/** @typedef {{type: string, id: string, sequence: number, state: unknown}} Stream */
+
+/**
+ * @param {LoadedModule} module
+ * @param {Stream} stream
+ * @param {string} command
+ * @param {unknown} [body]
+ * @param {Circumstances} [circumstances]
+ * @returns {{after: Stream, reply: Reply}}
+ */
+export function decide(module, stream, command, body, circumstances) {
+  const aggregate = module.aggregate(stream.type);
+  const sent = asSent(body, command);
+  const { isStandard } = module.part(aggregate, "commands", command);
+  const invalid = isStandard ? undefined : module.mismatch(aggregate, "commands", command, sent);
+  const context = contextOf(stream, circumstances);
+  /** @type {Reply} */
+  const reply = invalid ? { invalid } : module.run((runner) => runner.decide(stream.type, stream.state, command, sent, context));
+  if (reply.rejection) module.conform(aggregate, "rejections", reply.rejection.code, reply.rejection.fields);
+  if (!reply.events) return { after: stream, reply };
+  for (const event of reply.events) module.conform(aggregate, "events", event.type, event.data);
+  checkEffects(module, stream.type, reply.effects);
+  // A node replays these events on other members, and quarantines the aggregate if the states differ.
+  const replayed = module.run((runner) => runner.fold(stream.type, stream.state, reply.events, false));
+  if (JSON.stringify(replayed) !== JSON.stringify(reply.state)) {
+    throw new ContractError(`the events of \`${command}\` give another state in a replay: \`evolve\` is not pure`);
+  }
+  return { after: { ...stream, sequence: stream.sequence + reply.events.length, state: reply.state }, reply };
+}
+
+/**
+ * @param {LoadedModule} module
+ * @param {Stream} stream
+ * @param {Circumstances} [circumstances]
+ */
+export function erase(module, stream, circumstances) {
+  const { type, state } = stream;
+  if (!module.aggregate(type).isErasable) throw new ContractError(`${type} has no \`erase\`, so it cannot be erased`);
+  const reply = module.run((runner) => runner.erase(type, state, contextOf(stream, circumstances)));
+  if ("effects" in reply) {
+    if (reply.effects.some(({ action }) => action.timer || typeof action.eraseAt?.at === "number")) {
+      throw new ContractError("an effect is invalid: an erased aggregate can have no timer");
+    }
+    checkEffects(module, type, reply.effects);
+  }
+  return reply;
+}
+
+/**
+ * A copy that is not frozen, as a node passes it.
+ * @param {unknown} body
+ * @param {string} name
+ * @returns {unknown}
+ */
+export function asSent(body, name) {
+  return JSON.parse(JSON.stringify(sealObject(body, `the body of \`${name}\``)));
+}
+
+/**
+ * @param {Stream} stream
+ * @param {Circumstances} circumstances
+ */
+function contextOf({ id, sequence }, { now = 0, principal = null, occurredAt = null } = {}) {
+  return { id, sequence, now, principal, occurredAt };
+}

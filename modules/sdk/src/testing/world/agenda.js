@@ -1,0 +1,98 @@
+// A world's clock, with its pending effects and timers.
+//
+// Effects leave in the order in which they were decided. That is one of the orders that a cluster may choose.
+
+import { Buffer } from "node:buffer";
+
+import { ContractError } from "../../../runtime/json.js";
+import { nextTime } from "../cron.js";
+
+/** @typedef {import("./journal.js").Target} Target */
+/**
+ * Why a command runs. `depth` counts the effects in a row, and `due` is that of the timer that has sent it.
+ * @typedef {{now: number, principal: string | null, occurredAt: number | null, depth: number, due?: number}} Cause
+ */
+/** @typedef {{source: Target, action: Record<string, any>, principal: string | null, depth: number, due?: number}} Pending */
+
+/** The default of `effects.max_depth`. */
+const MAX_DEPTH = 100;
+/** A loop that branches would fill the memory long before it is too deep. */
+const MAX_QUEUED = 10_000;
+const MAX_TIMER_NAME_BYTES = 200;
+
+export class Agenda {
+  now = 0;
+  /** @type {Pending[]} */
+  #queue = [];
+  /**
+   * By due time, and then in the order of their setting. That of `eraseAt` has no name.
+   * @type {(Pending & {due: number})[]}
+   */
+  #timers = [];
+
+  /**
+   * @param {Target} target
+   * @param {import("../effects.js").Effects} effects
+   * @param {Cause} cause
+   */
+  add({ type, id }, effects, cause) {
+    for (const { action } of effects) {
+      const pending = { source: { type, id }, action, principal: cause.principal, depth: cause.depth + 1 };
+      const timer = action.timer ?? action.cancel ?? action.eraseAt;
+      if (!timer) {
+        this.#queue.push(pending);
+        continue;
+      }
+      if (timer.name === "" || Buffer.byteLength(timer.name ?? "") > MAX_TIMER_NAME_BYTES) {
+        throw new ContractError(`an effect is invalid: the name of a timer has 1 to ${MAX_TIMER_NAME_BYTES} bytes`);
+      }
+      this.cancelTimers(pending.source, (name) => name === timer.name);
+      const due = timer.cron ? nextTime(timer.cron, timer.zone, this.now) : timer.at;
+      if (typeof due !== "number") continue;
+      // A timer that waits, or catches up after an outage, is no loop.
+      const startsChain = due > this.now || ((cause.due ?? due) < due && due < this.now);
+      this.#setTimer({ ...pending, due, ...(startsChain && { depth: 1 }) });
+    }
+  }
+
+  /**
+   * @param {Target} target
+   * @param {(name: string | undefined) => boolean} matches
+   */
+  cancelTimers({ type, id }, matches = () => true) {
+    this.#timers = this.#timers.filter(({ source, action }) => !(source.type === type && source.id === id && matches(action.timer?.name)));
+  }
+
+  /**
+   * All that is due by then, also what is added meanwhile. The clock follows the timers.
+   * @param {number} end
+   * @returns {Generator<Pending>}
+   */
+  *until(end) {
+    for (let next; (next = this.#queue.shift() ?? this.#fire(end)); ) {
+      if (next.depth > MAX_DEPTH || this.#queue.length > MAX_QUEUED) {
+        const place = `one of ${next.source.type}/${next.source.id} is number ${next.depth} in a row`;
+        throw new ContractError(`the effects do not end, which looks like a loop: ${place}, and ${this.#queue.length} more are waiting`);
+      }
+      yield next;
+    }
+    this.now = end;
+  }
+
+  /** @param {number} end */
+  #fire(end) {
+    const [first] = this.#timers;
+    if (!first || first.due > end) return undefined;
+    this.#timers.shift();
+    this.now = Math.max(this.now, first.due);
+    const { cron, zone } = first.action.timer ?? {};
+    // Before its command runs, so that the command can cancel or replace it.
+    if (cron) this.#setTimer({ ...first, due: nextTime(cron, zone, this.now) });
+    return first;
+  }
+
+  /** @param {Pending & {due: number}} timer */
+  #setTimer(timer) {
+    this.#timers.splice(this.#timers.findLastIndex(({ due }) => due <= timer.due) + 1, 0, timer);
+  }
+}

@@ -1,0 +1,71 @@
+// Delivers an effect to its target, and the outcome to its source.
+
+import { ContractError } from "../../../runtime/json.js";
+import { violation } from "../module.js";
+import { nameOf } from "./journal.js";
+
+/** @typedef {import("./agenda.js").Cause} Cause */
+/** @typedef {import("./agenda.js").Pending} Pending */
+/** @typedef {{output?: unknown, rejection?: string}} Delivered */
+
+export class Dispatcher {
+  /**
+   * The owner of each unique value.
+   * @type {Map<string, string>}
+   */
+  #claims = new Map();
+  #journal;
+  #endpoints;
+
+  /**
+   * @param {import("./journal.js").Journal} journal
+   * @param {import("./endpoints.js").Endpoints} endpoints
+   */
+  constructor(journal, endpoints) {
+    this.#journal = journal;
+    this.#endpoints = endpoints;
+  }
+
+  /**
+   * @param {Pending} pending
+   * @param {number} now
+   */
+  deliver(pending, now) {
+    const { source, action, principal, depth, due } = pending;
+    const cause = { now, principal, occurredAt: null, depth, due };
+    const { output, rejection } = this.#apply(pending, cause);
+    const [{ done, rejected }] = Object.values(action);
+    const reply = rejection === undefined ? done : rejected;
+    if (!reply) return;
+    const body = { ...JSON.parse(reply.command.body), ...(reply.field && { [reply.field]: rejection ?? output }) };
+    this.#send({ ...source, command: { name: reply.command.name, body: JSON.stringify(body) } }, cause);
+  }
+
+  /**
+   * @param {Pending} pending
+   * @param {Cause} cause
+   * @returns {Delivered}
+   */
+  #apply({ source, action: { send, timer, call, erase, eraseAt, claim, release } }, cause) {
+    if (send || timer) return this.#send(send ?? { ...source, command: timer.command }, cause);
+    if (call) return this.#endpoints.call(call.name, call.body);
+    if (erase || eraseAt) return { rejection: this.#journal.erase(erase ?? source, cause).rejection?.code };
+    const { namespace, value } = claim ?? release;
+    const [key, owner] = [JSON.stringify([namespace, value]), nameOf(source)];
+    if ((this.#claims.get(key) ?? owner) !== owner) return { rejection: "value-taken" };
+    if (claim) this.#claims.set(key, owner);
+    else this.#claims.delete(key);
+    return {};
+  }
+
+  /**
+   * @param {import("./journal.js").Send} sent
+   * @param {Cause} cause
+   * @returns {Delivered}
+   */
+  #send(sent, cause) {
+    const { invalid, rejection } = this.#journal.run([sent], cause);
+    if (invalid) throw new ContractError(`an effect cannot be delivered: \`${sent.command.name}\` for ${nameOf(sent)} ${violation(invalid)}`);
+    return { rejection: rejection?.code };
+  }
+}

@@ -1,0 +1,115 @@
+// Turns a world's incoming events into commands, and applies each command once.
+
+import { isDeepStrictEqual } from "node:util";
+
+import { receive } from "../../../runtime/inboxes.js";
+import { ContractError, isPlain } from "../../../runtime/json.js";
+import { rejected } from "../answer.js";
+import { violation } from "../module.js";
+import { lowerCase } from "./endpoints.js";
+import { nameOf } from "./journal.js";
+
+/** @typedef {import("../answer.js").Reply} Reply */
+/** @typedef {import("./agenda.js").Cause} Cause */
+/** @typedef {import("../../../runtime/inboxes.js").InboxSend} InboxSend */
+
+/** The headers that a node hides from a mapping, as in `src/http/api/inbox/mapping.rs`. */
+const CREDENTIALS = /authorization|cookie|signature|hmac|token|secret|password|jwt|api-?key/;
+const RETRYABLE = "retryable-rejection";
+
+export class Inboxes {
+  /**
+   * What each key has stored.
+   * @type {Map<string, {request: unknown[], reply: Reply}>}
+   */
+  #outcomes = new Map();
+  #modules;
+  #journal;
+
+  /**
+   * @param {import("./modules.js").Modules} modules
+   * @param {import("./journal.js").Journal} journal
+   */
+  constructor(modules, journal) {
+    this.#modules = modules;
+    this.#journal = journal;
+  }
+
+  /**
+   * @param {string} name
+   * @param {unknown} body A string is the request's JSON text.
+   * @param {Record<string, string>} headers
+   * @param {Cause} cause
+   * @returns {Reply}
+   */
+  receive(name, body, headers, cause) {
+    const module = this.#modules.owner("inboxes", name);
+    const event = module.described("inboxes", name).isPlain ? undefined : cloudEvent(body);
+    const text = typeof body === "string" ? body : JSON.stringify(event ?? body);
+    const visible = Object.entries(lowerCase(event ? {} : headers)).filter(([header]) => !CREDENTIALS.test(header));
+    const mapped = module.run((runner) => receive(runner, name, text, Object.fromEntries(visible)));
+    if ("refusal" in mapped) return { invalid: { pointer: "", detail: mapped.refusal } };
+    for (const sent of mapped.commands) this.#check(name, sent);
+
+    const time = event?.occurredat ?? event?.time;
+    const occurredAt = time === undefined ? null : Date.parse(time);
+    /** @type {{target: string, reply: Reply}[]} */
+    const results = [];
+    for (const sent of mapped.commands) {
+      const target = nameOf(sent);
+      const earlier = results.filter((it) => it.target === target);
+      if (earlier.at(-1)?.reply.rejection?.code === RETRYABLE) continue;
+      const key = JSON.stringify([name, event?.source, event?.id ?? mapped.id, target, earlier.length]);
+      results.push({ target, reply: this.#once(key, sent, { ...cause, occurredAt }) });
+    }
+    const replies = results.map(({ reply }) => reply);
+    const refused = replies.find((it) => it.rejection?.code === RETRYABLE) ?? replies.find((it) => !it.events);
+    return refused ?? { events: replies.flatMap((it) => it.events) };
+  }
+
+  /**
+   * @param {string} inbox
+   * @param {InboxSend} sent
+   */
+  #check(inbox, { type, command }) {
+    const module = this.#modules.owner("aggregates", type);
+    const mismatch = module.mismatch(module.aggregate(type), "commands", command.name, JSON.parse(command.body));
+    if (mismatch) throw new ContractError(`\`${command.name}\` for ${type} ${violation(mismatch)} (in \`map\` of the inbox ${inbox})`);
+  }
+
+  /**
+   * @param {string} key
+   * @param {InboxSend} sent
+   * @param {Cause} cause
+   * @returns {Reply}
+   */
+  #once(key, sent, cause) {
+    const request = [sent.command.name, JSON.parse(sent.command.body), cause.principal];
+    const first = this.#outcomes.get(key);
+    if (first) {
+      const isRepeat = this.#journal.isErased(sent) || isDeepStrictEqual(first.request, request);
+      if (!isRepeat) return rejected("conflict", "an event with this id had other data or another principal");
+      return first.reply.events ? { events: [] } : first.reply;
+    }
+    const reply = this.#journal.run([sent], cause);
+    const { code, detail } = reply.rejection ?? {};
+    if (sent.retryable.includes(code)) return rejected(RETRYABLE, detail, { rejection: code });
+    this.#outcomes.set(key, { request, reply });
+    return reply;
+  }
+}
+
+/**
+ * A CloudEvent as `map` gets it: its attributes are text, and its time is in UTC.
+ * @param {unknown} body
+ * @returns {Record<string, any>}
+ */
+function cloudEvent(body) {
+  if (!isPlain(body) || !body.source || !body.id || !body.type) {
+    throw new ContractError("an inbox without `id` takes a CloudEvent: an object with `source`, `id` and `type`");
+  }
+  const { data = {}, time, ...attributes } = body;
+  const kept = Object.entries(attributes).filter(([name, value]) => !["specversion", "datacontenttype"].includes(name) && (value ?? "") !== "");
+  const inUtc = time === undefined ? undefined : new Date(time).toISOString().replace(/\.?0*Z$/, "Z");
+  return { ...Object.fromEntries(kept.map(([name, value]) => [name, String(value)])), time: inUtc, data };
+}

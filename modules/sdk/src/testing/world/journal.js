@@ -1,0 +1,122 @@
+// The aggregates of a world, and all of their events in the order of their commits.
+
+import { ContractError } from "../../../runtime/json.js";
+import { rejected } from "../answer.js";
+import { decide, erase } from "../decide.js";
+import { ID } from "../effects.js";
+
+/** @typedef {import("../answer.js").Reply} Reply */
+/** @typedef {import("../decide.js").Stream} Stream */
+/** @typedef {{type: string, id: string}} Target */
+/** @typedef {Target & {command: {name: string, body: string}}} Send */
+/** @typedef {import("./agenda.js").Cause} Cause */
+
+export const ERASED = rejected("aggregate-erased", "the aggregate is erased");
+
+/** @param {Target} target */
+export function nameOf({ type, id }) {
+  return `${type}/${id}`;
+}
+
+export class Journal {
+  /** @type {import("../readers.js").Entry[]} */
+  entries = [];
+  /** @type {Map<string, Stream>} */
+  #streams = new Map();
+  /** @type {Set<string>} */
+  #erased = new Set();
+  #modules;
+  #agenda;
+
+  /**
+   * @param {import("./modules.js").Modules} modules
+   * @param {import("./agenda.js").Agenda} agenda It gets the effects of each commit.
+   */
+  constructor(modules, agenda) {
+    this.#modules = modules;
+    this.#agenda = agenda;
+  }
+
+  /**
+   * @param {Target} target
+   * @returns {Stream}
+   */
+  stream({ type, id }) {
+    if (typeof id !== "string" || !ID.test(id)) throw new ContractError(`${JSON.stringify(id)} is not an id`);
+    return this.#streams.get(nameOf({ type, id })) ?? { type, id, sequence: 0, state: this.#module(type).initial(type) };
+  }
+
+  /** @param {Target} target */
+  isErased(target) {
+    return this.#erased.has(nameOf(this.stream(target)));
+  }
+
+  /**
+   * Decides commands in order, and commits all of them or none.
+   * @param {Send[]} commands
+   * @param {Cause} cause
+   * @returns {Reply}
+   */
+  run(commands, cause) {
+    /** @type {{after: Stream, reply: Reply}[]} */
+    const decisions = [];
+    for (const sent of commands) {
+      if (this.isErased(sent)) return ERASED;
+      const before = decisions.findLast(({ after }) => nameOf(after) === nameOf(sent))?.after ?? this.stream(sent);
+      const decision = decide(this.#module(sent.type), before, sent.command.name, JSON.parse(sent.command.body), cause);
+      if (!decision.reply.events) return decision.reply;
+      decisions.push(decision);
+    }
+    for (const { after, reply } of decisions) this.#commit(after, reply, cause);
+    return { events: decisions.flatMap(({ reply }) => reply.events) };
+  }
+
+  /**
+   * @param {Target} target
+   * @param {Cause} cause
+   * @returns {Reply}
+   */
+  erase(target, cause) {
+    if (this.isErased(target)) return { events: [] };
+    const [module, stream] = [this.#module(target.type), this.stream(target)];
+    if (stream.sequence === 0) return rejected("aggregate-not-found", "the aggregate has no events");
+    const reply = module.aggregate(target.type).isErasable ? erase(module, stream, cause) : { refusal: "the type has no `erase`" };
+    if ("refusal" in reply) return rejected("erasure-refused", reply.refusal);
+    this.#streams.delete(nameOf(target));
+    this.#erased.add(nameOf(target));
+    this.#record(stream, null, cause);
+    this.#agenda.cancelTimers(target);
+    this.#agenda.add(target, reply.effects, cause);
+    return { events: [] };
+  }
+
+  /**
+   * @param {Stream} after
+   * @param {Reply} reply
+   * @param {Cause} cause
+   */
+  #commit(after, { events, effects }, cause) {
+    // The readers of other modules need the state after each event.
+    let { state } = this.stream(after);
+    for (const event of events) {
+      state = event === events.at(-1) ? after.state : this.#module(after.type).run((runner) => runner.fold(after.type, state, [event], false));
+      this.#record({ ...after, state }, event, cause);
+    }
+    this.#streams.set(nameOf(after), after);
+    this.#agenda.add(after, effects, cause);
+  }
+
+  /**
+   * @param {Stream} stream
+   * @param {import("../answer.js").Event | null} stored
+   * @param {Cause} cause
+   */
+  #record({ type, id, state }, stored, { now, principal, occurredAt }) {
+    this.entries.push({ type, id, stored, recorded: { time: now, principal, occurredAt, state } });
+  }
+
+  /** @param {string} type */
+  #module(type) {
+    return this.#modules.owner("aggregates", type);
+  }
+}

@@ -1,0 +1,66 @@
+// The modules of a world, with the checks that a deployment makes between them.
+
+import { ContractError } from "../../../runtime/json.js";
+import { checkErasure } from "../../../runtime/manifest.js";
+import { LoadedModule } from "../module.js";
+import { Table, checkLinks } from "../table.js";
+
+/** @typedef {import("../module.js").Group} Group */
+
+/** @type {Group[]} */
+const GROUPS = ["aggregates", "views", "publications", "calls", "inboxes", "transactions"];
+
+export class Modules {
+  #loaded;
+
+  /** @param {Record<string, any>[]} definitions */
+  constructor(definitions) {
+    this.#loaded = definitions.map((definition) => new LoadedModule(definition));
+    for (const group of GROUPS) {
+      const taken = this.all(group).find((it) => this.described(group, it.name) !== it);
+      if (taken) throw new ContractError(`\`${taken.name}\` is among the ${group} of two modules`);
+    }
+    for (const reader of [...this.all("views"), ...this.all("publications")]) {
+      for (const { name, events } of reader.sources) {
+        if (this.has(name)) for (const event of events) this.owner("aggregates", name).part(this.described("aggregates", name), "events", event);
+      }
+    }
+    const erasable = this.all("aggregates").filter((type) => type.isErasable);
+    for (const view of this.all("views")) {
+      checkLinks(this, new Table(view, `the view ${view.name}`));
+      if (this.owner("views", view.name).api > 1) for (const type of erasable) checkErasure(view, type.name);
+    }
+  }
+
+  /** @param {Group} group */
+  all(group) {
+    return this.#loaded.flatMap((module) => module.all(group));
+  }
+
+  /**
+   * @param {string} name
+   * @param {Group} [group]
+   */
+  has(name, group) {
+    return this.#loaded.some((module) => module.has(name, group));
+  }
+
+  /**
+   * @param {Group} group
+   * @param {string} name
+   */
+  owner(group, name) {
+    const found = this.#loaded.find((module) => module.has(name, group));
+    if (found) return found;
+    const known = this.all(group).map((it) => it.name).join(", ") || "there are none";
+    throw new ContractError(`\`${name}\` is not among the world's ${group} (${known}): give \`world()\` the module that has it`);
+  }
+
+  /**
+   * @param {Group} group
+   * @param {string} name
+   */
+  described(group, name) {
+    return this.owner(group, name).described(group, name);
+  }
+}

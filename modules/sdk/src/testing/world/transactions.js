@@ -1,0 +1,42 @@
+// Runs a named transaction in a world.
+
+import { ContractError } from "../../../runtime/json.js";
+import { participants, transact } from "../../../runtime/transactions.js";
+import { rejected } from "../answer.js";
+import { asSent } from "../decide.js";
+import { ERASED, nameOf } from "./journal.js";
+
+const MAX_ITEMS = 100;
+const TOO_LARGE = { invalid: { pointer: "", detail: `a transaction has 1 to ${MAX_ITEMS} participants, and at most as many commands` } };
+
+/**
+ * @param {import("../module.js").LoadedModule} module
+ * @param {import("./journal.js").Journal} journal
+ * @param {{name: string, body: unknown, hasOneShard: boolean}} request
+ * @param {import("./agenda.js").Cause} cause
+ * @returns {import("../answer.js").Reply}
+ */
+export function runTransaction(module, journal, { name, body, hasOneShard }, cause) {
+  const invalid = module.bodyMismatch("transactions", name, asSent(body, name));
+  if (invalid) return { invalid };
+  const streams = module.run((runner) => participants(runner, name, asSent(body, name))).participants.map((it) => journal.stream(it));
+  if (streams.length === 0 || streams.length > MAX_ITEMS) return TOO_LARGE;
+  const names = streams.map(nameOf);
+  const partitions = new Set(streams.map((it) => (it.id.includes("!") ? it.id.split("!")[0] : nameOf(it))));
+  if (partitions.size > 1 && !hasOneShard) {
+    return rejected("cross-partition", `${names.join(", ")} share no partition: use ids such as \`acme!a-1\`, or call \`.oneShard()\``);
+  }
+  if (streams.some((it) => journal.isErased(it))) return ERASED;
+
+  const { now, principal, occurredAt } = cause;
+  const context = { now, principal, occurredAt, sequences: streams.map((it) => it.sequence) };
+  const reply = module.run((runner) => transact(runner, name, streams.map((it) => it.state), asSent(body, name), context));
+  if (reply.rejection) module.conform(module.described("transactions", name), "rejections", reply.rejection.code, reply.rejection.fields);
+  if (!reply.commands) return reply;
+  if (reply.commands.length > MAX_ITEMS) return TOO_LARGE;
+  for (const sent of reply.commands) {
+    if (names.includes(nameOf(sent))) continue;
+    throw new ContractError(`\`${sent.command.name}\` is for ${nameOf(sent)}, which \`participants\` of the transaction ${name} does not name`);
+  }
+  return journal.run(reply.commands, cause);
+}

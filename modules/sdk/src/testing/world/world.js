@@ -1,0 +1,196 @@
+// Runs modules in memory, with a clock that only the test moves. Its documentation is in `types/world.d.ts`.
+
+import { ContractError } from "../../../runtime/json.js";
+import { Answer } from "../answer.js";
+import { asSent } from "../decide.js";
+import { PublicationTest, ViewTest } from "../readers.js";
+import { Agenda } from "./agenda.js";
+import { Dispatcher } from "./dispatcher.js";
+import { Endpoints } from "./endpoints.js";
+import { Inboxes } from "./inboxes.js";
+import { Journal } from "./journal.js";
+import { Modules } from "./modules.js";
+import { runTransaction } from "./transactions.js";
+
+/** @typedef {import("../../../types/world.js").Sender} Sender */
+/** @typedef {import("../../../types/world.js").Time} Time */
+
+export class World {
+  #agenda = new Agenda();
+  #modules;
+  #journal;
+  #endpoints;
+  #inboxes;
+  #dispatcher;
+  #hasOneShard = false;
+  #isRunning = false;
+  /** @type {Answer | undefined} */
+  #last;
+
+  /** @param {Record<string, any>[]} definitions */
+  constructor(definitions) {
+    this.#modules = new Modules(definitions);
+    this.#journal = new Journal(this.#modules, this.#agenda);
+    this.#endpoints = new Endpoints(this.#modules);
+    this.#inboxes = new Inboxes(this.#modules, this.#journal);
+    this.#dispatcher = new Dispatcher(this.#journal, this.#endpoints);
+  }
+
+  get now() {
+    return this.#agenda.now;
+  }
+
+  /** @param {Time} time */
+  at(time) {
+    this.#agenda.now = millisecondsOf(time);
+    return this;
+  }
+
+  /** @param {number} milliseconds */
+  advance(milliseconds) {
+    if (!Number.isInteger(milliseconds)) throw new ContractError(`\`advance\` takes whole milliseconds, but got ${milliseconds}`);
+    return this.advanceTo(this.now + milliseconds);
+  }
+
+  /** @param {Time} time */
+  advanceTo(time) {
+    this.#last?.checkExpected();
+    const end = millisecondsOf(time);
+    if (end < this.now) throw new ContractError(`the clock cannot go back from ${new Date(this.now).toISOString()}`);
+    if (this.#isRunning) throw new ContractError("an endpoint cannot advance the clock");
+    this.#isRunning = true;
+    try {
+      for (const pending of this.#agenda.until(end)) this.#dispatcher.deliver(pending, this.now);
+    } finally {
+      this.#isRunning = false;
+    }
+    return this;
+  }
+
+  oneShard() {
+    this.#hasOneShard = true;
+    return this;
+  }
+
+  /**
+   * @param {string} name
+   * @param {import("./endpoints.js").Handler} handler
+   */
+  endpoint(name, handler) {
+    this.#endpoints.get(name).handler = handler;
+    return this;
+  }
+
+  /** @param {string} endpoint */
+  requests(endpoint) {
+    this.#last?.checkExpected();
+    return [...this.#endpoints.get(endpoint).requests];
+  }
+
+  /**
+   * @param {string} type
+   * @param {string} id
+   * @param {string} name
+   * @param {unknown} [body]
+   * @param {Sender} sender
+   */
+  send(type, id, name, body, sender = {}) {
+    const module = this.#modules.owner("aggregates", type);
+    if (module.part(module.aggregate(type), "commands", name).isInternal) {
+      throw new ContractError(`\`${name}\` of ${type} is internal, so no client can send it`);
+    }
+    const command = { name, body: JSON.stringify(asSent(body, name)) };
+    return this.#request(`\`${name}\` for ${type}/${id}`, sender, (cause) => this.#journal.run([{ type, id, command }], cause));
+  }
+
+  /**
+   * @param {string} name
+   * @param {unknown} [body]
+   * @param {Sender} sender
+   */
+  transact(name, body, sender = {}) {
+    const [module, request] = [this.#modules.owner("transactions", name), { name, body, hasOneShard: this.#hasOneShard }];
+    return this.#request(`the transaction ${name}`, sender, (cause) => runTransaction(module, this.#journal, request, cause));
+  }
+
+  /**
+   * @param {string} inbox
+   * @param {unknown} body
+   * @param {Record<string, string>} headers
+   * @param {Sender} sender
+   */
+  receive(inbox, body, headers = {}, { principal = `inbox:${inbox}` } = {}) {
+    return this.#request(`the event for the inbox ${inbox}`, { principal }, (cause) => this.#inboxes.receive(inbox, body, headers, cause));
+  }
+
+  /**
+   * @param {string} type
+   * @param {string} id
+   * @param {Sender} sender
+   */
+  erase(type, id, sender = {}) {
+    return this.#request(`the erasure of ${type}/${id}`, sender, (cause) => this.#journal.erase({ type, id }, cause));
+  }
+
+  /**
+   * @param {string} type
+   * @param {string} id
+   */
+  state(type, id) {
+    return this.#read().stream({ type, id }).state;
+  }
+
+  /**
+   * @param {string} type
+   * @param {string} id
+   */
+  events(type, id) {
+    return this.isErased(type, id) ? [] : this.#journal.entries.filter((it) => it.type === type && it.id === id).map((it) => it.stored);
+  }
+
+  /**
+   * @param {string} type
+   * @param {string} id
+   */
+  isErased(type, id) {
+    return this.#read().isErased({ type, id });
+  }
+
+  /** @param {string} name */
+  view(name) {
+    return new ViewTest(this.#modules.owner("views", name), this.#modules.described("views", name), this.#read().entries);
+  }
+
+  /** @param {string} name */
+  publication(name) {
+    return new PublicationTest(this.#modules.owner("publications", name), this.#modules.described("publications", name), this.#read().entries);
+  }
+
+  #read() {
+    this.#last?.checkExpected();
+    return this.#journal;
+  }
+
+  /**
+   * @param {string} subject
+   * @param {Sender} sender
+   * @param {(cause: import("./agenda.js").Cause) => import("../answer.js").Reply} handle
+   */
+  #request(subject, { principal = null, occurredAt = null }, handle) {
+    this.#last?.checkExpected();
+    const reply = handle({ now: this.now, principal, occurredAt, depth: 0 });
+    // An endpoint may send a request before it answers. Its effects then wait for their turn.
+    if (!this.#isRunning) this.advance(0);
+    this.#last?.checkExpected();
+    return (this.#last = new Answer(subject, reply));
+  }
+}
+
+/** @param {Time} time */
+function millisecondsOf(time) {
+  // Without an offset, a text would mean another time on each machine.
+  const isUnambiguous = typeof time !== "string" || /^\d{4}-\d\d-\d\d(T.*(Z|[+-]\d\d:\d\d))?$/.test(time);
+  const milliseconds = new Date(time).getTime();
+  if (isUnambiguous && !Number.isNaN(milliseconds)) return milliseconds;
+  throw new ContractError(`${time} is not a time: give epoch milliseconds, a Date, or a text such as 2030-01-01T08:00:00Z`);
+}

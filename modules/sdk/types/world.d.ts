@@ -1,0 +1,132 @@
+// The test kit's world: whole modules in memory.
+
+import type { Context, EventOf, StateOf, TypesOf } from "./aggregate.js";
+import type { Module } from "./index.js";
+import type { TablesOf } from "./readers.js";
+import type { Empty, Frozen, Json, Outputs } from "./schema.js";
+import type { Transaction } from "./senders.js";
+import type { PublicationTest, ViewTest } from "./testing.js";
+
+/** Epoch milliseconds, or RFC 3339 text. */
+export type Time = number | string | Date;
+/** Both are `null` by default. Effects keep the principal. */
+export type Sender = Partial<Pick<Context, "principal" | "occurredAt">>;
+
+/** What came of a request. If it was refused, and the test has not looked at that, the next use of the world throws. */
+export interface Answer<Event, Rejections> {
+  /** Its own events, without those of its effects. It throws if the request was refused. */
+  readonly events: readonly Event[];
+  /** `null` if it was accepted. */
+  readonly rejection: Code<Rejections> | "malformed-body" | null;
+  thenAccepted(): this;
+  /** It is accepted with exactly these events. */
+  thenEvents(...events: Event[]): this;
+  /** `fields` are compared if they are given. */
+  thenRejected<C extends Code<Rejections>>(code: C, fields?: Frozen<Member<Rejections, C>>): this;
+  /** The body violates its schema, at this JSON pointer if one is given. Or an inbox refuses it. */
+  thenInvalid(pointer?: string): this;
+}
+
+export interface EndpointRequest {
+  readonly method: string;
+  /** Below the endpoint's URL, percent-encoded. */
+  readonly path: string;
+  readonly query: Readonly<Record<string, string>>;
+  /** By lower-case name, with `idempotency-key`. */
+  readonly headers: Readonly<Record<string, string>>;
+  readonly text: string;
+  /** `undefined` for another kind of body. */
+  readonly json: any;
+  /** With names as they are sent, such as `items[0][price]`. */
+  readonly form: Readonly<Record<string, string>>;
+}
+
+export interface EndpointResponse {
+  /** 200 by default. */
+  status?: number;
+  headers?: Record<string, string>;
+  json?: Json;
+  text?: string;
+}
+
+/** The keys of a union of maps, and the value under one. */
+type Code<Maps> = Maps extends unknown ? keyof Maps : never;
+type Member<Maps, Key> = Maps extends unknown ? Maps[Key & keyof Maps] : never;
+
+/** What each module of a union has, as maps by name. One that is not from `defineModule` is untyped. */
+type Parts<M> =
+  M extends Module<infer Aggregates, infer Views, infer Publications, infer Tables, infer _Calls, infer InboxName, infer Transactions>
+    ? {
+        aggregates: Aggregates;
+        views: { [Name in keyof Views]: Pick<ViewTest<{}, Views[Name], TablesOf<Tables, Name>>, "rows" | "table" | "thenRows"> };
+        publications: { [Name in keyof Publications]: Pick<PublicationTest<{}, Outputs<Publications[Name]>>, "events" | "thenPublished"> };
+        inboxes: Record<InboxName, unknown>;
+        transactions: { [Name in keyof Transactions]: Transactions[Name] extends Transaction<infer T> ? T : never };
+      }
+    : { aggregates: Record<string, unknown> } & Record<"views" | "publications" | "inboxes" | "transactions", Record<string, any>>;
+type Names<M, Group> = Code<Member<Parts<M>, Group>>;
+type Part<M, Group, Name> = Member<Member<Parts<M>, Group>, Name>;
+
+type Types<M> = Names<M, "aggregates">;
+type Commands<M, Type> = TypesOf<Part<M, "aggregates", Type>>["commands"];
+type Events<M, Type = Types<M>> = Type extends unknown ? EventOf<Part<M, "aggregates", Type>> : never;
+type RejectionsOf<M, Type = Types<M>> = TypesOf<Part<M, "aggregates", Type>>["rejections"] | { "aggregate-erased": Empty };
+type BodyAndSender<Body> = {} extends Body ? [body?: Frozen<Body>, sender?: Sender] : [body: Frozen<Body>, sender?: Sender];
+
+/** Each request returns once all of its effects, and all timers that are due, have been delivered. `M` is a union of modules. */
+export interface World<M> {
+  /** Epoch milliseconds. */
+  readonly now: number;
+  /** Sets the clock and fires nothing, as in an outage. Overdue timers fire, late, after the next request or with `advance`. */
+  at(time: Time): this;
+  /** Moves the clock forward. Timers fire in order, each at its due time and with all of its effects. */
+  advance(milliseconds: number): this;
+  advanceTo(time: Time): this;
+  /** Counts all aggregates as one partition, as `cluster.shards = 1` and `phalanx dev` do. */
+  oneShard(): this;
+
+  /** Answers an endpoint's requests, in place of any earlier handler. A retry follows at once, and a call gets 100 attempts. */
+  endpoint(name: string, handler: (request: EndpointRequest) => EndpointResponse): this;
+  /** All that an endpoint has received, with retries. */
+  requests(endpoint: string): EndpointRequest[];
+
+  /** Sends a command as a client does, so not an internal one. */
+  send<Type extends Types<M>, Name extends keyof Commands<M, Type>>(
+    type: Type,
+    id: string,
+    command: Name,
+    ...rest: BodyAndSender<Commands<M, Type>[Name]>
+  ): Answer<Events<M, Type>, RejectionsOf<M, Type>>;
+  /** A rejection is the transaction's own, or that of one of its commands. */
+  transact<Name extends Names<M, "transactions">>(
+    name: Name,
+    ...rest: BodyAndSender<Member<Part<M, "transactions", Name>, "body">>
+  ): Answer<Events<M>, Member<Part<M, "transactions", Name>, "rejections"> | RejectionsOf<M> | { "cross-partition": Empty }>;
+  /**
+   * A repeat has no events. A rejection is the first among the commands, and does not undo the others.
+   * @param body A CloudEvent; or for an inbox with `id`, the webhook or its JSON text.
+   * @param sender By default `inbox:NAME`, as for a signed request.
+   */
+  receive(
+    inbox: Names<M, "inboxes">,
+    body: object | string,
+    headers?: Record<string, string>,
+    sender?: Pick<Sender, "principal">,
+  ): Answer<Events<M>, RejectionsOf<M> | { conflict: Empty; "retryable-rejection": { rejection: string } }>;
+  /** Afterwards the aggregate has its initial state and no events. Nothing is purged, so shared rows without `onErased` stay. */
+  erase(type: Types<M>, id: string, sender?: Sender): Answer<never, Record<"erasure-refused" | "aggregate-not-found", Empty>>;
+
+  state<Type extends Types<M>>(type: Type, id: string): StateOf<Part<M, "aggregates", Type>>;
+  events<Type extends Types<M>>(type: Type, id: string): Events<M, Type>[];
+  isErased(type: Types<M>, id: string): boolean;
+  /** Runs the view over the events so far. It throws where a node would make a dead letter. */
+  view<Name extends Names<M, "views">>(name: Name): Part<M, "views", Name>;
+  /** What a subscription that keeps up has received. */
+  publication<Name extends Names<M, "publications">>(name: Name): Part<M, "publications", Name>;
+}
+
+/**
+ * Starts modules without events, at the Unix epoch. It throws if they have the wrong form or do not fit together.
+ * @param modules Their default exports.
+ */
+export function world<Modules extends { api: number }[]>(...modules: Modules): World<Modules[number]>;
