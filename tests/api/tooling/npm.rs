@@ -35,6 +35,14 @@ fn the_tests_of_the_sdk_pass() {
 }
 
 #[test]
+fn a_story_gives_the_same_in_the_world_of_the_sdk_and_on_a_node() {
+    if has_sdk_tools("the SDK's world against a node") {
+        let node = harness::node::binary();
+        run(script("sdk").arg("parity").env("PHALANX", node));
+    }
+}
+
+#[test]
 fn the_launcher_becomes_the_node_of_its_platform_or_names_the_missing_package() {
     let directory = temp_dir();
     let modules = directory.path().join("a project/node_modules");

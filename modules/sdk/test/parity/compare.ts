@@ -1,0 +1,71 @@
+// Runs one story in the world and on a node, and compares all that can be seen after each step. `.ci/sdk parity` starts it.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { world, type World } from "phalanx-sdk/testing";
+import club from "../club.js";
+import reports from "../reports.js";
+import { eventually, startNode, type Ask } from "./node.js";
+import { AGGREGATES, Provider, STORY, VIEWS, type Step } from "./story.js";
+
+function inWorld(memory: World<unknown>, step: Step) {
+  const sender = { principal: "clerk", occurredAt: step.occurredAt };
+  if ("send" in step) return memory.send(...step.send, step.body, sender);
+  if ("transact" in step) return memory.transact(step.transact, step.body, sender);
+  if ("erase" in step) return memory.erase(...step.erase, sender);
+  return memory.receive(step.receive, step.body, step.headers, step.receive === "provider" ? {} : sender);
+}
+
+function onNode(ask: Ask, step: Step) {
+  const headers = step.occurredAt ? { "Phalanx-Occurred-At": new Date(step.occurredAt).toISOString() } : undefined;
+  if ("send" in step) return ask(`aggregates/${step.send[0]}/${step.send[1]}/commands/${step.send[2]}`, step.body ?? {}, headers);
+  if ("transact" in step) return ask(`transactions/${step.transact}`, step.body, headers);
+  if ("erase" in step) return ask(`aggregates/${step.erase.join("/")}/erase`, {});
+  return ask(`inbox/${step.receive}`, step.body, step.headers);
+}
+
+function rejectionOf(answer: any): string | null {
+  if (answer.code) return answer.status === 422 ? answer.rejection : answer.code;
+  const refused = answer.results?.[0]?.commands?.find((it: any) => it.outcome !== "accepted");
+  return refused ? (refused.rejection ?? refused.outcome) : null;
+}
+
+const bare = ({ type, data }: any) => ({ type, data });
+
+async function compareAggregate(memory: World<unknown>, ask: Ask, type: string, id: string) {
+  const events = await ask(`aggregates/${type}/${id}/events`);
+  assert.equal(events.code === "aggregate-erased", memory.isErased(type, id), `whether ${id} is erased`);
+  assert.deepEqual(events.code ? [] : events.map(bare), memory.events(type, id));
+  if (events.length > 0) assert.deepEqual((await ask(`aggregates/${type}/${id}`)).state, memory.state(type, id));
+}
+
+test("a story gives the same in the world and on a node", async (t) => {
+  const [fake, real] = [new Provider(), new Provider()];
+  const memory: World<unknown> = world<{ api: number }[]>(club, reports).endpoint("payments", (request) => fake.answer(request));
+  const ask = await startNode(t, process.env.PHALANX ?? assert.fail("PHALANX must name the program"), real);
+  // By id, because delivery is at least once.
+  const published = new Map<string, object>();
+
+  async function compare(step: Step) {
+    const [expected, answer] = [inWorld(memory, step), await onNode(ask, step)];
+    assert.equal(rejectionOf(answer), expected.rejection, JSON.stringify({ answer, expected: expected.rejection }));
+    memory.advance(60_000);
+    const [views, { events: letters }] = [VIEWS.map((name) => memory.view(name).rows), memory.publication("letters")];
+    await eventually(async () => {
+      await Promise.all(AGGREGATES.map(([type, id]) => compareAggregate(memory, ask, type, id)));
+      assert.deepEqual(await Promise.all(VIEWS.map(async (name) => (await ask(`views/${name}`)).rows)), views);
+      assert.deepEqual(real.requests, fake.requests);
+      const { events, ack_token } = await ask("subscriptions/post/pull", {});
+      for (const event of events) published.set(event.id, bare(event));
+      if (events.length > 0) await ask("subscriptions/post/ack", { ack_token });
+      assert.deepEqual([...published.values()], letters);
+    });
+  }
+
+  for (const step of STORY) {
+    t.diagnostic(JSON.stringify(step));
+    await compare(step);
+  }
+  assert.deepEqual([real.requests.length, published.size], [3, 5]);
+});
