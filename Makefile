@@ -58,6 +58,14 @@ run: build ## Start one node from config/node.toml
 demo: build ## Try the console on three temporary nodes with sample traffic
 	$(PHALANX) demo
 
+.PHONY: teams
+teams: build ## Run examples/teams: a product in TypeScript and React, beside a stand-in for its payment provider
+	rm -rf $(TARGET)/teams
+	.ci/npm $(TARGET)/teams
+	.ci/clients pack $(TARGET)/teams
+	cd examples/teams && npm install --no-save $(abspath $(TARGET))/teams/*.tgz && \
+		PATH="$(dir $(abspath $(PHALANX))):$$PATH" npm start
+
 .PHONY: test
 test: ## Run every kind of test, at small counts
 	@.ci/setup tests

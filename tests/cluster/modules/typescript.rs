@@ -3,6 +3,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod teams;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -43,6 +45,12 @@ const UPGRADE: [(&str, &str); 3] = [
     ("started.cents", "started.amount"),
 ];
 
+fn program(name: &str) -> Option<PathBuf> {
+    env::split_paths(&env::var_os("PATH")?)
+        .map(|directory| directory.join(name))
+        .find(|it| it.is_file())
+}
+
 /// A machine with Node.js and without Rust.
 struct Machine {
     home: PathBuf,
@@ -54,10 +62,8 @@ impl Machine {
     fn new(home: &Path) -> Option<Self> {
         let bin = home.join("bin");
         fs::create_dir_all(&bin).unwrap();
-        let path = env::var_os("PATH")?;
         for name in PROGRAMS {
-            let mut places = env::split_paths(&path).map(|directory| directory.join(name));
-            std::os::unix::fs::symlink(places.find(|it| it.is_file())?, bin.join(name)).unwrap();
+            std::os::unix::fs::symlink(program(name)?, bin.join(name)).unwrap();
         }
         let (home, path) = (home.to_owned(), bin.display().to_string());
         Some(Self { home, path })
@@ -98,8 +104,8 @@ impl Machine {
     }
 }
 
-/// Installs the packages and writes the project `bank`.
-fn install(machine: &Machine) {
+/// Leaves the tarballs in `packages`.
+fn install_server(machine: &Machine) {
     let mut pack = Command::new(repository().join(".ci/npm"));
     pack.arg("--allow-shared-rocksdb")
         .arg(machine.home.join("packages"));
@@ -109,6 +115,11 @@ fn install(machine: &Machine) {
     let script =
         r#"npm install --offline --global --prefix "$PWD" ./packages/phalanx-server-*.tgz"#;
     machine.run(".", script).ok();
+}
+
+/// Installs the packages and writes the project `bank`.
+fn install(machine: &Machine) {
+    install_server(machine);
     fs::remove_dir_all(machine.home.join("packages")).unwrap();
     machine.run(".", "phalanx new bank --typescript").ok();
     let installed = machine.run("bank", "npm install --loglevel=http");

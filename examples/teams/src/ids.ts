@@ -1,0 +1,6 @@
+// Each team is a partition, so one pattern of the policy covers its aggregates, and a transaction can span them.
+
+/** The id of the team itself, and of its subscription. */
+export const mainId = (team: string): string => `${team}!main`;
+
+export const teamOf = (id: string): string => id.slice(0, id.indexOf("!"));

@@ -1,0 +1,75 @@
+// A team and its invitations. Their internal commands come from the transactions.
+
+import { defineAggregate } from "phalanx-sdk";
+import { z } from "zod";
+import { teamOf } from "./ids.js";
+import { label, nothing, onePerson, slug } from "./schemas.js";
+
+export const INVITATION_MS = 7 * 86_400_000;
+
+const founding = z.object({ name: label, owner: slug });
+
+export const team = defineAggregate({
+  initial: { name: "", owner: "", members: [] as string[] },
+  rejections: { "team-exists": nothing, "already-member": nothing },
+  commands: {
+    Create: {
+      internal: true,
+      schema: founding,
+      decide: (state, body) => (state.owner ? { rejection: "team-exists" } : [{ type: "Created", data: body }]),
+    },
+    Add: {
+      internal: true,
+      schema: onePerson,
+      decide: (state, { person }) =>
+        state.members.includes(person)
+          ? { rejection: "already-member", detail: "you are in this team already" }
+          : [{ type: "Added", data: { person, isOwner: person === state.owner } }],
+    },
+    Remove: {
+      schema: onePerson,
+      decide: (state, body) => (state.members.includes(body.person) ? [{ type: "Removed", data: body }] : []),
+    },
+  },
+  events: {
+    Created: { schema: founding, evolve: (state, data) => ({ ...state, ...data }) },
+    Added: {
+      schema: onePerson.extend({ isOwner: z.boolean() }),
+      evolve: (state, { person }) => ({ ...state, members: [...state.members, person] }),
+      // A person is outside the partition. One who is erased or unregistered loses the seat again.
+      effects: (_state, { person }, { id }) => [
+        { send: "person", id: person, command: "Join", body: { team: teamOf(id) }, rejected: { command: "Remove", body: { person } } },
+      ],
+    },
+    Removed: {
+      schema: onePerson,
+      evolve: (state, { person }) => ({ ...state, members: state.members.filter((each) => each !== person) }),
+      effects: (state, { person }, { id }) => [
+        { send: "person", id: person, command: "Leave", body: { team: teamOf(id) } },
+        ...(person === state.owner ? [{ send: "subscription", id, command: "Cancel" }] : []),
+      ],
+    },
+  },
+});
+
+const offer = onePerson.extend({ message: label });
+
+export const invitation = defineAggregate({
+  initial: { person: "", message: "", isOpen: false },
+  rejections: { "already-sent": nothing },
+  commands: {
+    Invite: {
+      schema: offer,
+      decide: (state, body) => (state.person ? { rejection: "already-sent" } : [{ type: "Invited", data: body }]),
+    },
+    Close: { decide: (state) => (state.isOpen ? [{ type: "Closed" }] : []) },
+  },
+  events: {
+    Invited: {
+      schema: offer,
+      evolve: (_state, data) => ({ ...data, isOpen: true }),
+      effects: (_state, _data, { now }) => [{ timer: "expiry", at: now + INVITATION_MS, command: "Close" }],
+    },
+    Closed: { evolve: (state) => ({ ...state, isOpen: false }), effects: () => [{ cancel: "expiry" }] },
+  },
+});

@@ -1,0 +1,100 @@
+// The module: it joins the aggregates to the provider, and derives the views.
+
+import { defineModule } from "phalanx-sdk";
+import { z } from "zod";
+import { invoice, subscription } from "./billing.js";
+import { document } from "./document.js";
+import { teamOf } from "./ids.js";
+import { person } from "./person.js";
+import { invitation, team } from "./team.js";
+import { CreateTeam, JoinTeam, SetSeats } from "./transactions.js";
+
+export default defineModule({
+  api: 2,
+  aggregates: { person, team, invitation, document, subscription, invoice },
+  transactions: { CreateTeam, JoinTeam, SetSeats },
+
+  calls: {
+    charge: {
+      endpoint: "payments",
+      schema: z.object({ invoice: z.string(), cents: z.int() }),
+      request: (input) => ({ method: "POST", path: "/v1/charges", form: { amount: input.cents, metadata: { invoice: input.invoice } } }),
+      response: ({ status, json }) => {
+        if (status === 402) return { rejection: "card-declined" };
+        return status < 300 ? { output: json.id } : { retry: `status ${status}` };
+      },
+    },
+  },
+
+  inboxes: {
+    provider: {
+      id: (event) => event.id,
+      map: (event) => {
+        if (event.type !== "refund.created") return [];
+        const { amount, metadata } = event.data.object;
+        // A webhook can overtake the reply to the charge. The provider then sends it again.
+        return [{ send: "invoice", id: metadata.invoice, command: "Refund", body: { cents: amount }, retryable: ["not-paid"] }];
+      },
+    },
+  },
+
+  views: {
+    memberships: {
+      description: "The source of the policy's claims.",
+      store: "access",
+      scope: "aggregate",
+      key: "id",
+      columns: { id: "text", person: "text", team: "text", owned: { type: "text", nullable: true } },
+      indexes: [["person"]],
+      on: {
+        team: {
+          Added: (data, { id }, rows) =>
+            rows.put({ id: `${id}/${data.person}`, person: data.person, team: teamOf(id), owned: data.isOwner ? teamOf(id) : null }),
+          Removed: (data, { id }, rows) => rows.delete(`${id}/${data.person}`),
+        },
+      },
+    },
+    people: { from: "person", key: "id", columns: { id: "text", name: "text" } },
+    members: {
+      description: "The names that teammates see. They go with the person's erasure.",
+      scope: "aggregate",
+      key: "id",
+      columns: { id: "text", person: "text", team: "text", name: "text" },
+      indexes: [["team"]],
+      on: {
+        person: {
+          Joined: (data, { id }, rows) => rows.put({ id: `${id}/${data.team}`, person: id, ...data }),
+          Left: (data, { id }, rows) => rows.delete(`${id}/${data.team}`),
+        },
+      },
+    },
+    teams: {
+      from: "team",
+      key: "id",
+      columns: { id: "text", name: "text", owner: "text", members: "list" },
+      links: { plan: { column: "id", view: "plans" } },
+    },
+    plans: { from: "subscription", key: "id", columns: { id: "text", seats: "integer", zone: "text" } },
+    invitations: {
+      from: "invitation",
+      key: "id",
+      columns: { id: "text", team: "text", person: "text", message: "text" },
+      indexes: [["person"], ["team"]],
+      row: ({ isOpen, ...offer }, { id }) => (isOpen ? { team: teamOf(id), ...offer } : null),
+    },
+    documents: {
+      from: "document",
+      key: "id",
+      columns: { id: "text", team: "text", title: "text", text: "text", revision: "integer" },
+      indexes: [["team"]],
+      row: ({ exists, ...content }, { id, sequence }) => (exists ? { team: teamOf(id), revision: sequence, ...content } : null),
+    },
+    invoices: {
+      from: "invoice",
+      key: "id",
+      columns: { id: "text", team: "text", month: "text", cents: "integer", status: "text", charge: "text", revenue: "integer" },
+      indexes: [["team"]],
+      row: (state, { id }) => ({ team: teamOf(id), ...state }),
+    },
+  },
+});
