@@ -41,6 +41,13 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
     assert.equal(await page.getByText("Owner of bob").count(), 0);
   });
 
+  await open("purges");
+  await see(/Awaiting the next purge\s*1/, card("Pending purges"));
+  await look("purges");
+  await press("Purge now");
+  await confirm("Purge");
+  await see("No erased aggregate has data left.", card("Pending purges"));
+
   await ask("POST", "/v1/effects/pause");
   await open("doctor");
   await see("no-backup", card("Findings"));

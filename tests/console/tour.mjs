@@ -239,6 +239,12 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await look("transaction");
   await follow("account/acme!b");
   await see("(0.20)", card("State"));
+  for (const id of ["acme!a", "acme!b"]) {
+    await open(`aggregates/account/${id}/causes`);
+    await see(`2 events around event ${id === "acme!a" ? 3 : 2}`);
+    await see("One transaction stored events of account/acme!a, account/acme!b.", card("Chain of causes"));
+  }
+  await look("participants");
   await follow("Audit");
 
   // A teller is offered only what the role allows, and so provokes no 403.

@@ -86,3 +86,27 @@ fn the_pages_of_a_long_log_have_each_event_once() {
     }
     assert_eq!(ids(&fixture, "event_type=AccountOpened"), ["account/a/1"]);
 }
+
+#[test]
+fn a_search_near_a_position_leaves_out_other_shards_and_distant_events() {
+    let fixture = Fixture::new();
+    let http = &mut fixture.node.client();
+    for id in ["acme!a", "acme!b", "c", "d", "e"] {
+        client::expect_success(http, &client::open(id));
+    }
+    let position = |event: &Value| -> (u64, u64) {
+        let (shard, number) = event["position"].as_str().unwrap().split_once(':').unwrap();
+        (shard.parse().unwrap(), number.parse().unwrap())
+    };
+    let mut events = search(&fixture, "");
+    let (shard, first) = position(events.last().unwrap());
+    events.retain(|event| position(event).0 == shard);
+    let near = |number: u64| search(&fixture, &format!("limit=1&near={shard}:{number}"));
+    assert_eq!(near(first), events);
+    assert_eq!(near(first + 1000), events);
+    assert_eq!(near(first + 1001), events[..events.len() - 1]);
+    for wrong in ["17", "9999:1"] {
+        let answer = fixture.send(&Request::get(&format!("/v1/events/search?near={wrong}")));
+        assert_eq!(answer.json()["parameter"], "near");
+    }
+}

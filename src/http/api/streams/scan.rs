@@ -34,6 +34,8 @@ const MIN_WINDOW: u64 = 128;
 const MAX_WINDOW: u64 = 8192;
 /// Matches that are held for one shard.
 const MAX_FOUND_BYTES: usize = 256 << 10;
+/// Positions on either side of the parameter `near`.
+const NEAR_POSITIONS: u64 = 1000;
 /// In a cursor, stands for a shard that the search leaves out.
 const UNSELECTED: &str = "-";
 
@@ -151,6 +153,8 @@ struct Tail {
     unread: u64,
     /// Matches after that, oldest first.
     found: VecDeque<Record>,
+    /// The search of this shard ends when it has come down to this position.
+    floor: u64,
     /// The time of the oldest record that was read.
     read_to_us: i64,
     window: u64,
@@ -198,6 +202,19 @@ impl<'a> Scan<'a> {
         })
     }
 
+    /// Leaves out the other shards, and what is far from `position` in its own.
+    pub(crate) fn keep_near(&mut self, position: Position) {
+        for tail in &mut self.tails {
+            if tail.shard == position.shard {
+                let last = position.number.saturating_add(NEAR_POSITIONS);
+                tail.unread = tail.unread.min(last);
+                tail.floor = position.number.saturating_sub(NEAR_POSITIONS + 1);
+            } else {
+                tail.unread = 0;
+            }
+        }
+    }
+
     /// The next match; `None` when there is none, or the page's time is up.
     pub(crate) async fn next_match(&mut self) -> Result<Option<(ShardId, Record)>, Problem> {
         loop {
@@ -234,7 +251,7 @@ impl<'a> Scan<'a> {
 
 /// The shard that may have the newest match.
 fn newest(tails: &mut [Tail]) -> Option<&mut Tail> {
-    let unfinished = tails.iter_mut().filter(|tail| tail.position() > 0);
+    let unfinished = tails.iter_mut().filter(|tail| tail.position() > tail.floor);
     unfinished.max_by_key(|tail| tail.time_us())
 }
 
@@ -265,6 +282,7 @@ impl Tail {
             shard,
             unread,
             found: VecDeque::new(),
+            floor: 0,
             read_to_us: i64::MAX,
             window: MIN_WINDOW,
             is_new: true,

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use http::request;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::modules::is_unavailable;
-use phalanx_actors::names::ShardId;
+use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::history::{RecordedEvent, parts};
 use phalanx_auth::Need;
 use serde::Serialize;
@@ -50,6 +50,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                     "Only with this `correlationid`.",
                     string(),
                 ),
+                query(
+                    "near",
+                    "Only within 1,000 positions of this one, in its shard.",
+                    string(),
+                ),
             ])
             .parameters(scan::parameters())
             .reply_schema(200, "A page of events, newest first.", page)
@@ -82,10 +87,11 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
         "until",
         "limit",
         "cursor",
+        "near",
     ];
     let parameters = head.uri.query().unwrap_or_default();
     let (selection, parameters) = Selection::take(parameters, app.router.shards())?;
-    let [kind, name, correlation, since, until, limit, cursor] =
+    let [kind, name, correlation, since, until, limit, cursor, near] =
         query::parse(Some(&parameters), names)?;
     let scope = Scope::read(&app, kind.as_deref(), since.as_deref(), until.as_deref())?;
     let need = Need::Events(scope.aggregate_type);
@@ -93,6 +99,8 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
     let limit = scan::limit(limit.as_deref())?;
     let name = scan::given(name.as_deref());
     let correlation = scan::given(correlation.as_deref());
+    let near = scan::given(near.as_deref()).map(|text| read_near(text, &selection));
+    let near = near.transpose()?;
     let list = |one: Option<&str>| Vec::from_iter(one.map(str::to_owned));
     check_events(&app, &list(scope.aggregate_type), &list(name))?;
     let matches = |event: &RecordedEvent| {
@@ -104,6 +112,9 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
             && (decode(&app, shard, record).ok()).is_none_or(|all| all.iter().any(matches))
     };
     let mut scan = Scan::open(&app, &selection, cursor.as_deref(), &wanted).await?;
+    if let Some(position) = near {
+        scan.keep_near(position);
+    }
     let (mut events, mut unreadable, mut bytes) = (Vec::new(), Vec::new(), 0);
     while events.len() + unreadable.len() < limit && bytes < PAGE_BYTES {
         let Some((shard, record)) = scan.next_match().await? else {
@@ -130,6 +141,13 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
         unreadable,
         progress: scan.finish(),
     })
+}
+
+fn read_near(text: &str, selection: &Selection) -> Result<Position, Problem> {
+    let position = text.parse::<Position>().ok();
+    let position = position.filter(|it| selection.shards().contains(&it.shard));
+    let detail = "`near` is a position in a shard that is searched, such as 0:17";
+    position.ok_or_else(|| Problem::query("near", detail))
 }
 
 fn decode(app: &App, shard: ShardId, record: &Record) -> Result<Vec<RecordedEvent>, Unreadable> {

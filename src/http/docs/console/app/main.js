@@ -11,6 +11,7 @@ import { auditView } from "../views/audit.js";
 import { backupView } from "../views/backup.js";
 import { doctorView } from "../views/doctor.js";
 import { effectsView } from "../effects/effects.js";
+import { purgesView } from "../views/erasure.js";
 import { eventsView } from "../views/events.js";
 import { modulesView } from "../views/modules.js";
 import { overviewView } from "../views/overview.js";
@@ -51,6 +52,7 @@ const SECTIONS = [
   { title: "Effects", icon: "M12 4a8 8 0 100 16 8 8 0 000-16zM12 8v4l3 2", view: effectsView, isOffered: operates("/v1/effects") },
   { title: "Subscriptions", icon: "M21 3L3 11l7 3 3 7zM21 3L10 14", view: subscriptionsView, isOffered: operates("/v1/subscriptions") },
   { title: "Modules", icon: "M8 7l-5 5 5 5M16 7l5 5-5 5M13.5 5l-3 14", view: modulesView, isOffered: () => may("deploy", null) && serves("/v1/modules") },
+  { title: "Purges", icon: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13M10 11v5M14 11v5", view: purgesView, isOffered: operates("/v1/erasures") },
   { title: "Backup", icon: "M3 5h18v4H3zM5 9v10h14V9M10 13h4", view: backupView, isOffered: operates("/v1/backup") },
   { title: "Doctor", icon: "M9 4h6v5h5v6h-5v5H9v-5H4V9h5z", view: doctorView, isOffered: operates("/v1/doctor") },
   { title: "Audit", icon: "M12 3l7 3v6c0 4-3 7-7 9-4-2-7-5-7-9V6zM9 12l2 2 4-4", view: auditView, isOffered: operates("/v1/audit") },

@@ -1,9 +1,10 @@
 // Finds the steps of a saga: its events, and the commands that stored none.
 //
 // There is no index by correlation id. The chain is found by following causation ids, by reading on in each
-// aggregate that they name, and by asking for the commands that its events sent.
+// aggregate that they name, and by asking for the commands that its events sent. The other events of a
+// transaction are its neighbours in the log that have its time.
 
-import { may, typeNamed } from "../app/session.js";
+import { may, maySearch, typeNamed } from "../app/session.js";
 import { call, path } from "../lib/api.js";
 
 /** @import { CloudEvent, SagaStep } from "../lib/types.js" */
@@ -38,7 +39,7 @@ function ordered(links) {
     placed.push(link);
   };
   const moment = (/** @type {Link} */ link) => (link.time ? Date.parse(link.time) : Number.MAX_VALUE);
-  links.toSorted((a, b) => moment(a) - moment(b) || (a.event?.sequence ?? "").localeCompare(b.event?.sequence ?? "")).forEach(place);
+  links.toSorted((a, b) => moment(a) - moment(b) || (a.event?.position ?? "").localeCompare(b.event?.position ?? "", "en", { numeric: true })).forEach(place);
   return placed;
 }
 
@@ -51,6 +52,8 @@ class Chain {
   wanted = new Set();
   /** Those that were asked for. @type {Set<string>} */
   asked = new Set();
+  /** The aggregates whose events were stored together with the first cause. @type {string[]} */
+  participants = [];
   isPartial = false;
 
   /** @param {CloudEvent} start */
@@ -79,6 +82,22 @@ class Chain {
         if (causeOf(event)) this.wanted.add(event.causationid ?? "");
       }
     }
+  }
+
+  /** No effect sends a transaction, so only the first cause can be part of one. @param {CloudEvent} start */
+  async readTransaction(start) {
+    const causes = new Set([start]);
+    for (const event of causes) causes.add(this.events.get(event.causationid ?? "") ?? event);
+    const first = [...causes].at(-1) ?? start;
+    const { position, time } = first;
+    const until = new Date(Date.parse(time) + 1).toISOString();
+    const query = path`shards=${position.split(":")[0]}&near=${position}&correlation_id=${this.correlation}&since=${time}&until=${until}&limit=${MAX_EVENTS}`;
+    /** @type {{events: CloudEvent[], next_cursor: string | null} | null} */
+    const found = maySearch("*") ? await call(`/v1/events/search?${query}`).catch(() => null) : null;
+    this.isPartial ||= found ? found.next_cursor !== null : first.id.includes("!");
+    const together = found?.events.filter((event) => event.time === time).toReversed() ?? [];
+    for (const event of together) this.events.set(event.id, event);
+    this.participants = [...new Set(together.map(aggregateOf))];
   }
 
   /** One answer covers all that follows from an event, up to a timer. */
@@ -126,8 +145,9 @@ function replyOf(step) {
 export async function chainOf(start) {
   const chain = new Chain(start);
   await chain.readEvents();
+  await chain.readTransaction(start);
   await chain.readSteps();
   await chain.readEvents();
   const refusals = [...chain.steps.values()].filter((step) => step.reply_rejection);
-  return { links: chain.links(), isPartial: chain.isPartial, refusals };
+  return { links: chain.links(), participants: chain.participants, isPartial: chain.isPartial, refusals };
 }

@@ -1,4 +1,4 @@
-// Erases an aggregate, and shows how far its purge is.
+// Erases an aggregate, and shows how far its purge is, and those of the whole cluster.
 
 import { may } from "../app/session.js";
 import { ApiError, call, post } from "../lib/api.js";
@@ -6,15 +6,17 @@ import { h } from "../lib/dom.js";
 import { action } from "../lib/feedback.js";
 import { count } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { badge, card, notice, table } from "../lib/widgets.js";
+import { badge, card, heading, notice, stats, table } from "../lib/widgets.js";
 
+/** @import { Page } from "../lib/types.js" */
 /** @import { AggregatePage } from "./aggregate.js" */
 /** @typedef {{state: "erased" | "purged", waiting_for: string[]}} Erasure */
+/** @typedef {{erased: number, due: number, blocked: number, shards: number, shards_purged: number, waiting_for: string[]}} Purges */
 
 /** By the first word of an entry of `waiting_for`. @type {Record<string, string>} */
 const OBSTACLES = {
   purge: "No purge has covered it yet.",
-  effects: "One of its effects is pending or parked.",
+  effects: "An effect of an erased aggregate is pending or parked.",
   node: "This member is still at work, or does not answer.",
   backup: "The backup still holds the data, perhaps as old versions, or does not answer.",
   timeline: "The backup has this folder of another timeline. Delete it.",
@@ -56,6 +58,11 @@ function purgeButton() {
   return action("Purge now", startPurge, { ask: { title: "Purge all erased aggregates?", text, verb: "Purge" } });
 }
 
+/** @param {string[]} obstacles */
+function obstacleTable(obstacles) {
+  return table(["Waiting for", "Why"], obstacles.map((name) => [name, OBSTACLES[name.split("-")[0] ?? ""]]));
+}
+
 /** @param {AggregatePage} page */
 async function draw(page) {
   const erasure = await readErasure(page.target);
@@ -67,10 +74,24 @@ async function draw(page) {
   }
   const { waiting_for: obstacles } = erasure;
   return card("Erasure", [badge("warn", "erased"), obstacles.includes("purge") && may("operate") && purgeButton()],
-    table(["Waiting for", "Why"], obstacles.map((name) => [name, OBSTACLES[name.split("-")[0] ?? ""]])));
+    obstacleTable(obstacles));
 }
 
 /** @param {AggregatePage} page */
 export function erasureTab(page) {
   return live(page.signal, () => draw(page)).element;
+}
+
+async function drawPurges() {
+  /** @type {Purges} */
+  const { erased, due, blocked, shards, shards_purged: finished, waiting_for: obstacles } = await call("/v1/erasures");
+  return card("Pending purges", erased > 0 && purgeButton(),
+    stats([["Awaiting the next purge", erased], ["Due", due], ["Blocked by effects", blocked], ["Shards at work", `${shards - finished} of ${shards}`]]),
+    obstacles.length > 0 && obstacleTable(obstacles),
+    erased + due + blocked + obstacles.length === 0 && notice("good", "No erased aggregate has data left."));
+}
+
+/** @param {Page} page */
+export function purgesView({ signal }) {
+  return [heading("Purges", "An erased aggregate is hidden at once. Its data stays on disk until a purge."), live(signal, drawPurges).element];
 }
