@@ -77,6 +77,10 @@ fn demo(cluster: &LocalCluster, port: Option<u16>) -> Result<(), DemoError> {
     }
     let [first, _, last] = &nodes;
     let mut traffic = Traffic::seed(&first.url)?;
+    // A user's program may have the module's names already.
+    if let Err(error) = traffic::deploy(&first.url) {
+        say(&format!("The demo runs without its module: {error}"));
+    }
     say(&guide(first, last));
     let started = Instant::now();
     loop {
@@ -106,6 +110,13 @@ Things to try:
     {url}/#/aggregates/account/ada/what-if?insert={insert}
   Follow a transfer that had to be refunded
     {url}/#/aggregates/transfer/refunded/causes
+  See both sides of a transaction
+    {url}/#/aggregates/account/acme!savings/causes
+  Read a JavaScript module, and watch its timers free the seats that it holds
+    {url}/#/modules/seats
+    {url}/#/views/seats
+  Purge the data of a customer who was erased
+    {url}/#/aggregates/customer/otto/erasure
   Deposit 1000000 cents or more: the subscription `billing` gets a dead letter that you can retry
     {url}/#/aggregates/account/grace/commands?command=Deposit
   Watch a failover in the overview; the node is back after {RESTART_DELAY:?}

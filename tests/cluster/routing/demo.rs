@@ -132,14 +132,23 @@ fn the_demo_has_what_it_invites_to_try_and_cleans_up() {
     until(http, "/v1/views/transfers/refunded", |answer| {
         answer["status"] == "refunded"
     });
-    for view in ["customers", "maintenance_jobs", "prescriptions"] {
+    for view in ["customers", "maintenance_jobs", "prescriptions", "seats"] {
         until(http, &format!("/v1/views/{view}"), |page| {
             page["rows"][0].is_object()
         });
     }
     // The initial data has one order; the others are traffic.
     until(http, "/v1/views/orders", |page| page["rows"][1].is_object());
-    until(http, "/v1/effects", |page| page["totals"]["timers"] == 3);
+    // Three standing orders, and the seats.
+    until(http, "/v1/effects", |page| {
+        page["totals"]["timers"].as_u64() > Some(3)
+    });
+    until(http, "/v1/views/accounts/acme!savings", |row| {
+        row["balance_cents"] == 120_000
+    });
+    until(http, "/v1/aggregates/customer/otto/erasure", |erasure| {
+        erasure["state"] == "erased"
+    });
     until(http, "/v1/backup", |backup| backup["state"] == "running");
 
     client::store(http, &client::deposit("grace", 1_000_000).key("large"));

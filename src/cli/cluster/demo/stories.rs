@@ -22,6 +22,9 @@ pub(super) const TYPES: [&str; 7] = [
 pub(super) const LATE_PAYMENT: &str =
     r#"[{"after_sequence":2,"type":"MoneyDeposited","data":{"amount_cents":10000}}]"#;
 
+/// The source of the module `seats`.
+pub(super) const MODULE: &str = include_str!("../../../../modules/examples/seats.js");
+
 /// The customers whose accounts see traffic. `ada` is left out, so that her story stays as it is.
 const CUSTOMERS: [&str; 12] = [
     "amara", "bruno", "chen", "dalia", "emil", "farid", "grace", "hana", "ines", "jonas", "kofi",
@@ -37,18 +40,27 @@ const PRODUCTS: [(&str, i64); 6] = [
 ];
 const REFERENCES: [&str; 4] = ["invoice", "refund", "expenses", "gift"];
 
-/// One command.
+/// One request: a command, a transaction or an erasure.
 #[derive(Debug)]
 pub(super) struct Step {
-    /// `type/id`
-    pub(super) aggregate: String,
-    pub(super) name: &'static str,
+    pub(super) path: String,
     pub(super) body: Value,
     pub(super) principal: &'static str,
     pub(super) occurred_at: Option<Timestamp>,
 }
 
-/// Commands that are sent in order.
+impl Step {
+    fn new(path: &str, principal: &'static str, body: Value) -> Self {
+        Self {
+            path: format!("/v1/{path}"),
+            body,
+            principal,
+            occurred_at: None,
+        }
+    }
+}
+
+/// Requests that are sent in order.
 pub(super) type Story = VecDeque<Step>;
 
 /// The commands that one principal sends to one aggregate.
@@ -57,12 +69,9 @@ fn story(
     principal: &'static str,
     commands: impl IntoIterator<Item = (&'static str, Value)>,
 ) -> Story {
-    let step = |(name, body)| Step {
-        aggregate: aggregate.to_owned(),
-        name,
-        body,
-        principal,
-        occurred_at: None,
+    let step = |(name, body)| {
+        let path = format!("aggregates/{aggregate}/commands/{name}");
+        Step::new(&path, principal, body)
     };
     commands.into_iter().map(step).collect()
 }
@@ -99,7 +108,37 @@ pub(super) fn initial() -> Story {
     all.extend(order(0));
     all.extend(prescription(0));
     all.extend(workshop_day());
+    all.extend(transaction());
+    all.extend(erasure());
     all
+}
+
+/// Moves money between two accounts of one partition.
+fn transaction() -> Story {
+    let open = ("OpenAccount", json!({"owner": "Acme", "currency": "EUR"}));
+    let mut steps = story("account/acme!savings", "branch", [open.clone()]);
+    let deposit = ("Deposit", amount(500_000));
+    steps.extend(story("account/acme!current", "branch", [open, deposit]));
+    let body = json!({"from": "acme!current", "to": "acme!savings", "amount_cents": 120_000});
+    steps.push_back(Step::new("transactions/MoveMoney", "treasury", body));
+    steps
+}
+
+/// The erasure is refused, and so retried, until the customer's address is claimed.
+fn erasure() -> Story {
+    let body = json!({"name": "Otto", "email": "otto@example.com"});
+    let mut steps = story("customer/otto", "branch", [("RegisterCustomer", body)]);
+    let path = "aggregates/customer/otto/erase";
+    steps.push_back(Step::new(path, "privacy-desk", json!({})));
+    steps
+}
+
+/// A command of [`MODULE`].
+fn seat() -> Story {
+    let (row, letter) = (random_range(1..=20), any(&['a', 'b', 'c', 'd']));
+    let guest = any(&CUSTOMERS);
+    let hold = ("Hold", json!({"guest": guest}));
+    story(&format!("seat/{row}{letter}"), guest, [hold])
 }
 
 /// 400.00 with three months of interest. See [`LATE_PAYMENT`].
@@ -142,7 +181,8 @@ pub(super) fn random(number: u64) -> Story {
         }
         30..58 => story(&account, "card-terminal", [("Withdraw", amount(cents))]),
         // Rejected: the account lacks the funds.
-        58..70 => story(&account, id, [("Withdraw", amount(cents * 100_000))]),
+        58..65 => story(&account, id, [("Withdraw", amount(cents * 100_000))]),
+        65..70 => seat(),
         70..85 => transfer(&format!("t-{number:05}"), id, other, cents),
         85..87 => transfer(&format!("t-{number:05}"), id, "otto", cents),
         87..98 => order(number),

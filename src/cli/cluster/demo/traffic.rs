@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::stories::{self, Step, Story};
-use crate::cli::client::{AskError, post, post_with, put};
+use crate::cli::client::{AskError, post, post_with, put, put_with};
 use crate::cli::cluster::REQUEST_TIMEOUT;
 
 /// Names the caller, so that timelines show who sent a command.
@@ -120,15 +120,20 @@ impl Traffic {
     }
 }
 
+/// Deploys the sample module.
+pub(super) fn deploy(url: &str) -> Result<(), AskError> {
+    let (path, headers) = ("/v1/modules/seats", [("content-type", "text/javascript")]);
+    retry(|| put_with(url, path, &headers, stories::MODULE, SEED_TIMEOUT))
+}
+
 fn send(url: &str, step: &Step, key: &str) -> Result<Vec<u8>, AskError> {
-    let path = format!("/v1/aggregates/{}/commands/{}", step.aggregate, step.name);
     let occurred_at = step.occurred_at.map(|time| format!("{time:.0}"));
     let mut headers = vec![("Idempotency-Key", key), (PRINCIPAL_HEADER, step.principal)];
     if let Some(time) = &occurred_at {
         headers.push(("Phalanx-Occurred-At", time.as_str()));
     }
     let body = step.body.to_string();
-    post_with(url, &path, &headers, &body, REQUEST_TIMEOUT)
+    post_with(url, &step.path, &headers, &body, REQUEST_TIMEOUT)
 }
 
 fn retry(request: impl Fn() -> Result<Vec<u8>, AskError>) -> Result<(), AskError> {
