@@ -4,6 +4,7 @@ import asyncio
 import json
 import threading
 import unittest
+from contextvars import ContextVar
 from datetime import date
 from decimal import Decimal
 from unittest import mock
@@ -34,9 +35,9 @@ def lose(_):
     raise httpx.ReadError("reset")
 
 
-def async_client(answer):
+def async_client(answer, **options):
     transport = httpx.MockTransport(answer)
-    return connect_async(URLS, retry_for=0, http_client=lambda: httpx.AsyncClient(transport=transport))
+    return connect_async(URLS, retry_for=0, http_client=lambda: httpx.AsyncClient(transport=transport), **options)
 
 
 class Case(unittest.TestCase):
@@ -165,6 +166,68 @@ class Sessions(Case):
         self.answer = lambda _: problem(400, "invalid-query", parameter="after")
         self.assertRaises(PositionUnknownError, session.view("accounts").list)
         self.assertEqual(session.export_positions(), "")
+
+
+class Ordering(unittest.IsolatedAsyncioTestCase):
+    async def test_waiting_writes_keep_their_order_and_token_when_one_is_cancelled(self):
+        sent, release = [], asyncio.Event()
+
+        async def answer(request):
+            if request.url.path.endswith("First"):
+                await release.wait()
+            sent.append((request.url.path.rpartition("/")[2], request.headers["Authorization"]))
+            return httpx.Response(200, json=STORED)
+
+        db = async_client(answer, ordered=True, token="ada")
+        calls = [asyncio.create_task(db.aggregate("account", "a").send(name)) for name in ("First", "Second", "Third")]
+        await asyncio.sleep(0)
+        calls[1].cancel()
+        db.set_token("bob")
+        await db.aggregate("account", "b").send("Other")
+        release.set()
+        await asyncio.wait(calls)
+        self.assertEqual(sent, [("Other", "Bearer bob"), ("First", "Bearer ada"), ("Third", "Bearer ada")])
+
+
+class LiveQueries(unittest.IsolatedAsyncioTestCase):
+    def setUp(self):
+        self.sizes, self.ended = [], asyncio.Event()
+
+    def answer(self, request):
+        """Each query has one row, with the request's token."""
+        names = json.loads(request.content)["queries"]
+        self.sizes.append(len(names))
+        result = {"rows": [{"for": request.headers["Authorization"]}], "next_cursor": None, "lag": {"seconds": 0}}
+        ended = self.ended
+
+        class Messages(httpx.AsyncByteStream):
+            async def __aiter__(self):
+                for name in names:
+                    yield f"event: result\ndata: {json.dumps({'name': name, 'result': result})}\n\n".encode()
+                while True:
+                    yield await asyncio.sleep(0.01, b": alive\n\n")
+
+            async def aclose(self):
+                ended.set()
+
+        return httpx.Response(200, headers={"Content-Type": "text/event-stream"}, stream=Messages())
+
+    async def test_a_stream_has_at_most_100_queries_and_one_user(self):
+        user = ContextVar("user")
+        view = async_client(self.answer, token=user.get).view("accounts")
+
+        async def read(name):
+            user.set(name)
+            async with view.live() as query:
+                self.assertEqual((await anext(query)).result.rows, [{"for": f"Bearer {name}"}])
+
+        await asyncio.gather(*map(read, ["bob"] + ["ada"] * 102))
+        self.assertEqual(sorted(self.sizes), [1, 2, 100])
+
+    async def test_a_query_that_is_dropped_ends_its_stream(self):
+        async for _ in async_client(self.answer, token="ada").view("accounts").live():
+            break
+        await asyncio.wait_for(self.ended.wait(), 30)
 
 
 class Workers(unittest.IsolatedAsyncioTestCase):

@@ -38,7 +38,7 @@ class Bodies(unittest.TestCase):
             start: datetime
 
         job = Job(2**53 + 1, datetime(2030, 1, 2, tzinfo=timezone.utc))
-        self.assertEqual(encode(job), b'{"cents":9007199254740993,"start":"2030-01-02T00:00:00+00:00"}')
+        self.assertEqual(encode(job), b'{"cents":9007199254740993,"start":"2030-01-02T00:00:00Z"}')
 
     def test_what_json_cannot_hold_is_refused(self):
         self.assertRaises(ValueError, encode, {"rate": float("nan")})

@@ -11,6 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from unittest import mock
 
+import httpx
+
 from phalanx_client import Command, NotAppliedError, UnknownOutcomeError, connect, connect_async, unknown_outcome
 
 PATIENCE_S = 30
@@ -62,7 +64,7 @@ class Handler(BaseHTTPRequestHandler):
 
 
 class Server(ThreadingHTTPServer):
-    request_queue_size = 64
+    request_queue_size = 256
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
@@ -72,6 +74,9 @@ class Server(ThreadingHTTPServer):
         self.has_given_up = False
         self.ended = threading.Event()
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+
+    def handle_error(self, *_):
+        """A cancelled call breaks its connection."""
 
     def stop(self):
         self.ended.set()
@@ -168,6 +173,32 @@ class Sharing(Case):
             self.assertEqual(list(stream), [])
 
 
+class Pools(Case):
+    def test_open_streams_leave_room_for_commands(self):
+        db = self.connect(retry_for=0)
+        for _ in range(100):
+            self.addCleanup(db.events().__enter__().close)
+        self.echo(db, "a")
+
+    def test_cancelled_calls_give_their_connections_back(self):
+        async def cancel_at_every_step():
+            limits = httpx.Limits(max_connections=2)
+            db = connect_async(self.node.url, retry_for=0, http_client=lambda: httpx.AsyncClient(limits=limits))
+            async with db:
+                account = db.aggregate("account", "a")
+                for steps in range(1, 40):
+                    calls = [asyncio.create_task(account.send("Deposit")) for _ in range(5)]
+                    for _ in range(steps):
+                        await asyncio.sleep(0)
+                    for call in calls:
+                        call.cancel()
+                    await asyncio.wait(calls)
+                    await account.send("Deposit")
+
+        with self.assertLogs("phalanx_client", "WARNING"):
+            asyncio.run(cancel_at_every_step())
+
+
 class Interruptions(Case):
     def interrupted(self, function):
         self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
@@ -211,6 +242,25 @@ class Tokens(Case):
         with self.assertLogs("phalanx_client", "WARNING"), db.events() as stream:
             self.assertEqual(next(stream).data, {"n": 1})
         self.assertEqual(self.node.sent("Authorization"), ["Bearer old"] * 3 + ["Bearer new"])
+
+    def test_a_session_has_its_own_token_on_the_same_connection(self):
+        db = self.connect(token="service")
+        ada, inherited, nobody, changed = db.session(token="ada"), db.session(), db.session(token=None), db.session()
+        changed.set_token("bob")
+        for client in (ada, inherited, nobody, changed, db):
+            self.echo(client, "a")
+        expected = ["Bearer ada", "Bearer service", None, "Bearer bob", "Bearer service"]
+        self.assertEqual(self.node.sent("Authorization"), expected)
+        self.assertEqual(len({port for _, _, port in self.node.requests}), 1)
+
+    def test_the_changes_of_a_view_start_over_for_another_user(self):
+        db = self.connect(token="ada")
+        with db.view("accounts").changes() as stream:
+            next(stream)
+            db.set_token("bob")
+            next(stream)
+        self.assertEqual(self.node.sent("Authorization"), ["Bearer ada", "Bearer bob"])
+        self.assertEqual(self.node.sent("Last-Event-ID"), [None, None])
 
     def test_a_malformed_token_is_not_quoted(self):
         with self.assertRaisesRegex(NotAppliedError, "line break") as caught:

@@ -22,6 +22,8 @@ def mistakes(account: phalanx_client.Aggregate) -> None:
 
 def mistaken_reports(view: phalanx_client.View) -> None:
     view.walk(edge=("id",), start="a")  # type: ignore[arg-type]
+    print(next(view.live()).result.rows)  # type: ignore[union-attr]
+    view.rows(page_size="1")  # type: ignore[arg-type]
     view.csv(to=io.StringIO())  # type: ignore[arg-type]
     print(view.group(select="sum:cents").groups[0].sum["cents"] + 1)  # type: ignore[operator]
 

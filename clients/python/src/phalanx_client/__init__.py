@@ -12,10 +12,11 @@ from ._errors import (
     unknown_outcome,
 )
 from ._json import Body
+from ._live import AsyncLiveQuery
 from ._query import Where
 from ._reads import AsyncView
 from ._streams import AsyncStream
-from ._sync import Aggregate, Client, Stream, View, Worker, connect
+from ._sync import Aggregate, Client, LiveQuery, Stream, View, Worker, connect
 from ._values import (
     Accepted,
     Command,
@@ -29,6 +30,7 @@ from ._values import (
     Rejection,
     SagaOutcome,
     SequenceNumber,
+    Snapshot,
     State,
     Walk,
 )
@@ -39,6 +41,7 @@ __all__ = [
     "Aggregate",
     "AsyncAggregate",
     "AsyncClient",
+    "AsyncLiveQuery",
     "AsyncStream",
     "AsyncView",
     "AsyncWorker",
@@ -50,6 +53,7 @@ __all__ = [
     "Condition",
     "Group",
     "Groups",
+    "LiveQuery",
     "Message",
     "NotAppliedError",
     "Page",
@@ -61,6 +65,7 @@ __all__ = [
     "Rejection",
     "SagaOutcome",
     "SequenceNumber",
+    "Snapshot",
     "State",
     "Stream",
     "StreamError",

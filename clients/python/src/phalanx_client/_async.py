@@ -4,12 +4,15 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
+from types import EllipsisType
 
 import httpx
 
 from . import _commands
 from ._commands import BatchResult
+from ._feed import Feeds
 from ._http import Call, Cluster, Reply, Request, segment
+from ._identity import Identity, Token
 from ._io import AsyncIo
 from ._json import Body
 from ._positions import Positions
@@ -37,6 +40,7 @@ def connect_async(
     token: str | Callable[[], str | Awaitable[str | None] | None] | None = None,
     on_unauthorized: Callable[[], object] | None = None,
     positions: str = "",
+    ordered: bool = False,
     retry_for: float = 30,
     timeout: float = 15,
     max_backoff: float = 5,
@@ -47,7 +51,8 @@ def connect_async(
     """Like `connect`, for asyncio. Callbacks may be `async`."""
     known = Positions(positions)
     io = AsyncIo(http_client)
-    cluster = Cluster(io, urls, token, on_unauthorized, retry_for, timeout, max_backoff, silence, view_wait)
+    identity = Identity(token, on_unauthorized)
+    cluster = Cluster(io, urls, identity, retry_for, timeout, max_backoff, silence, view_wait, ordered)
     return AsyncClient(cluster, known)
 
 
@@ -58,6 +63,7 @@ class AsyncClient:
         self._cluster = cluster
         self._positions = positions
         self._is_session = is_session
+        self._feeds = Feeds(cluster)
 
     async def __aenter__(self) -> "AsyncClient":
         return self
@@ -74,15 +80,32 @@ class AsyncClient:
         """The positions of this client's writes, as text for `session` or `connect` in another process."""
         return self._positions.export()
 
-    def session(self, positions: str = "") -> "AsyncClient":
-        """A client with the same connections and its own positions, such as those from one user's cookie."""
-        return AsyncClient(self._cluster, Positions(positions), is_session=True)
+    def session(
+        self,
+        positions: str = "",
+        *,
+        token: Token | EllipsisType = ...,
+        on_unauthorized: Callable[[], object] | None = None,
+    ) -> "AsyncClient":
+        """A client with the same connections, and its own positions and token, such as those of one user's request.
+
+        Without `token`, it starts with this client's. With `token=None`, it sends none.
+        """
+        if isinstance(token, EllipsisType):
+            own = self._cluster.identity
+            token, on_unauthorized = own.source, on_unauthorized or own.on_unauthorized
+        cluster = self._cluster.with_identity(Identity(token, on_unauthorized))
+        return AsyncClient(cluster, Positions(positions), is_session=True)
+
+    def set_token(self, token: Token) -> None:
+        """Replaces the token for later calls, and for open streams and live queries. Sessions keep theirs."""
+        self._cluster.identity.set(token)
 
     def aggregate(self, aggregate_type: str, aggregate_id: AggregateId) -> "AsyncAggregate":
         return AsyncAggregate(self._cluster, self._positions, aggregate_type, id_of(aggregate_id))
 
     def view(self, name: str) -> "AsyncView":
-        return AsyncView(self._cluster, self._positions, name)
+        return AsyncView(self._cluster, self._positions, self._feeds, name)
 
     async def batch(
         self, commands: Iterable[Command], *, lasting: bool = False, resend: bool = False
@@ -105,6 +128,7 @@ class AsyncClient:
         occurred_at: datetime | None = None,
     ) -> Committed | Rejected:
         """Runs a named transaction with its `body`, or a list of up to 100 items. Raises as `send` does."""
+        items: list[Command | Condition] = []
         if isinstance(name_or_items, str):
             path = f"/v1/transactions/{segment(name_or_items)}"
             request = _commands.keyed_request(path, body, key, resend, wait, occurred_at)
@@ -115,7 +139,8 @@ class AsyncClient:
             listed = _commands.transaction_body(items)
             request = _commands.keyed_request("/v1/transactions", listed, key, resend, wait, occurred_at)
             request.headers.update(_commands.timeline_header(item.if_match for item in items))
-        return await _commands.send_transaction(self._cluster, self._positions, request, resend)
+        aggregates = [(item.aggregate_type, id_of(item.aggregate_id)) for item in items]
+        return await _commands.send_transaction(self._cluster, self._positions, aggregates, request, resend)
 
     def events(
         self,
@@ -198,7 +223,7 @@ class AsyncAggregate:
             request.headers.update(_commands.timeline_header([number]))
         if state:
             request = replace(request, query=[*request.query, ("state", "true")])
-        return await _commands.send_command(self._cluster, self._positions, request, resend)
+        return await _commands.send_command(self._cluster, self._positions, self._name, request, resend)
 
     async def read(self, *, justification: str | None = None, after: str | None = None) -> State | None:
         """A fresh read; `None` if the aggregate does not exist.

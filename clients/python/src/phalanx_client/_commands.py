@@ -14,6 +14,7 @@ from typing import Any, TypeAlias, TypeVar
 from ._errors import NotAppliedError, UnknownOutcomeError, mark_unknown
 from ._http import Call, Cluster, Failure, Reply, Request, duration, failure_of, log
 from ._json import encode, timestamp
+from ._ordering import AggregateName
 from ._positions import Positions
 from ._values import (
     Accepted,
@@ -80,31 +81,43 @@ def keyed_request(
     return Request("POST", path, query, headers, encode({} if body is None else body), wait or 0)
 
 
-async def send_command(cluster: Cluster, positions: Positions, request: Request, resend: bool) -> Accepted | Rejected:
-    return await _send(cluster, positions, request, resend, lambda key, reply: _accepted(positions, key, reply))
+async def send_command(
+    cluster: Cluster, positions: Positions, aggregate: AggregateName, request: Request, resend: bool
+) -> Accepted | Rejected:
+    return await _send(
+        cluster, positions, [aggregate], request, resend, lambda key, reply: _accepted(positions, key, reply)
+    )
 
 
 async def send_transaction(
-    cluster: Cluster, positions: Positions, request: Request, resend: bool
+    cluster: Cluster, positions: Positions, aggregates: Sequence[AggregateName], request: Request, resend: bool
 ) -> Committed | Rejected:
     def committed(key: str, reply: Reply) -> Committed:
         results = [_accepted(positions, key, replace(reply, body=body)) for body in reply.body["results"]]
         positions.add(reply.body["position"])
         return Committed(key, reply.body["position"], results, reply.replayed, reply.body.get("settled"))
 
-    return await _send(cluster, positions, request, resend, committed)
+    return await _send(cluster, positions, aggregates, request, resend, committed)
 
 
 async def _send(
-    cluster: Cluster, positions: Positions, request: Request, resend: bool, parse: Callable[[str, Reply], T]
+    cluster: Cluster,
+    positions: Positions,
+    aggregates: Sequence[AggregateName],
+    request: Request,
+    resend: bool,
+    parse: Callable[[str, Reply], T],
 ) -> T | Rejected:
     call, key = Call(cluster), request.headers["Idempotency-Key"]
     call.in_doubt = resend or key in cluster.keys_in_doubt
     with _unknown_if_interrupted(cluster, [key], lambda: call.in_doubt):
-        result = await call.fetch(request, lambda reply: parse(key, reply))
-        if not isinstance(result, Failure):
-            return result
-        refused = _refused(cluster, positions, key, result, call.in_doubt)
+        async with cluster.turn(aggregates):
+            # A predecessor may have had the same key.
+            call.in_doubt |= key in cluster.keys_in_doubt
+            result = await call.fetch(request, lambda reply: parse(key, reply))
+            if not isinstance(result, Failure):
+                return result
+            refused = _refused(cluster, positions, key, result, call.in_doubt)
     if isinstance(refused, Rejected):
         return refused
     raise refused
@@ -219,32 +232,35 @@ async def send_batch(
         return call.in_doubt or any(item.in_doubt or isinstance(item.result, Accepted) for item in items)
 
     with _unknown_if_interrupted(cluster, [item.key for item in items], is_any_stored):
-        while pending:
-            body = start + b",".join(item.json for item in pending) + b"]}"
-            request = Request("POST", "/v1/commands", headers=headers, body=body)
-            answer = await call.attempt(request, parse)
-            for index, item in enumerate(pending):
-                item.result = answer if isinstance(answer, Failure) else answer[index]
-                if isinstance(item.result, Failure):
-                    is_final = lasting and item.result.code in _LASTING_CODES
-                    item.in_doubt = not is_final and (item.in_doubt or item.result.is_unknown)
-            # The items now hold the doubt, each its own.
-            call.in_doubt = False
-            if not isinstance(answer, Failure):
-                repeated = _to_repeat(pending)
-                if not repeated:
+        async with cluster.turn(item.aggregate for item in items):
+            for item in items:
+                item.in_doubt |= item.key in cluster.keys_in_doubt
+            while pending:
+                body = start + b",".join(item.json for item in pending) + b"]}"
+                request = Request("POST", "/v1/commands", headers=headers, body=body)
+                answer = await call.attempt(request, parse)
+                for index, item in enumerate(pending):
+                    item.result = answer if isinstance(answer, Failure) else answer[index]
+                    if isinstance(item.result, Failure):
+                        is_final = lasting and item.result.code in _LASTING_CODES
+                        item.in_doubt = not is_final and (item.in_doubt or item.result.is_unknown)
+                # The items now hold the doubt, each its own.
+                call.in_doubt = False
+                if not isinstance(answer, Failure):
+                    repeated = _to_repeat(pending)
+                    if not repeated:
+                        break
+                    pending, answer = [item for item, _ in repeated], repeated[0][1]
+                    if any(failure.status == 503 for _, failure in repeated):
+                        cluster.leave(call.node)
+                if not await call.should_retry(request, answer):
                     break
-                pending, answer = [item for item, _ in repeated], repeated[0][1]
-                if any(failure.status == 503 for _, failure in repeated):
-                    cluster.leave(call.node)
-            if not await call.should_retry(request, answer):
-                break
-        return [
-            it.result
-            if isinstance(it.result, Accepted)
-            else _refused(cluster, positions, it.key, it.result, it.in_doubt)
-            for it in items
-        ]
+            return [
+                it.result
+                if isinstance(it.result, Accepted)
+                else _refused(cluster, positions, it.key, it.result, it.in_doubt)
+                for it in items
+            ]
 
 
 def transaction_body(items: Sequence[Command | Condition]) -> dict[str, Any]:

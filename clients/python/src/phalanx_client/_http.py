@@ -2,11 +2,14 @@
 
 import logging
 import math
+import os
 import random
 import re
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
+from copy import copy
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
 from typing import Any, TypeVar
@@ -15,8 +18,10 @@ from urllib.parse import quote
 import httpx
 
 from ._errors import NotAppliedError, PositionUnknownError, Problem
+from ._identity import Identity, token_of
 from ._io import Exchange, Io
 from ._json import decode_object
+from ._ordering import AggregateName, Ordering
 from ._values import with_timeline
 
 T = TypeVar("T")
@@ -55,19 +60,25 @@ def _is_base_url(text: str) -> bool:
 
 
 @dataclass
+class _Choice:
+    node: int = 0
+
+
+@dataclass
 class Cluster:
-    """The nodes, the one in use, the keys in doubt, and the options of `connect`. Sessions share it."""
+    """The nodes, the one in use, the keys in doubt, and the options of `connect`. Sessions share all but `identity`."""
 
     io: Io
     urls: Sequence[str]
-    token: str | Callable[[], str | Awaitable[str | None] | None] | None = field(repr=False)
-    on_unauthorized: Callable[[], object] | None
+    identity: Identity
     retry_for: float
     timeout: float
     max_backoff: float
     silence: float
     view_wait: float
-    current: int = 0
+    is_ordered: bool
+    current: _Choice = field(default_factory=_Choice)
+    orderings: dict[int, Ordering] = field(default_factory=dict)
     keys_in_doubt: OrderedDict[str, None] = field(default_factory=OrderedDict, repr=False)
 
     def __post_init__(self) -> None:
@@ -84,10 +95,22 @@ class Cluster:
             if not 0 < getattr(self, name) < math.inf:
                 raise ValueError(f"{name} must be a positive number of seconds")
 
+    def with_identity(self, identity: Identity) -> "Cluster":
+        cluster = copy(self)
+        cluster.identity = identity
+        return cluster
+
+    def turn(self, aggregates: Iterable[AggregateName]) -> AbstractAsyncContextManager[None]:
+        """With `ordered`, waits for the earlier writes to these aggregates, and holds up the later ones."""
+        if not self.is_ordered:
+            return nullcontext()
+        # A parent's writes would never end in a forked child.
+        return self.orderings.setdefault(os.getpid(), Ordering()).turn(self.io, aggregates)
+
     def leave(self, node: int) -> None:
         """Moves to the next node, unless a concurrent call has already left this one."""
-        if self.current == node:
-            self.current = (node + 1) % len(self.urls)
+        if self.current.node == node:
+            self.current.node = (node + 1) % len(self.urls)
 
     def doubt(self, key: str) -> None:
         """Notes that an attempt with this key may be stored.
@@ -121,8 +144,8 @@ class Reply:
 
     body: dict[str, Any]
     timeline: int
-    replayed: bool
-    sent_at: float
+    replayed: bool = False
+    sent_at: float = 0
 
 
 @dataclass(frozen=True)
@@ -192,14 +215,23 @@ class Call:
     """The attempts of one call.
 
     No attempt starts after `retry_for`, and none is cut short by it, which would make a certain outcome unknown.
-    A stream or a worker passes an infinite one; its call then also waits for a token that works.
+    A stream or a worker passes an infinite one; its call then also waits for a token that works. Other calls ignore
+    a later `set_token`, which would send one user's command in the name of the next.
     """
 
     def __init__(
-        self, cluster: Cluster, *, retry_for: float | None = None, is_stopped: Callable[[], bool] = lambda: False
+        self,
+        cluster: Cluster,
+        *,
+        retry_for: float | None = None,
+        is_stopped: Callable[[], bool] = lambda: False,
+        on_retry: Callable[[Failure], None] = lambda _: None,
     ) -> None:
         self.in_doubt = False
-        self.node = cluster.current
+        self.node = cluster.current.node
+        self.token: str | None = None
+        self._token_source = cluster.identity.source
+        self._on_retry = on_retry
         self._cluster = cluster
         self._is_endless = retry_for == math.inf
         self._is_stopped = is_stopped
@@ -240,7 +272,8 @@ class Call:
     async def should_retry(self, request: Request, failure: Failure) -> bool:
         """Decides whether another attempt follows, and waits for its time."""
         cluster = self._cluster
-        can_renew = failure.is_of_token and callable(cluster.token)
+        is_replaced = self._is_endless and self._token_source != cluster.identity.source
+        can_renew = failure.is_of_token and (callable(self._token_source) or is_replaced)
         is_first_401 = failure.status == 401 and not self._was_unauthorized
         self._was_unauthorized = failure.status == 401
         if can_renew and is_first_401:
@@ -251,6 +284,7 @@ class Call:
         if not is_retryable or self._is_stopped() or time.monotonic() + pause > self._deadline:
             return False
         self._failures += 1
+        self._on_retry(failure)
         level = logging.WARNING if self._is_endless else logging.INFO
         log.log(level, "retrying %s %s in %.2f s: %s", request.method, request.path, pause, failure.message)
         await cluster.io.pause(pause, lambda: self._is_stopped() or cluster.io.is_closed)
@@ -263,7 +297,7 @@ class Call:
             headers = await self._headers(request)
         except Exception as error:  # noqa: BLE001 - the application's token function may raise anything
             return Failure(f"failed to get a token: {error!r}", is_of_token=True, cause=error)
-        self.node, self._sent_at = self._cluster.current, time.monotonic()
+        self.node, self._sent_at = self._cluster.current.node, time.monotonic()
         # In doubt from here on, so that an interruption at any point finds it so.
         was_in_doubt, self.in_doubt = self.in_doubt, True
         try:
@@ -285,14 +319,15 @@ class Call:
         cluster, headers = self._cluster, dict(request.headers)
         if request.body is not None:
             headers["Content-Type"] = "application/json"
-        if self._was_unauthorized and cluster.on_unauthorized:
-            await cluster.io.resolve(cluster.on_unauthorized())
-        token = await cluster.io.resolve(cluster.token()) if callable(cluster.token) else cluster.token
-        if token:
-            # httpx would quote the token in its own error.
-            if not re.fullmatch(r"[!-~]+", token):
-                raise ValueError("the token has a space, a line break or a character that is not ASCII")
-            headers["Authorization"] = f"Bearer {token}"
+        if self._was_unauthorized and cluster.identity.on_unauthorized:
+            await cluster.io.resolve(cluster.identity.on_unauthorized())
+        if self._is_endless:
+            self._token_source = cluster.identity.source
+        self.token = await token_of(cluster.io, self._token_source)
+        if not self._is_endless:
+            cluster.identity.note_use(self.token)
+        if self.token:
+            headers["Authorization"] = f"Bearer {self.token}"
         return headers
 
     async def _exchange(
@@ -303,6 +338,7 @@ class Call:
         exchange = await cluster.io.send(
             request.method,
             cluster.urls[self.node] + request.path,
+            is_stream=self._is_endless,
             params=list(request.query),
             headers=headers,
             content=request.body,

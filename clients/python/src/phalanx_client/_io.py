@@ -5,6 +5,7 @@ them to their end without an event loop.
 """
 
 import asyncio
+import contextvars
 import inspect
 import os
 import socket
@@ -18,10 +19,14 @@ from typing import Any, TypeVar
 
 import httpx
 
+from ._cancellation import send_cancellable, spawn
+
 T = TypeVar("T")
 
 # httpx keeps 20 of its 100 connections by default, and would close the others after each request.
 _LIMITS = httpx.Limits(max_connections=100, max_keepalive_connections=100)
+# Streams and pulls hold a connection for long, so they have a pool of their own.
+_STREAM_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=100)
 _STOP_POLL_S = 0.1
 
 inherited: list[object] = []
@@ -60,14 +65,62 @@ class Exchange:
                 network.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
 
 
+class Signal(ABC):
+    """Wakes one waiter from any thread. A `set` without a waiter ends the next `wait`."""
+
+    @abstractmethod
+    def set(self) -> None: ...
+
+    @abstractmethod
+    async def wait(self, seconds: float | None = None) -> None: ...
+
+
+class _ThreadSignal(Signal):
+    def __init__(self) -> None:
+        self._event = threading.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, seconds: float | None = None) -> None:
+        self._event.wait(seconds)
+        self._event.clear()
+
+
+class _TaskSignal(Signal):
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._event = asyncio.Event()
+
+    def set(self) -> None:
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._event.set)
+
+    async def wait(self, seconds: float | None = None) -> None:
+        timer = None if seconds is None else self._loop.call_later(seconds, self._event.set)
+        try:
+            await self._event.wait()
+        finally:
+            if timer:
+                timer.cancel()
+        self._event.clear()
+
+
 class Io(ABC):
     """Connections, pauses and callbacks. A process never uses the connections of another."""
 
     is_closed = False
 
     @abstractmethod
-    async def send(self, method: str, url: str, **options: Any) -> Exchange:
+    async def send(self, method: str, url: str, *, is_stream: bool, **options: Any) -> Exchange:
         """Sends one request, with the options of httpx's `build_request`. Follows no redirect."""
+
+    @abstractmethod
+    def owner(self) -> object:
+        """The process or event loop to which connections, signals and spawned work belong."""
+
+    @abstractmethod
+    def signal(self) -> Signal: ...
 
     @abstractmethod
     async def sleep(self, seconds: float) -> None: ...
@@ -96,13 +149,25 @@ class Io(ABC):
 
 class BlockingIo(Io):
     def __init__(self, factory: Callable[[], httpx.Client] | None) -> None:
-        self._factory = factory or (lambda: httpx.Client(limits=_LIMITS))
+        self._factory = factory
         # A parent's entry stays, so that its sockets are never finalised here.
-        self._clients = {os.getpid(): self._factory()}
+        self._clients: dict[tuple[int, bool], httpx.Client] = {}
+        self._client(is_stream=False)
 
-    async def send(self, method: str, url: str, **options: Any) -> Exchange:
-        pid = os.getpid()
-        client = self._clients.get(pid) or self._clients.setdefault(pid, self._factory())
+    def _client(self, is_stream: bool) -> httpx.Client:
+        key, limits = (os.getpid(), is_stream), _STREAM_LIMITS if is_stream else _LIMITS
+        if key not in self._clients:
+            self._clients.setdefault(key, self._factory() if self._factory else httpx.Client(limits=limits))
+        return self._clients[key]
+
+    def owner(self) -> object:
+        return os.getpid()
+
+    def signal(self) -> Signal:
+        return _ThreadSignal()
+
+    async def send(self, method: str, url: str, *, is_stream: bool, **options: Any) -> Exchange:
+        client = self._client(is_stream)
         response = client.send(client.build_request(method, url, **options), stream=True, follow_redirects=False)
         chunks = response.iter_bytes()
 
@@ -125,33 +190,42 @@ class BlockingIo(Io):
         return value
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], object]:
-        threading.Thread(target=run_blocking, args=(coroutine,), name="phalanx-lease", daemon=True).start()
+        run = contextvars.copy_context().run
+        threading.Thread(target=lambda: run(run_blocking, coroutine), name="phalanx-client", daemon=True).start()
         return lambda: None
 
     async def close(self) -> None:
         self.is_closed = True
-        if client := self._clients.get(os.getpid()):
-            client.close()
+        for is_stream in (False, True):
+            if client := self._clients.get((os.getpid(), is_stream)):
+                client.close()
 
 
 class AsyncIo(Io):
     def __init__(self, factory: Callable[[], httpx.AsyncClient] | None) -> None:
-        self._factory = factory or (lambda: httpx.AsyncClient(limits=_LIMITS))
-        self._clients: dict[tuple[int, asyncio.AbstractEventLoop], httpx.AsyncClient] = {}
+        self._factory = factory
+        self._clients: dict[tuple[int, asyncio.AbstractEventLoop, bool], httpx.AsyncClient] = {}
 
-    def _client(self) -> httpx.AsyncClient:
+    def _client(self, is_stream: bool) -> httpx.AsyncClient:
         """Connections belong to one event loop, and each `asyncio.run` makes a new one."""
-        owner = (os.getpid(), asyncio.get_running_loop())
+        owner = (os.getpid(), asyncio.get_running_loop(), is_stream)
         if owner not in self._clients:
-            for pid, loop in list(self._clients):
+            for pid, loop, kind in list(self._clients):
                 if loop.is_closed():
-                    self._clients.pop((pid, loop), None)
-            self._clients[owner] = self._factory()
+                    self._clients.pop((pid, loop, kind), None)
+            limits = _STREAM_LIMITS if is_stream else _LIMITS
+            self._clients[owner] = self._factory() if self._factory else httpx.AsyncClient(limits=limits)
         return self._clients[owner]
 
-    async def send(self, method: str, url: str, **options: Any) -> Exchange:
-        client = self._client()
-        response = await client.send(client.build_request(method, url, **options), stream=True, follow_redirects=False)
+    def owner(self) -> object:
+        return os.getpid(), asyncio.get_running_loop()
+
+    def signal(self) -> Signal:
+        return _TaskSignal()
+
+    async def send(self, method: str, url: str, *, is_stream: bool, **options: Any) -> Exchange:
+        client = self._client(is_stream)
+        response = await send_cancellable(client, client.build_request(method, url, **options))
         chunks = response.aiter_bytes()
         return Exchange(response, lambda: anext(chunks, None), response.aclose)
 
@@ -167,9 +241,10 @@ class AsyncIo(Io):
         await self.resolve(function(argument) if is_async else await asyncio.to_thread(function, argument))
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], object]:
-        return asyncio.create_task(coroutine).cancel
+        return spawn(coroutine).cancel
 
     async def close(self) -> None:
         self.is_closed = True
-        if client := self._clients.pop((os.getpid(), asyncio.get_running_loop()), None):
-            await client.aclose()
+        for is_stream in (False, True):
+            if client := self._clients.pop((os.getpid(), asyncio.get_running_loop(), is_stream), None):
+                await client.aclose()

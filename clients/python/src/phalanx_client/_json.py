@@ -2,39 +2,100 @@
 
 import dataclasses
 import json
-from collections.abc import Mapping
+import math
+from collections.abc import Iterator, Mapping
 from datetime import date, datetime
+from decimal import Decimal
 from enum import Enum
 from typing import Any, ClassVar, Protocol, TypeAlias
 from uuid import UUID
+
+_MAX_DECIMAL_EXPONENT = 1000
 
 
 class _GeneratedModel(Protocol):
     def to_dict(self) -> Mapping[str, Any]: ...
 
 
+class _PydanticModel(Protocol):
+    def model_dump(self) -> Any: ...
+
+
 class _Dataclass(Protocol):
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
 
-Body: TypeAlias = Mapping[str, Any] | _GeneratedModel | _Dataclass
-"""A command's fields: a mapping, a dataclass, or a model of openapi-python-client."""
+Body: TypeAlias = Mapping[str, Any] | _GeneratedModel | _PydanticModel | _Dataclass
+"""A command's fields: a mapping, a dataclass, or a model of pydantic 2 or openapi-python-client."""
 
 
 def timestamp(time: datetime) -> str:
-    """RFC 3339. A naive time is refused, because its zone would be a guess."""
+    """RFC 3339, with the `Z` for UTC that zod requires. A naive time is refused, because its zone would be a guess."""
     if time.utcoffset() is None:
         raise ValueError(f"the time {time} has no time zone")
-    return time.isoformat()
+    return time.isoformat() if time.utcoffset() else time.isoformat().removesuffix("+00:00") + "Z"
+
+
+def _decimal(number: Decimal) -> str:
+    """Text without an exponent, since a JSON number would be read as a float."""
+    if not number.is_finite() or abs(number.adjusted()) > _MAX_DECIMAL_EXPONENT:
+        raise ValueError(f"a Decimal must be finite, with an exponent within ±{_MAX_DECIMAL_EXPONENT}, not {number}")
+    return f"{number:f}"
+
+
+def _from_pydantic(dumped: Any, original: Any, given: Any) -> object:
+    """Applies this file's rules to a model's JSON, by its Python values and the fields that were given.
+
+    A `None` that was not given is left out, because an optional field need not be nullable.
+    """
+    if all(isinstance(it, dict) for it in (dumped, original, given)) and len(dumped) == len(original):
+        return {
+            name: _from_pydantic(member, value, given.get(name, member))
+            for (name, member), value in zip(dumped.items(), original.values(), strict=True)
+            if member is not None or value is not None or name in given
+        }
+    if all(isinstance(it, list | tuple) and len(it) == len(dumped) for it in (dumped, original, given)):
+        return list(map(_from_pydantic, dumped, original, given))
+    if hasattr(original, "get_secret_value") and dumped == "**********":
+        raise TypeError("a secret would be sent as asterisks; give its field a serializer")
+    # Unless a serializer of the model's own has dealt with it.
+    is_default_form = (
+        (isinstance(original, Decimal) and dumped == str(original))
+        or (isinstance(original, datetime) and dumped == original.isoformat())
+        or (isinstance(original, float) and not math.isfinite(original) and dumped is None)
+    )
+    return original if is_default_form else dumped
+
+
+def _utc_times(value: object) -> Iterator[datetime]:
+    """Those in a generated model, whose `to_dict` writes them with `+00:00`."""
+    if isinstance(value, datetime) and value.isoformat().endswith("+00:00"):
+        yield value
+    fields = [getattr(value, it.name, None) for it in getattr(value, "__attrs_attrs__", ())]
+    for member in value.values() if isinstance(value, dict) else value if isinstance(value, list) else fields:
+        yield from _utc_times(member)
+
+
+def _with_times(value: object, times: Mapping[str, datetime]) -> object:
+    if isinstance(value, dict):
+        return {name: _with_times(member, times) for name, member in value.items()}
+    if isinstance(value, list):
+        return [_with_times(item, times) for item in value]
+    return times.get(value, value) if isinstance(value, str) else value
 
 
 def _plain(value: object) -> object:
     if callable(to_dict := getattr(value, "to_dict", None)):
-        return to_dict()
+        return _with_times(to_dict(), {time.isoformat(): time for time in _utc_times(value)})
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, Mapping):
         return dict(value)
+    if callable(dump := getattr(value, "model_dump", None)):
+        dumped, original = dump(mode="json", by_alias=True), dump(by_alias=True)
+        return _from_pydantic(dumped, original, dump(mode="json", by_alias=True, exclude_unset=True))
+    if isinstance(value, Decimal):
+        return _decimal(value)
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, datetime):

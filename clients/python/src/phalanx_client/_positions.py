@@ -1,5 +1,7 @@
 """The positions of a session's own writes, which its reads must reflect."""
 
+import base64
+import json
 import os
 import re
 import threading
@@ -42,8 +44,25 @@ class Positions:
     """The highest position of each shard, and that of the aggregates written last. Thread-safe."""
 
     def __init__(self, exported: str = "") -> None:
-        self._shards = parse(exported)
+        self._shards: dict[int, int] = {}
         self._aggregates: OrderedDict[tuple[str, str], tuple[int, int]] = OrderedDict()
+        if not exported or ":" in exported:
+            self.add(exported)
+        else:
+            self._add_from_typescript(exported)
+
+    def _add_from_typescript(self, exported: str) -> None:
+        """That library exports base64url of its timelines, the positions of each, and its latest aggregates."""
+        try:
+            _, _, by_timeline, aggregates, *_ = json.loads(base64.urlsafe_b64decode(exported + "=="))
+            for _, positions in by_timeline:
+                self.add(positions)
+            for name, known in aggregates:
+                if position := known.get("written", {}).get("position"):
+                    aggregate_type, aggregate_id = name.split("/", 1)
+                    self.add_write((aggregate_type, aggregate_id), position)
+        except (ValueError, TypeError, AttributeError, RecursionError) as error:
+            raise ValueError("positions are a client's export, or a list of shard:number") from error
 
     def export(self) -> str:
         with _lock:

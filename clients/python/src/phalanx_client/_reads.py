@@ -1,6 +1,6 @@
 """Reads at positions, and the views that use them."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Literal, Protocol, TypeVar
 from uuid import UUID
@@ -9,8 +9,10 @@ import httpx
 
 from . import _positions
 from ._errors import NotAppliedError, PositionUnknownError
+from ._feed import Feeds
 from ._http import Call, Cluster, Failure, Reply, Request, duration, segment
 from ._io import Exchange
+from ._live import AsyncLiveQuery
 from ._positions import Positions
 from ._query import Where, key_filters_of, query_of, text_of
 from ._streams import AsyncStream
@@ -31,7 +33,8 @@ class AsyncView:
     answer that may be more than that many seconds old; the other nodes are tried first.
     """
 
-    def __init__(self, cluster: Cluster, positions: Positions, name: str) -> None:
+    def __init__(self, cluster: Cluster, positions: Positions, feeds: Feeds, name: str) -> None:
+        self._feeds = feeds
         self._cluster = cluster
         self._positions = positions
         self._path = f"/v1/views/{segment(name)}"
@@ -65,14 +68,64 @@ class AsyncView:
 
         It may be a list of such mappings. All their filters hold, also those that name the same column.
         """
-
-        def parse(reply: Reply) -> Page:
-            body = reply.body
-            rows = [with_timeline(row, reply.timeline) for row in body["rows"]]
-            return Page(rows, body["next_cursor"], body["lag"], body.get("total"), body.get("total_capped", False))
-
         query = query_of(where, {"sort": sort, "limit": limit, "cursor": cursor})
-        return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(parse)))
+        return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(_page)))
+
+    async def pages(
+        self,
+        where: Where | None = None,
+        *,
+        sort: str | None = None,
+        page_size: int = 1000,
+        after: str = "",
+        allow_stale: bool = False,
+        max_lag: float | None = None,
+    ) -> AsyncIterator[Page]:
+        """All pages of `list`, each fetched when it is needed, and so of a later moment than the one before."""
+        query = query_of(where, {"sort": sort, "limit": page_size})
+        while True:
+            page = _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(_page)))
+            yield page
+            if page.next_cursor is None:
+                return
+            query = [*(pair for pair in query if pair[0] != "cursor"), ("cursor", page.next_cursor)]
+
+    async def rows(
+        self,
+        where: Where | None = None,
+        *,
+        sort: str | None = None,
+        page_size: int = 1000,
+        after: str = "",
+        allow_stale: bool = False,
+        max_lag: float | None = None,
+    ) -> AsyncIterator[dict[str, Any]]:
+        """The rows of all `pages`."""
+        pages = self.pages(where, sort=sort, page_size=page_size, after=after, allow_stale=allow_stale, max_lag=max_lag)
+        async for page in pages:
+            for row in page.rows:
+                yield row
+
+    def live(
+        self, where: Where | None = None, *, sort: str | None = None, limit: int | None = None
+    ) -> AsyncLiveQuery[Page]:
+        """The first page of `list`, again whenever it changes. A session's live queries share a connection."""
+        query = query_of(where, {"sort": sort, "limit": limit})
+        return AsyncLiveQuery(self._feeds, self._positions, self._path, query, _page)
+
+    def live_groups(
+        self,
+        where: Where | None = None,
+        *,
+        by: str | Sequence[str] | None = None,
+        select: str | Sequence[str] = "count",
+        zone: str | None = None,
+        sort: str | None = None,
+        limit: int | Literal["all"] = "all",
+    ) -> AsyncLiveQuery[Groups]:
+        """The result of `group`, again whenever it changes."""
+        query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "limit": limit})
+        return AsyncLiveQuery(self._feeds, self._positions, self._path, query, _groups)
 
     async def group(
         self,
@@ -91,16 +144,8 @@ class AsyncView:
 
         Without `by`, there is one total. `zone` is the buckets' time zone, by default UTC.
         """
-
-        def parse(reply: Reply) -> Groups:
-            groups = [
-                Group(each["by"], each.get("count"), *(each.get(verb, {}) for verb in ("sum", "avg", "min", "max")))
-                for each in reply.body["groups"]
-            ]
-            return Groups(groups, reply.body["truncated"], reply.body["lag"])
-
         query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "limit": limit})
-        return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(parse)))
+        return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(_groups)))
 
     async def walk(
         self,
@@ -160,7 +205,9 @@ class AsyncView:
 
     def changes(self, where: Mapping[str, object] | None = None, *, cursor: str | None = None) -> AsyncStream:
         """Streams the keys of changed rows; after a `reset`, read all rows again. `where` filters the key column."""
-        return AsyncStream(self._cluster, self._positions, f"{self._path}/changes", key_filters_of(where), cursor)
+        return AsyncStream(
+            self._cluster, self._positions, f"{self._path}/changes", key_filters_of(where), cursor, is_of_view=True
+        )
 
     def _json(self, parse: Callable[[Reply], T]) -> _Send[T]:
         return lambda request: Call(self._cluster).fetch(request, parse)
@@ -180,6 +227,20 @@ class AsyncView:
         if max_lag is not None:
             request.headers["Phalanx-Max-Lag"] = duration(max_lag)
         return await read_at(self._positions, request, after, send)
+
+
+def _page(reply: Reply) -> Page:
+    body = reply.body
+    rows = [with_timeline(row, reply.timeline) for row in body["rows"]]
+    return Page(rows, body["next_cursor"], body["lag"], body.get("total"), body.get("total_capped", False))
+
+
+def _groups(reply: Reply) -> Groups:
+    groups = [
+        Group(each["by"], each.get("count"), *(each.get(verb, {}) for verb in ("sum", "avg", "min", "max")))
+        for each in reply.body["groups"]
+    ]
+    return Groups(groups, reply.body["truncated"], reply.body["lag"])
 
 
 def _grouping(by: Sequence[str] | None, select: Sequence[str] | None, zone: str | None) -> dict[str, object]:

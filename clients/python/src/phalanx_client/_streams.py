@@ -14,6 +14,7 @@ import httpx
 
 from ._errors import Problem, StreamError
 from ._http import Call, Cluster, Failure, Request, log, timeline_of
+from ._identity import is_same_user
 from ._io import Exchange, inherited
 from ._json import decode_object
 from ._positions import Positions
@@ -41,6 +42,7 @@ class AsyncStream:
         cursor: str | None,
         *,
         is_watch: bool = False,
+        is_of_view: bool = False,
     ) -> None:
         if cursor is not None and not re.fullmatch(r"[!-~]+", cursor):
             raise ValueError(f"{cursor!r} is not a stream's cursor")
@@ -50,6 +52,10 @@ class AsyncStream:
         self._query = [*query, ("checkpoints", "true")]
         self._cursor = cursor
         self._is_watch = is_watch
+        self._is_of_view = is_of_view
+        self._token: str | None = None
+        self._generation = 0
+        self._changes_seen = 0
         self._frames: deque[Frame] = deque()
         self._parser: Parser | None = None
         self._exchange: Exchange | None = None
@@ -123,12 +129,15 @@ class AsyncStream:
             raise RuntimeError("another thread or task is reading this stream")
         self._is_reading = True
         try:
-            while not self._is_closed and not self._frames and (needs_frame or not self._exchange):
-                if self._exchange and self._exchange.pid == os.getpid() and self._parser:
-                    await self._read(self._exchange, self._parser)
-                else:
-                    await self._disconnect()
-                    await self._connect()
+            with self._cluster.identity.on_set(self._reconnect):
+                await self._follow_user()
+                while not self._is_closed and not self._frames and (needs_frame or not self._exchange):
+                    if self._exchange and self._exchange.pid == os.getpid() and self._parser:
+                        await self._read(self._exchange, self._parser)
+                    else:
+                        await self._disconnect()
+                        await self._connect()
+                    await self._follow_user()
         except BaseException:
             # An interrupted read has ended httpx's iterator, and may have lost bytes.
             await self._disconnect()
@@ -139,6 +148,34 @@ class AsyncStream:
             await self._disconnect()
         return not self._is_closed
 
+    def _reconnect(self) -> None:
+        self._parser = None
+        if exchange := self._exchange:
+            exchange.interrupt()
+
+    async def _follow_user(self) -> None:
+        """Drops what was received for another user."""
+        if self._token is not None and not await self._is_current(self._token):
+            self._forget_user()
+            await self._disconnect()
+
+    async def _is_current(self, token: str) -> bool:
+        identity = self._cluster.identity
+        if (changes := identity.changes) != self._changes_seen:
+            # A token function may answer by thread or task, so another caller's token proves nothing.
+            current = await identity.current(self._cluster.io)
+            if current is None or not is_same_user(current, token):
+                return False
+            self._changes_seen = changes
+        return self._generation == identity.generation
+
+    def _forget_user(self) -> None:
+        self._token = None
+        self._frames.clear()
+        if self._is_of_view:
+            # Other rows are visible, and a stream without a cursor begins with a `reset`.
+            self._cursor = None
+
     async def _read(self, exchange: Exchange, parser: Parser) -> None:
         try:
             chunk, reason = await exchange.read(), "the node ended it"
@@ -148,7 +185,7 @@ class AsyncStream:
             self._frames.extend(parser.feed(chunk))
             return
         await self._disconnect()
-        if not self._is_closed:
+        if self._parser and not self._is_closed:
             log.info("reconnecting the stream %s: %s", self._path, reason)
             # A node that is cut off ends its streams, and might accept this one again.
             self._cluster.leave(self._node)
@@ -166,6 +203,7 @@ class AsyncStream:
         await cluster.io.pause(self._reconnect_at - time.monotonic(), lambda: self._is_closed)
         if self._is_closed:
             return
+        self._generation, self._changes_seen = cluster.identity.generation, cluster.identity.changes
         call = Call(cluster, retry_for=math.inf, is_stopped=lambda: self._is_closed)
         opened = await call.open(self._request())
         if isinstance(opened, Failure):
@@ -174,6 +212,11 @@ class AsyncStream:
             if not self._is_closed:
                 raise opened.error()
             return
+        if self._is_of_view and self._token is not None and not is_same_user(call.token or "", self._token):
+            self._forget_user()
+            await opened.close()
+            return
+        self._token = call.token
         opened.set_read_timeout(cluster.silence)
         self._exchange, self._parser, self._node = opened, Parser(), call.node
         self._timeline, self._connected_at = timeline_of(opened.response), time.monotonic()

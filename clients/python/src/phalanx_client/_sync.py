@@ -1,18 +1,22 @@
 """The blocking interface: wrappers that run the classes of the asyncio interface over blocking I/O."""
 
 import inspect
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+from contextlib import suppress
+from types import EllipsisType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 import httpx
 
 from ._async import AsyncAggregate, AsyncClient
 from ._http import Cluster
+from ._identity import Identity
 from ._io import BlockingIo, run_blocking
+from ._live import AsyncLiveQuery
 from ._positions import Positions
 from ._reads import AsyncView
 from ._streams import AsyncStream
-from ._values import Message
+from ._values import Groups, Message, Page, Snapshot
 from ._worker import AsyncWorker
 
 Inner = TypeVar("Inner")
@@ -46,6 +50,46 @@ def _blocking(
     method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[_Wrapper[Inner], P], T]:
     return _forward(method, run_blocking)
+
+
+def _iterating(
+    method: Callable[Concatenate[Inner, P], AsyncIterator[T]],
+) -> Callable[Concatenate[_Wrapper[Inner], P], Iterator[T]]:
+    async def take(items: AsyncIterator[T]) -> T:
+        return await anext(items)
+
+    def iterate(items: AsyncIterator[T]) -> Iterator[T]:
+        with suppress(StopAsyncIteration):
+            while True:
+                yield run_blocking(take(items))
+
+    return _forward(method, iterate)
+
+
+class LiveQuery(_Wrapper[AsyncLiveQuery[T]]):
+    """An endless iterator of a query's snapshots, for one reader. A slow one skips to the newest.
+
+    Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again starts anew.
+    """
+
+    def close(self) -> None:
+        """Ends the iteration, also one that is waiting in another thread."""
+        run_blocking(self._inner.close())
+
+    def __iter__(self) -> "LiveQuery[T]":
+        return self
+
+    def __next__(self) -> Snapshot[T]:
+        try:
+            return run_blocking(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+    def __enter__(self) -> "LiveQuery[T]":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
 
 class Stream(_Wrapper[AsyncStream]):
@@ -103,6 +147,10 @@ class View(_Wrapper[AsyncView]):
 
     get = _blocking(AsyncView.get)
     list = _blocking(AsyncView.list)
+    pages = _iterating(AsyncView.pages)
+    rows = _iterating(AsyncView.rows)
+    live = _forward(AsyncView.live, LiveQuery[Page])
+    live_groups = _forward(AsyncView.live_groups, LiveQuery[Groups])
     group = _blocking(AsyncView.group)
     walk = _blocking(AsyncView.walk)
     csv = _blocking(AsyncView.csv)
@@ -119,11 +167,21 @@ class Client(_Wrapper[AsyncClient]):
     events = _forward(AsyncClient.events, Stream)
     worker = _forward(AsyncClient.worker, Worker)
     export_positions = _forward(AsyncClient.export_positions, str)
+    set_token = _forward(AsyncClient.set_token, lambda _: None)
     close = _blocking(AsyncClient.close)
 
-    def session(self, positions: str = "") -> "Client":
-        """A client with the same connections and its own positions, such as those from one user's cookie."""
-        return Client(self._inner.session(positions))
+    def session(
+        self,
+        positions: str = "",
+        *,
+        token: str | Callable[[], str | None] | EllipsisType | None = ...,
+        on_unauthorized: Callable[[], object] | None = None,
+    ) -> "Client":
+        """A client with the same connections, and its own positions and token, such as those of one user's request.
+
+        Without `token`, it starts with this client's. With `token=None`, it sends none.
+        """
+        return Client(self._inner.session(positions, token=token, on_unauthorized=on_unauthorized))
 
     def __enter__(self) -> "Client":
         return self
@@ -138,6 +196,7 @@ def connect(
     token: str | Callable[[], str | None] | None = None,
     on_unauthorized: Callable[[], object] | None = None,
     positions: str = "",
+    ordered: bool = False,
     retry_for: float = 30,
     timeout: float = 15,
     max_backoff: float = 5,
@@ -152,14 +211,16 @@ def connect(
         token: A bearer token, or a function that gives the current one before each attempt.
         on_unauthorized: Called after a 401, before `token` is asked again; clear a cached token in it.
         positions: The `export_positions()` of another client, whose writes this one's views must reflect.
+        ordered: Makes a write wait for the outcome of earlier ones to its aggregates, from any thread or session.
         retry_for: The time after which a call starts no further attempt.
         timeout: The limit for an attempt to connect, to send, and to get its answer, apart from its `wait`.
         max_backoff: The longest pause between attempts, unless `Retry-After` asks for more.
         silence: The time without a byte after which a stream reconnects. Nodes send one every 15 seconds.
         view_wait: How long a node may wait, in each attempt, for a view to include the client's writes.
-        http_client: Makes a new httpx client, for TLS or proxy settings. It is called once in each process.
+        http_client: Makes a new httpx client, for TLS or proxy settings. A process has one for calls, one for streams.
     """
     known = Positions(positions)
     io = BlockingIo(http_client)
-    cluster = Cluster(io, urls, token, on_unauthorized, retry_for, timeout, max_backoff, silence, view_wait)
+    identity = Identity(token, on_unauthorized)
+    cluster = Cluster(io, urls, identity, retry_for, timeout, max_backoff, silence, view_wait, ordered)
     return Client(AsyncClient(cluster, known))

@@ -3,11 +3,13 @@
 import re
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
-from typing import Any, Literal, TypeAlias
+from typing import Any, Generic, Literal, TypeAlias, TypeVar
 from uuid import UUID
 
-from ._errors import Problem
+from ._errors import PhalanxError, Problem
 from ._json import Body
+
+T = TypeVar("T")
 
 AggregateId: TypeAlias = str | int | UUID
 
@@ -210,6 +212,19 @@ class Walk:
     rows: list[dict[str, Any]]
     truncated: bool
     lag: dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Snapshot(Generic[T]):
+    """The state of a live query. Unless it is `live`, its `result` may be out of date, or `None`.
+
+    It is `loading` after a change of user, `behind` while the view has a `lag`, and `reconnecting` after an `error`.
+    """
+
+    status: Literal["loading", "live", "behind", "reconnecting"]
+    result: T | None = None
+    lag: dict[str, Any] | None = None
+    error: PhalanxError | None = None
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,52 @@
+"""Cancels a request without losing its place in httpx's pool.
+
+The pool keeps a connection for ever if a request is cancelled between being assigned it and using it. So the request
+runs in a task of its own, which is cancelled only in a network operation, where httpcore cleans up.
+"""
+
+import asyncio
+from collections.abc import Coroutine
+from contextlib import suppress
+from typing import Any
+
+import httpx
+
+_NETWORK_OPERATIONS = ("connect_", "start_tls", "send_request_", "receive_response_")
+
+_tasks: set[asyncio.Task[None]] = set()
+
+
+def spawn(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    """Starts a task and holds it until it ends, which an event loop does not."""
+    task = asyncio.create_task(coroutine)
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+    return task
+
+
+async def send_cancellable(client: httpx.AsyncClient, request: httpx.Request) -> httpx.Response:
+    is_cancelled = is_on_network = False
+
+    async def trace(event: str, _: object) -> None:
+        nonlocal is_on_network
+        is_on_network = event.endswith(".started") and event.partition(".")[2].startswith(_NETWORK_OPERATIONS)
+        if is_on_network and is_cancelled:
+            raise asyncio.CancelledError
+
+    request.extensions["trace"] = trace
+    sending = asyncio.create_task(client.send(request, stream=True, follow_redirects=False))
+    try:
+        # Unlike awaiting the task, this passes no cancellation on.
+        await asyncio.wait([sending])
+    except asyncio.CancelledError:
+        is_cancelled = True
+        if is_on_network:
+            sending.cancel()
+        spawn(_discard(sending))
+        raise
+    return sending.result()
+
+
+async def _discard(sending: asyncio.Task[httpx.Response]) -> None:
+    with suppress(Exception):
+        await (await sending).aclose()

@@ -1,0 +1,117 @@
+"""Live queries, as their readers see them."""
+
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+from dataclasses import replace
+from typing import Any, Generic, TypeVar
+
+from ._feed import Feed, Feeds, Subscriber
+from ._http import Reply
+from ._positions import Positions
+from ._values import Snapshot
+
+T = TypeVar("T")
+
+_TOKEN_POLL_S = 2
+
+
+class AsyncLiveQuery(Generic[T]):
+    """An endless iterator of a query's snapshots, for one reader. A slow one skips to the newest.
+
+    Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again starts anew.
+    """
+
+    def __init__(
+        self,
+        feeds: Feeds,
+        positions: Positions,
+        path: str,
+        query: Sequence[tuple[str, str]],
+        parse: Callable[[Reply], T],
+    ) -> None:
+        self._feeds = feeds
+        self._positions = positions
+        self._path = path
+        self._query = query
+        self._parse = parse
+        self._joined: tuple[Feed, Subscriber] | None = None
+        self._shown = _essence(Snapshot("loading"))
+        self._is_reading = False
+        self._is_closed = False
+
+    def __aiter__(self) -> "AsyncLiveQuery[T]":
+        return self
+
+    async def __anext__(self) -> Snapshot[T]:
+        if self._is_reading:
+            raise RuntimeError("another thread or task is reading this query")
+        self._is_reading = True
+        try:
+            while subscriber := await self._subscribe():
+                snapshot = subscriber.snapshot
+                if (essence := _essence(snapshot)) != self._shown:
+                    self._shown = essence
+                    # The feed shows the same result again with another status, and the application may change its own.
+                    return replace(snapshot, result=deepcopy(snapshot.result))
+                with self._feeds.cluster.identity.on_set(subscriber.signal.set):
+                    await subscriber.signal.wait(_TOKEN_POLL_S)
+        finally:
+            self._is_reading = False
+        raise StopAsyncIteration
+
+    async def __aenter__(self) -> "AsyncLiveQuery[T]":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __del__(self) -> None:
+        # A finaliser must take no lock. The feed notices this at its next message.
+        if self._joined:
+            self._joined[1].is_ended = True
+
+    async def close(self) -> None:
+        """Ends the iteration, also one that is waiting in another thread or task."""
+        self._is_closed = True
+        self._leave()
+
+    def _leave(self) -> None:
+        if self._joined:
+            feed, subscriber = self._joined
+            if feed.owner == self._feeds.cluster.io.owner():
+                subscriber.end()
+                feed.wake()
+
+    async def _subscribe(self) -> Subscriber | None:
+        """Its place in a feed of the current user; `None` once it is closed."""
+        cluster, cursor = self._feeds.cluster, None
+        token = await cluster.identity.current(cluster.io)
+        if self._is_closed:
+            self._leave()
+            return None
+        if cluster.io.is_closed:
+            raise RuntimeError("the client is closed")
+        if self._joined:
+            feed, subscriber = self._joined
+            if feed.serves(token):
+                if not subscriber.is_ended:
+                    return subscriber
+                if error := subscriber.error:
+                    subscriber.error = None
+                    raise error
+            self._leave()
+            # A token function that never answers alike must not cause a busy loop.
+            await cluster.io.sleep(cluster.backoff(0))
+            cursor = subscriber.cursor
+        after = self._positions.export()
+        subscriber = Subscriber(self._path, self._query, after, cursor, self._parse, cluster.io.signal())
+        self._joined = self._feeds.join(subscriber, token), subscriber
+        return subscriber
+
+
+def _essence(snapshot: Snapshot[Any]) -> object:
+    """What makes a snapshot worth returning."""
+    lag = snapshot.lag or {}
+    result = snapshot.result and replace(snapshot.result, lag={})
+    behind = lag if snapshot.status == "behind" else lag.get("dead_letters")
+    return snapshot.status, result, behind, snapshot.error and snapshot.error.code
