@@ -69,13 +69,13 @@ def node_for(binary: Path, origin: str, program: str) -> Iterator[str]:
                 node.kill()
 
 
-def wait_until_ready(url: str) -> None:
+def wait_until_ready(url: str, path: str = "/readyz") -> None:
     deadline = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
-        with contextlib.suppress(OSError), urllib.request.urlopen(f"{url}/readyz", timeout=5):
+        with contextlib.suppress(OSError), urllib.request.urlopen(url + path, timeout=5):
             return
         time.sleep(0.1)
-    sys.exit("the node did not become ready")
+    sys.exit(f"{url} did not become ready")
 
 
 def main() -> None:

@@ -17,6 +17,8 @@ from urllib.parse import urlencode
 
 Members = dict[str, Any]
 
+CAPABILITIES = ["cancel", "watch", "queue", "worker", "wake", "bigint_option", "ordered", "pages"]
+CAPABILITIES += ["live", "live_push", "live_refetch"]
 EVENTS = ("AccountOpened", "MoneyDeposited", "MoneyWithdrawn")
 REJECTIONS = ("insufficient-funds", "account-not-open")
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -139,7 +141,7 @@ answers: queue.Queue[Members] = queue.Queue()
 def perform(call: Members) -> Members:
     match call["op"]:
         case "hello":
-            return {"capabilities": ["cancel", "watch", "live", "queue", "worker", "wake", "bigint_option"]}
+            return {"capabilities": CAPABILITIES}
         case "connect":
             clients[call["client"]] = Client(call)
         case "export":

@@ -20,6 +20,7 @@ ROUTES = {
     "state": r"aggregates/[^/]+/[^/]+",
     "watch": r"aggregates/[^/]+/[^/]+/watch",
     "events": r"events",
+    "live": r"live",
     "changes": r"views/[^/]+/changes",
     "row": r"views/[^/]+/[^/]+",
     "list": r"views/[^/]+",
@@ -55,6 +56,10 @@ def record_of(node: int, head: Head, body: bytes) -> Record:
     }
     if record["route"] == "batch" and isinstance(parsed, dict):
         record["aggregates"] = sorted({item.get("aggregate_id") for item in parsed.get("commands", [])})
+    if record["route"] == "live" and isinstance(parsed, dict):
+        floors = [cursor.partition("/")[0] for cursor in parsed.get("cursors", {}).values()]
+        floors += [dict(parse_qsl(it.partition("?")[2])).get("after", "") for it in parsed["queries"].values()]
+        record["after"] = ",".join(floors).split(",")
     return record
 
 

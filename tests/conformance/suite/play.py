@@ -1,6 +1,8 @@
 """Plays one scenario. Each `step_` method is a step of the runner; any other step is a call of the driver."""
 
 import asyncio
+import base64
+import json
 import time
 from datetime import datetime
 from typing import Any
@@ -49,6 +51,8 @@ class Play:
             "token": token_of(me, "first"),
             "second_token": token_of(me, "second"),
             "expired_token": token_of(me, "expired"),
+            "other": scenario.principals[1],
+            "other_token": token_of(scenario.principals[1], "first"),
             "gave_up": {"ANY": ["not_applied", "unknown"]} if "browser" in driver.capabilities else "not_applied",
         }
 
@@ -180,6 +184,17 @@ class Play:
                 event["occurred_s"] = datetime.fromisoformat(event["occurredat"]).timestamp()
             expect("a stored event", each or {}, event)
         return events
+
+    async def step_open(self, id: str, owner: str) -> None:
+        await self.cluster.open_account(id, owner)
+
+    async def step_exports(self) -> dict[str, str]:
+        """The position of `$a`'s last event, as each library of 0.3.0 exports it."""
+        aggregate = f"account/{self.variables['a']}"
+        position = (await self.cluster.history(aggregate))[-1]["position"]
+        session = ["0", None, [["0", position]], [[aggregate, {"written": {"position": position, "timeline": "0"}}]]]
+        encoded = base64.urlsafe_b64encode(json.dumps(session).encode())
+        return {"python": position, "typescript": encoded.decode().rstrip("=")}
 
     async def step_deposit(self, amounts: list[int], id: str = "", reference: str | None = None) -> None:
         line = f"POST /v1/aggregates/account/{id or self.variables['a']}/commands/Deposit"

@@ -12,7 +12,7 @@ from .faults import Fault, Record, record_of
 from .wire import Head
 
 # A node acts on the end of these requests' connections, so the proxy passes it on.
-WAITING_ROUTES = ("events", "watch", "changes", "pull")
+WAITING_ROUTES = ("events", "watch", "changes", "live", "pull")
 
 
 @dataclass
@@ -29,6 +29,7 @@ class Proxy:
 
     def __init__(self, keep_alive: bool) -> None:
         self.keep_alive = keep_alive
+        self.is_older_node = False
         self.records: list[Record] = []
         self.faults: list[Fault] = []
         self.urls: list[str] = []
@@ -97,7 +98,10 @@ class Proxy:
         record, fault = exchange.record, None
         if record["method"] != "OPTIONS":
             self.records.append(record)
-            fault = self.fault_for(record)
+            if self.is_older_node and record["route"] == "live":
+                fault = Fault("reply", status=404, code="not-found", problem={"retryable": False})
+            else:
+                fault = self.fault_for(record)
         kind = fault.kind if fault else None
         origin = exchange.head.headers.get("origin")
         if kind == "drop":

@@ -20,12 +20,18 @@ class Scenario:
     accounts: list[str] = field(default_factory=lambda: ["$a"])
     cluster: str = "shared"
     keep_alive: bool = False
+    older_node: bool = False
     naive_passes: bool = False
     slow: bool = False
 
     def __post_init__(self) -> None:
         if self.cluster not in ("shared", "exclusive", "single"):
             raise ValueError(f"{self.name}: there is no kind of cluster {self.cluster}")
+
+    @property
+    def principals(self) -> list[str]:
+        """Its own, and a second user."""
+        return [self.principal, f"{self.principal}other"]
 
     @property
     def needs_own_driver(self) -> bool:

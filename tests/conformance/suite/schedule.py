@@ -68,10 +68,11 @@ class Schedule:
         async with contextlib.AsyncExitStack() as stack:
             cluster, driver = self.cluster, self.driver
             if scenario.cluster == "single":
-                cluster = await stack.enter_async_context(self.stage.cluster(1, [scenario.principal]))
+                cluster = await stack.enter_async_context(self.stage.cluster(1, scenario.principals))
             if scenario.needs_own_driver:
                 driver = await stack.enter_async_context(self.stage.driver())
             proxy = await stack.enter_async_context(proxy_before(cluster, scenario.keep_alive))
+            proxy.is_older_node = scenario.older_node
             play = Play(scenario, cluster, proxy, driver, patience_s)
             try:
                 await play.run()
@@ -88,7 +89,8 @@ class Schedule:
 
 
 async def run_scenarios(stage: Stage, scenarios: list[Scenario], options: Options) -> bool:
-    async with stage.driver() as driver, stage.cluster(3, [scenario.principal for scenario in scenarios]) as cluster:
+    principals = [principal for scenario in scenarios for principal in scenario.principals]
+    async with stage.driver() as driver, stage.cluster(3, principals) as cluster:
         schedule = Schedule(stage, cluster, driver, options)
         await schedule.run(scenarios)
     print("scenarios:", ", ".join(f"{count} {verdict}" for verdict, count in sorted(schedule.verdicts.items())))

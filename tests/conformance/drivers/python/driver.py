@@ -17,6 +17,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import asdict, dataclass, field
+from datetime import datetime
 from typing import Any
 
 import httpx
@@ -27,6 +28,7 @@ Json = dict[str, Any]
 IS_SYNC = {"sync": True, "async": False}[sys.argv[1]]
 OPTIONS = ("retry_for", "timeout", "max_backoff", "silence", "view_wait")
 END = object()
+UNFIT = {"collection": {1}, "object": object(), "time": datetime.fromisoformat("2030-01-01"), "nan": float("nan")}
 
 threads: dict[asyncio.Task[Any] | None, threading.Thread] = {}
 
@@ -140,6 +142,36 @@ class StreamHandle:
         await call(self.stream.close)
 
 
+class LiveHandle:
+    """Reads the query's snapshots as a screen would. `next` gives the newest that is live."""
+
+    def __init__(self, client: str, query: Any) -> None:
+        self.client = client
+        self.snapshot: Json = {"status": "loading"}
+        self._query = query
+        self._changed = asyncio.Event()
+        self._reading = asyncio.create_task(self._read())
+        self._reading.add_done_callback(lambda _: self._changed.set())
+
+    async def _read(self) -> None:
+        while (snapshot := await call(next if IS_SYNC else anext, self._query, END)) is not END:
+            result = asdict(snapshot.result) if snapshot.result else {}
+            self.snapshot = result | {"status": snapshot.status, "lag": snapshot.lag}
+            self._changed.set()
+
+    async def next(self) -> Json:
+        while not self._reading.done():
+            await self._changed.wait()
+            self._changed.clear()
+            if self.snapshot["status"] == "live" and not self._reading.done():
+                return self.snapshot
+        await self._reading
+        return {"done": True}
+
+    async def close(self) -> None:
+        await call(self._query.close)
+
+
 class WorkerHandle:
     def __init__(self, db: Any, request: Json) -> None:
         self.client: str = request["client"]
@@ -188,7 +220,7 @@ class Driver:
     def __init__(self) -> None:
         self.clients: dict[str, Any] = {}
         self.tokens: dict[str, str | None] = {}
-        self.handles: dict[str, StreamHandle | WorkerHandle] = {}
+        self.handles: dict[str, StreamHandle | LiveHandle | WorkerHandle] = {}
         self.sockets: dict[str, list[socket.socket]] = {}
         self.tasks: dict[int, tuple[asyncio.Task[None], Json]] = {}
 
@@ -215,13 +247,13 @@ class Driver:
         return await call(getattr(view, method), request.get(first), **options, **seconds(request, "max_lag"))
 
     async def op_hello(self, _: Json) -> Json:
-        return {"capabilities": ["cancel", "watch", "worker"]}
+        return {"capabilities": ["cancel", "watch", "worker", "ordered", "pages", "live", "live_push"]}
 
     async def op_connect(self, request: Json) -> None:
         name = request["client"]
         self.tokens[name] = request.get("token")
         connect = phalanx.connect if IS_SYNC else phalanx.connect_async
-        options = seconds(request, *OPTIONS) | present(request, "positions")
+        options = seconds(request, *OPTIONS) | present(request, "positions", "ordered")
         if IS_SYNC:
             self.sockets[name] = []
             options["http_client"] = lambda: recording_client(self.sockets[name])
@@ -239,6 +271,8 @@ class Driver:
 
     async def op_set_token(self, request: Json) -> None:
         self.tokens[request["client"]] = request.get("token")
+        if request.get("announce"):
+            self.db(request).set_token(request.get("token"))
 
     async def op_export(self, request: Json) -> Json:
         return {"positions": self.db(request).export_positions()}
@@ -251,6 +285,8 @@ class Driver:
             task.cancel()
 
     async def op_send(self, request: Json) -> Json:
+        if "unfit" in request:
+            request["body"]["reference"] = UNFIT[request["unfit"]]
         options = present(request, "body", "key", "resend", "if_match") | seconds(request, "wait")
         return await write(self.aggregate(request).send, request["command"], **options)
 
@@ -273,6 +309,10 @@ class Driver:
 
     async def op_list(self, request: Json) -> Json:
         return {"rows": (await self.read_view(request, "list", "where")).rows}
+
+    async def op_all(self, request: Json) -> Json:
+        rows = self.db(request).view(request["view"]).rows(request.get("where"), page_size=request["page_size"])
+        return {"rows": await call(list, rows) if IS_SYNC else [row async for row in rows]}
 
     async def op_group(self, request: Json) -> Json:
         options = present(request, "by", "select", "zone", "sort", "limit")
@@ -297,6 +337,16 @@ class Driver:
         self.handles[request["handle"]] = StreamHandle(
             request["client"], stream, lambda it: {"state": it.data["state"]}
         )
+
+    async def op_live(self, request: Json) -> None:
+        view, grouping = self.db(request).view(request["view"]), present(request, "by", "select")
+        query = (view.live_groups if grouping else view.live)(request["where"], **grouping)
+        self.handles[request["handle"]] = LiveHandle(request["client"], query)
+
+    async def op_snapshot(self, request: Json) -> Json:
+        handle = self.handles[request["handle"]]
+        assert isinstance(handle, LiveHandle)
+        return handle.snapshot
 
     async def op_work(self, request: Json) -> None:
         self.handles[request["handle"]] = WorkerHandle(self.db(request), request)
