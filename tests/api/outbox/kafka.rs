@@ -3,9 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
 use harness::relay::Relay;
+use serde_json::{Value, json};
 
 use super::brokers::Kafka;
 use super::support::{Site, assert_complete, is_caught_up, subscribe};

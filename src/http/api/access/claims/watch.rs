@@ -13,7 +13,7 @@ use futures_util::stream::unfold;
 use http::request::Parts;
 use phalanx_actors::names::Position;
 use phalanx_auth::{Caller, ClaimState, ViewClaim};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::has_lost;
 use super::lookup::{MAX_AGE, Recency};
@@ -23,6 +23,7 @@ use crate::routes::{Permission, Rules};
 
 /// The age at which a reading is renewed. The rest of [`MAX_AGE`] outlasts the election of a leader.
 const RENEW_AT: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Follows the claims from views that were looked up for a request.
 pub(crate) struct ClaimWatch {
@@ -43,21 +44,34 @@ fn oldest(caller: &Caller) -> Option<Instant> {
     readings.map(|it| it.as_of).min()
 }
 
+/// Tries for as long as the last reading is valid, so that one failed lookup does not end all streams.
+async fn read(app: &App, caller: &Arc<Caller>, claim: &ViewClaim) -> ClaimState {
+    let mut cause = None;
+    let attempts = async {
+        loop {
+            match app.claims.read(caller, claim, Recency::Recent).await {
+                ClaimState::Unavailable(last) => cause = Some(last),
+                state => return state,
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    };
+    let state = timeout(MAX_AGE - RENEW_AT, attempts).await;
+    let late = || "it may be more than two seconds behind".into();
+    state.unwrap_or_else(|_| ClaimState::Unavailable(cause.unwrap_or_else(late)))
+}
+
 async fn renewed(app: Arc<App>, caller: Arc<Caller>) -> Arc<Caller> {
     sleep_until(oldest(&caller).unwrap_or_else(Instant::now) + RENEW_AT).await;
     let claims = watched(&caller);
     let mut lookups = Vec::new();
     for claim in &claims {
-        lookups.push(timeout(
-            MAX_AGE - RENEW_AT,
-            app.claims.read(&caller, claim, Recency::Recent),
-        ));
+        lookups.push(read(&app, &caller, claim));
     }
     let states = join_all(lookups).await;
     let mut next = Arc::clone(&caller);
     for (claim, state) in claims.into_iter().zip(states) {
-        let late = |_| ClaimState::Unavailable("it may be more than two seconds behind".into());
-        next = next.with_claim(&claim.source.name, state.unwrap_or_else(late));
+        next = next.with_claim(&claim.source.name, state);
     }
     next
 }
