@@ -151,10 +151,20 @@ impl User {
     }
 
     fn follow(self, target: &str) -> Stream {
-        let header = format!("Authorization: Bearer {}\r\n", token(self.0));
-        wait::until(target, SOON, || {
-            Stream::try_open_with(self.1, target, None, &header).ok()
+        self.stream(&Request::get(target))
+    }
+
+    fn stream(self, request: &Request) -> Stream {
+        wait::until("a stream opens", SOON, || {
+            Stream::try_send(self.1, &self.sign(request)).ok()
         })
+    }
+
+    fn live_documents(self) -> Stream {
+        self.stream(&Request::post(
+            "/v1/live",
+            json!({"queries": {"all": DOCUMENTS}}).to_string(),
+        ))
     }
 }
 
@@ -176,6 +186,19 @@ impl Single {
     fn users(&self) -> [User; 3] {
         ["root", "ada", "bob"].map(|name| User(name, self.node.address))
     }
+}
+
+/// The data of the messages up to one that has these words, or to the stream's end.
+fn read_until(stream: &mut Stream, words: &str) -> String {
+    let mut told = String::new();
+    wait::until(words, SOON, || {
+        let Some(message) = stream.try_message() else {
+            return Some(());
+        };
+        told += &message.data;
+        told.contains(words).then_some(())
+    });
+    told
 }
 
 #[track_caller]

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::{
     DOCUMENTS, Single, User, assert_refused, change, deployment, example, found, keyed, operate,
-    write, write_policy,
+    read_until, write, write_policy,
 };
 
 const LIMIT: Duration = Duration::from_secs(2);
@@ -61,12 +61,15 @@ struct Session {
     user: User,
     ticket: String,
     streams: Vec<Stream>,
+    live: Stream,
 }
 
 impl Session {
     fn open(user: User) -> Self {
         let issued = user.ok(&Request::new("POST", "/v1/stream-tickets"));
         let ticket = issued["ticket"].as_str().expect("a ticket").to_owned();
+        let mut live = user.live_documents();
+        assert!(read_until(&mut live, "red!plan").contains("red!plan"));
         let mut streams = Vec::new();
         for path in [
             "/v1/events",
@@ -87,6 +90,7 @@ impl Session {
             user,
             ticket,
             streams,
+            live,
         }
     }
 
@@ -123,8 +127,10 @@ fn remove(root: User, sessions: Vec<(Session, u16)>) {
             &json!({"text": secret}),
         )));
     });
-    for mut stream in sessions.into_iter().flat_map(|(it, _)| it.streams) {
-        for message in stream.drain(SOON) {
+    for (mut session, status) in sessions {
+        let told = read_until(&mut session.live, &format!("\"status\":{status}"));
+        assert!(!told.contains(&secret), "{told}");
+        for message in session.streams.iter_mut().flat_map(|it| it.drain(SOON)) {
             assert!(!message.data.contains(&secret), "{message:?}");
         }
     }

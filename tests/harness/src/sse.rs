@@ -58,8 +58,7 @@ impl Stream {
         Self::try_open_with(address, target, None, &header).expect("the node answers")
     }
 
-    /// `headers` are whole lines.
-    pub fn try_open_with(
+    fn try_open_with(
         address: SocketAddr,
         target: &str,
         last_id: Option<&str>,
