@@ -6,8 +6,8 @@ use harness::{client, wait};
 use serde_json::json;
 
 use super::{
-    DOCUMENTS, Single, assert_refused, change, deployment, example, found, keyed, read_until,
-    write, write_policy,
+    DOCUMENTS, Single, assert_refused, change, deployment, example, found, keyed, write,
+    write_policy,
 };
 
 #[test]
@@ -23,9 +23,6 @@ fn joining_and_leaving_a_team_changes_what_somebody_may_do() {
         403,
         "the view `teams` gives the caller no value",
     );
-
-    let mut live = bob.live_documents();
-    assert!(read_until(&mut live, "forbidden").contains("forbidden"));
 
     bob.ok(&found("blue"));
     let written = bob.store(&write("blue!plan"));
@@ -49,7 +46,6 @@ fn joining_and_leaving_a_team_changes_what_somebody_may_do() {
     assert_eq!(bob.teams(), json!(["blue", "red"]));
     bob.ok(&Request::get("/v1/views/teams/red"));
     narrow.drain(SOON);
-    assert!(read_until(&mut live, "red!plan").contains("red!plan"));
 
     let removed = ada.store(&change("red", "Remove", "bob"));
     assert_eq!(

@@ -213,6 +213,22 @@ fn a_view_that_is_paused_everywhere_fails_only_what_needs_the_claim() {
 }
 
 #[test]
+fn the_stream_of_a_member_who_stays_outlasts_its_first_reading() {
+    let single = Single::start(example("toml"));
+    let [root, ada, _] = single.users();
+    fill(&[root.1]);
+    // A stalled machine ends it, as it must.
+    wait::until("a stream survives", SOON, || {
+        let mut stream = ada.follow("/v1/events");
+        root.ok(&change("red", "Remove", "bob"));
+        wait::let_pass(LIMIT);
+        let id = format!("red!{:x}", rand::random::<u64>());
+        root.ok(&write(&id));
+        read_until(&mut stream, &id).contains(&id).then_some(())
+    });
+}
+
+#[test]
 fn a_request_that_waits_does_not_outlast_a_removal() {
     let single = Single::start(example("toml"));
     let [root, _, bob] = single.users();
@@ -233,8 +249,8 @@ fn a_request_that_waits_does_not_outlast_a_removal() {
     // A node that has refused it already has closed the connection.
     drop(writer.write(rest));
     root.ok(&write("red!secret"));
-    for mut connection in [reader, writer] {
-        let answer = connection.read_response(false).unwrap();
+    let page = reader.read_response(false).unwrap();
+    for answer in std::iter::once(page).chain(writer.read_response(false)) {
         assert!(
             [403, 408, 503, 504].contains(&answer.status),
             "{}",

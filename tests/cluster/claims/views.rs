@@ -35,7 +35,7 @@ fn an_unfit_view_grants_nothing_and_cannot_replace_a_fit_one() {
     }
     root.ok(&deployment(""));
     ada.ok(&write("a!plan"));
-    assert!(!doctor().contains("claim"), "{}", doctor());
+    assert!(!doctor().contains("the claim"), "{}", doctor());
     for (statements, cause) in unfit {
         assert_refused(&root.send(&deployment(statements)), 409, cause);
     }

@@ -127,7 +127,7 @@ async fn serve(
                 && batch.iter().all(|it| it.not_before < Some(heads.as_of))
         });
         let principals: BTreeSet<String> = batch.iter().map(|it| it.principal.clone()).collect();
-        match look_up(&app, &source, Vec::from_iter(principals), usable).await {
+        match Box::pin(look_up(&app, &source, Vec::from_iter(principals), usable)).await {
             Ok((heads, found)) => {
                 for waiter in batch.drain(..) {
                     let state = match found.get(&waiter.principal) {
@@ -188,7 +188,7 @@ async fn look_up(
 async fn ask_leaders(app: &App) -> Result<Heads, Problem> {
     let as_of = Instant::now();
     let head = |shard| async move {
-        let number = app.router.head(shard, MAX_AGE).await;
+        let number = Box::pin(app.router.head(shard, MAX_AGE)).await;
         number.map(|number| Position { shard, number })
     };
     let positions = timeout_at(
