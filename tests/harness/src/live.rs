@@ -89,7 +89,7 @@ impl Live {
     #[track_caller]
     pub fn result_at(&mut self, name: &str, position: &Value) -> Value {
         let seen = self.until(name, |seen| {
-            covers(&seen["cursor"], position) && seen["problem"]["retryable"] != true
+            covers(&seen["cursor"], position) && seen["problem"]["status"].as_u64() < Some(500)
         });
         seen["result"].clone()
     }
