@@ -60,7 +60,7 @@ function readParticipant(returned) {
 export function transact(runner, name, states, body, context) {
   const transaction = runner.module.transactions[name];
   runner.enter(`the transaction ${name}`, "", "schema");
-  const checked = validate(transaction.schema, body);
+  const checked = withClock(context.now, () => validate(transaction.schema, body));
   if (checked.invalid) return checked;
   runner.enter(`the transaction ${name}`, "", "decide");
   const sealed = states.map((state, index) => seal(state, `the state of participant ${index}`));

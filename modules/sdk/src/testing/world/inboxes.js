@@ -58,7 +58,8 @@ export class Inboxes {
     for (const sent of mapped.commands) {
       const target = nameOf(sent);
       const earlier = results.filter((it) => it.target === target);
-      if (earlier.at(-1)?.reply.rejection?.code === RETRYABLE) continue;
+      const stop = earlier.at(-1)?.reply.rejection?.code;
+      if (stop === RETRYABLE || stop === "conflict") continue;
       const key = JSON.stringify([name, event?.source, event?.id ?? mapped.id, target, earlier.length]);
       results.push({ target, reply: this.#once(key, sent, { ...cause, occurredAt }) });
     }
