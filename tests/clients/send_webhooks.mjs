@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { sign } from "@octokit/webhooks-methods";
+// oxlint-disable-next-line import/no-unassigned-import -- It installs the adapter.
 import "@shopify/shopify-api/adapters/web-api";
 import { ApiVersion, shopifyApi } from "@shopify/shopify-api";
 import { Webhook } from "standardwebhooks";

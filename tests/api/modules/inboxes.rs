@@ -300,7 +300,10 @@ fn a_file_that_holds_no_signing_secret_is_refused() {
         )
         .unwrap();
         let mut command = Command::new(harness::node::binary());
-        command.arg("check-config").arg(&file);
+        command
+            .arg("check-config")
+            .arg(&file)
+            .current_dir(&directory);
         Ran::of(command)
     };
     assert!(

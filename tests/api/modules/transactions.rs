@@ -81,11 +81,7 @@ fn the_manuals_transaction_is_atomic_and_described() {
         schemas["transactions.Sweep.Body"]["required"],
         json!(["from", "to"])
     );
-    assert!(
-        schemas["transactions.Sweep.Rejected"]
-            .to_string()
-            .contains("nothing-to-move")
-    );
+    assert!(schemas["transactions.Sweep.Rejected.nothing-to-move"].is_object());
     for name in ["Sweep", "MoveMoney"] {
         assert_eq!(
             reasons(&site.answer(&put("other", source.replace("Sweep", name)))),
