@@ -303,7 +303,8 @@ Some(_) => {}
         old.difference(&new)
             .map(|(kind, name)| format!("the {kind} `{name}`")),
     );
-    for (kind, name) in changed_commands(active, next) {
+    let changed = changed_commands(active, next).into_iter();
+    for (kind, name) in changed.filter(|(kind, _)| *kind != CALL_TYPE) {
         if command(next, kind, name).is_none() {
             removed.push(format!("the command `{name}` of `{kind}`"));
         }

@@ -64,7 +64,7 @@ const effects = {
   EffectsThrow() {
     throw new Error("no effects"); // line: EffectsThrow
   },
-  UnknownEffect: () => [{ call: "charge" }],
+  UnknownEffect: () => [{ fetch: "charge" }],
   UnknownTarget: () => [{ send: "unheard", id: "a", command: "Count" }],
   InvalidTargetId: () => [{ send: "faulty", id: "a b", command: "Count" }],
   UnknownCommand: () => [{ timer: "soon", at: 0, command: "Unheard" }],
