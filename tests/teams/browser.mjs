@@ -13,6 +13,12 @@ export const browser = await chromium.launch({
   args: ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
 });
 
+process.once("uncaughtException", async (error) => {
+  console.error(error, errors);
+  for (const context of browser.contexts()) console.error("A window shows:", JSON.stringify(await context.pages()[0].innerText("body")));
+  process.exit(1);
+});
+
 /** Runs in the page: keeps every state that the documents' list has had, as the texts by their titles. */
 function record() {
   globalThis.shown = [];

@@ -10,7 +10,7 @@ import { type Api, db } from "./db.js";
 type Document = Row<Api, "documents">;
 
 /** What the rows will be once the node has accepted the command. */
-function predict(team: string, rows: readonly Document[], change: Command<Api>): readonly Document[] {
+function predict(team: string, rows: Document[], change: Command<Api>): Document[] {
   if (change.type !== "document" || teamOf(change.id) !== team) return rows;
   switch (change.command) {
     case "Create":
