@@ -1,21 +1,23 @@
 // A team's seats, and what it has paid in each month.
 
+import type { Row } from "phalanx-client";
 import { useLive, useLiveGroups } from "phalanx-client/react";
 import type { ReactNode } from "react";
 import { mainId } from "../src/ids.js";
 import { Action } from "./Action.js";
-import { db } from "./db.js";
+import { type Api, db } from "./db.js";
 
 const euros = new Intl.NumberFormat(undefined, { style: "currency", currency: "EUR" });
 
 export function Billing({ team }: { team: string }): ReactNode {
   const row = useLive(db, "teams", { id: mainId(team), "page[with]": ["plan"] }).rows?.[0];
+  const plan = row?.plan as Row<Api, "plans"> | null | undefined;
   const { groups = [] } = useLiveGroups(db, "invoices", { where: { team }, by: ["month", "status"], select: ["sum:revenue"], limit: "all" });
 
   return (
     <section>
       <h2>Billing</h2>
-      {row?.plan && <small>{row.members.length} of {row.plan.seats} seats; months begin in {row.plan.zone}</small>}
+      {row && plan && <small>{row.members.length} of {plan.seats} seats; months begin in {plan.zone}</small>}
       <ul aria-label="Months">
         {groups.map(({ by, sum }) => (
           <li key={by.month}>

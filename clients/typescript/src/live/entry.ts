@@ -8,7 +8,7 @@ import { type Query, withQuery } from "../url.js";
 
 export interface Spec {
   view: string;
-  linked: readonly string[];
+  linked: readonly string[] | undefined;
   path: string;
   query: Query;
   /** The member of a result that holds its items. */
@@ -23,7 +23,7 @@ export interface EntryState {
 }
 
 export function keyOf({ path, query, linked }: Spec): string {
-  return `${withQuery(path, query)} ${linked.join(",")}`;
+  return `${withQuery(path, query)} ${linked?.join(",")}`;
 }
 
 /** What results must include: the client's writes, and what it has seen of each view, so that no list goes back. */

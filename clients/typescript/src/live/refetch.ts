@@ -23,7 +23,12 @@ export class Refetcher {
   follow(entry: Entry, following: AbortController): void {
     const { signal } = following;
     const { spec } = entry;
-    const feeds = Array.from(new Set([spec.view, ...spec.linked]), (view) => this.#feedOf(view));
+    if (spec.query["page[with]"] !== undefined && !spec.linked) {
+      following.abort();
+      entry.fail(new TypeError('with a node before 0.4.0, "page[with]" needs the option linked, or it would miss the changes of those views'));
+      return;
+    }
+    const feeds = Array.from(new Set([spec.view, ...(spec.linked ?? [])]), (view) => this.#feedOf(view));
     let queryError: PhalanxError | undefined;
     let hasResult = false;
     let isOutdated = true;

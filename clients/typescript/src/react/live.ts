@@ -17,7 +17,7 @@ export interface UseLiveOptions<Api, R> extends UseLiveGroupsOptions {
   optimistic?: ((rows: R[], command: Command<Api>) => R[]) | undefined;
   /** The view's key column, by which an optimistic row gives way to the real one. Default `id`. */
   key?: (keyof R & string) | undefined;
-  /** The views that `"page[with]"` leads to. */
+  /** The views that `page[with]` leads to. Only a node before 0.4.0 needs them. */
   linked?: readonly ViewName<Api>[] | undefined;
   /** A page from the server, shown until the first result. It counts for the first query and the client's first user. */
   initial?: Page<R> | undefined;

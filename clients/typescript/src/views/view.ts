@@ -31,7 +31,7 @@ type Queries<Api, V extends string> = ViewQuery<Api, V> | readonly ViewQuery<Api
 type Expected = Pick<Request, "expects" | "streams">;
 
 export interface LiveOptions<Api> extends CallOptions {
-  /** The views that `"page[with]"` leads to. On a node before 0.4, their changes repeat the query too. */
+  /** The views that `page[with]` leads to. Only a node before 0.4.0 needs them. */
   linked?: readonly ViewName<Api>[] | undefined;
 }
 
@@ -116,10 +116,7 @@ export class View<Api, V extends string> extends Handle {
   /** One page of rows, again whenever it changes. */
   live(query?: Queries<Api, V>, options: LiveOptions<Api> = {}): LiveQuery<Row<Api, V>> {
     const filters = filtersOf(query);
-    if (filters["page[with]"] !== undefined && !options.linked) {
-      throw new TypeError('a live query with "page[with]" needs the option linked, or it would miss the changes of those views');
-    }
-    const spec = { view: this.#name, linked: options.linked ?? [], path: this.#path, query: filters, items: "rows" } as const;
+    const spec = { view: this.#name, linked: options.linked, path: this.#path, query: filters, items: "rows" } as const;
     return new LiveQuery(this.#hub, spec, options.signal);
   }
 
