@@ -128,6 +128,7 @@ test("what a node would refuse or park throws, and names its cause", () => {
     [() => go({ timer: "t", at: 0, command: "Go" }), /looks like a loop/],
     [() => go({ cancel: "" }), /1 to 200 bytes/],
     [() => world(having(() => [], { transactions: { Stray } })).transact("Stray"), /a\/2, which `participants`/],
+    [() => world(having(() => [], { aggregates: { b: { rejections: { no: { properties: { status: {} } } } } } })), /`status`, which is reserved/],
     [() => world(club, club), /`member` is among the aggregates of two modules/],
     [() => view({ on: { member: { Payed() {} } } }), /`Payed` is not among the events of member/],
     [() => view({ on }), /would keep the rows of an erased `member`/],

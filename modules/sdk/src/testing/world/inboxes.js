@@ -7,7 +7,7 @@ import { ContractError, isPlain } from "../../../runtime/json.js";
 import { rejected } from "../answer.js";
 import { violation } from "../module.js";
 import { lowerCase } from "./endpoints.js";
-import { nameOf } from "./journal.js";
+import { ERASED, nameOf } from "./journal.js";
 
 /** @typedef {import("../answer.js").Reply} Reply */
 /** @typedef {import("./agenda.js").Cause} Cause */
@@ -87,9 +87,9 @@ export class Inboxes {
   #once(key, sent, cause) {
     const request = [sent.command.name, JSON.parse(sent.command.body), cause.principal];
     const first = this.#outcomes.get(key);
+    if (this.#journal.isErased(sent)) return first?.reply.events ? { events: [] } : ERASED;
     if (first) {
-      const isRepeat = this.#journal.isErased(sent) || isDeepStrictEqual(first.request, request);
-      if (!isRepeat) return rejected("conflict", "an event with this id had other data or another principal");
+      if (!isDeepStrictEqual(first.request, request)) return rejected("conflict", "an event with this id had other data or another principal");
       return first.reply.events ? { events: [] } : first.reply;
     }
     const reply = this.#journal.run([sent], cause);

@@ -1,4 +1,4 @@
-// The modules of a world, with the checks that a deployment makes between them.
+// The modules of a world, with the checks that a deployment makes outside the engine.
 
 import { ContractError } from "../../../runtime/json.js";
 import { checkErasure } from "../../../runtime/manifest.js";
@@ -9,6 +9,8 @@ import { Table, checkLinks } from "../table.js";
 
 /** @type {Group[]} */
 const GROUPS = ["aggregates", "views", "publications", "calls", "inboxes", "transactions"];
+/** The members of a problem's JSON, as in `actors/src/runtime/types.rs`. */
+const PROBLEM_FIELDS = ["type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection"];
 
 export class Modules {
   #loaded;
@@ -20,6 +22,8 @@ export class Modules {
       const taken = this.all(group).find((it) => this.described(group, it.name) !== it);
       if (taken) throw new ContractError(`\`${taken.name}\` is among the ${group} of two modules`);
     }
+    for (const type of this.all("aggregates")) checkRejections(type, PROBLEM_FIELDS);
+    for (const transaction of this.all("transactions")) checkRejections(transaction, [...PROBLEM_FIELDS, "index"]);
     for (const reader of [...this.all("views"), ...this.all("publications")]) {
       for (const { name, events } of reader.sources) {
         if (this.has(name)) for (const event of events) this.owner("aggregates", name).part(this.described("aggregates", name), "events", event);
@@ -62,5 +66,16 @@ export class Modules {
    */
   described(group, name) {
     return this.owner(group, name).described(group, name);
+  }
+}
+
+/**
+ * @param {import("../module.js").Described} owner
+ * @param {string[]} reserved
+ */
+function checkRejections(owner, reserved) {
+  for (const { name, schema } of owner.rejections) {
+    const field = reserved.find((it) => schema.properties?.[it] !== undefined);
+    if (field) throw new ContractError(`the rejection \`${name}\` of ${owner.name} has the field \`${field}\`, which is reserved in HTTP answers`);
   }
 }
