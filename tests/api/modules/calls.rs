@@ -214,7 +214,11 @@ fn a_response_that_throws_parks_the_call_until_a_deployment_mends_it() {
     );
 
     shop.node.stop();
-    Ran::of(shop.setup.subcommand(&["verify"])).ok();
+    let mut verify = std::process::Command::new(harness::build::binary());
+    verify
+        .args(["verify", "--data-dir"])
+        .arg(&shop.setup.data_dir);
+    Ran::of(verify).ok();
     shop.node = shop.setup.start();
     // The receipt is no object, so the stored output waits for the third version.
     shop.node.deploy("shop", &module(strict));
