@@ -22,6 +22,8 @@ from queries import Node, running
 MANUAL = Path(__file__).parent.parent / "docs/security/teams.md"
 ISSUER = "https://id.example.com"
 CONNECTIONS = 64
+# The tokens of one kind are idle during the turn of the other.
+WARMUP_SECONDS = 1
 WORKLOADS = {
     "commands": ("POST /v1/aggregates/document/{team}!a/commands/Write", '{"text":"a"}'),
     "rows": ("GET /v1/views/documents/{team}!a", ""),
@@ -98,8 +100,11 @@ def load(node: Node, requests: list[bytes], seconds: float) -> tuple[float, floa
 
 
 def compare(node: Node, own: list[bytes], viewed: list[bytes], rounds: int, seconds: float) -> str:
-    load(node, own + viewed, seconds)
-    pairs = [(load(node, own, seconds), load(node, viewed, seconds)) for _ in range(rounds)]
+    def measure(requests: list[bytes]) -> tuple[float, float]:
+        load(node, requests, WARMUP_SECONDS)
+        return load(node, requests, seconds)
+
+    pairs = [(measure(own), measure(viewed)) for _ in range(rounds)]
     ratios = [view[0] / jwt[0] for jwt, view in pairs]
     text = f"ratio {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
     for side, name in enumerate(("JWT", "view")):

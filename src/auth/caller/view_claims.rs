@@ -4,6 +4,7 @@
 //! is derived from it, so other requests never wait for a view or fail with it.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::Position;
@@ -23,6 +24,8 @@ pub struct Reading {
     pub as_of: Instant,
     /// What the view had reached at least, by shard.
     pub heads: Arc<[Position]>,
+    /// Whether the next one is scheduled.
+    pub has_successor: AtomicBool,
 }
 
 /// What a caller knows of a claim from a view.
@@ -97,7 +100,7 @@ impl Caller {
         }
     }
 
-    pub(super) fn view_claim(&self, name: &str) -> Option<&ViewClaim> {
+    pub fn view_claim(&self, name: &str) -> Option<&ViewClaim> {
         self.view_claims.iter().find(|it| it.source.name == name)
     }
 

@@ -25,7 +25,7 @@ use crate::response::problem::Problem;
 use crate::routes::{Permission, Rules};
 
 /// How long a reading admits further requests. The rest of [`MAX_AGE`] is for answering them.
-const REUSE_FOR: Duration = Duration::from_secs(1);
+const REUSE_FOR: Duration = Duration::from_millis(1500);
 /// The member of a problem that names the claim.
 const CLAIM: &str = "claim";
 
@@ -140,6 +140,7 @@ async fn advance(
     };
     if matches!(claim.state, ClaimState::Unread) {
         if let Some(recalled) = recall() {
+            app.claims.read_ahead(&recalled, name);
             return recalled;
         }
         let recency = if after.is_empty() {

@@ -4,6 +4,7 @@
 //! moment before this node asked every shard's leader for its head, and comes from rows that have reached those.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use phalanx_cluster::remote::queries::{Query, QueryTarget};
 use phalanx_projection::{ClaimValues, Freshness, ViewError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::api::app::App;
 use crate::api::query_proxy::{self, HandedOn};
@@ -29,6 +30,8 @@ use crate::response::problem::Problem;
 pub(super) const MAX_AGE: Duration = Duration::from_secs(2);
 /// How long the heads of one lookup serve further ones.
 const REUSE_HEADS_FOR: Duration = Duration::from_millis(250);
+/// The age at which a reading that admits requests is replaced.
+const READ_AHEAD_AT: Duration = Duration::from_secs(1);
 /// Principals of one query.
 const MAX_BATCH: usize = 128;
 /// The target of a forwarded lookup. It is no URI, so no client can send it, and earlier releases refuse it.
@@ -84,7 +87,7 @@ impl ClaimLookups {
         recency: Recency,
     ) -> ClaimState {
         let (reply, answer) = oneshot::channel();
-        // Each waiter is a request or a stream, whose limits bound the queue. A failure drops `reply`.
+        // Each waiter is a request, a stream or a token, whose limits bound the queue. A failure drops `reply`.
         let _sent = self
             .queue(&claim.source)
             .send(Waiter {
@@ -98,6 +101,25 @@ impl ClaimLookups {
             caller.remember(&claim.source.name, reading);
         }
         state.unwrap_or_else(|_| ClaimState::Unavailable("the lookup was interrupted".into()))
+    }
+
+    /// Replaces a reading in the background, so that a busy token never waits. Readings of the same heads fall due
+    /// together, and so share a query.
+    pub(super) fn read_ahead(&self, caller: &Arc<Caller>, name: &str) {
+        if let Some(claim) = caller.view_claim(name)
+            && let Some(reading) = claim.reading()
+            && !reading.has_successor.swap(true, Ordering::Relaxed)
+            && let Some(app) = self.app.get().cloned()
+        {
+            let due = reading.as_of + READ_AHEAD_AT;
+            let (caller, claim) = (Arc::clone(caller), claim.clone());
+            tokio::spawn(async move {
+                sleep_until(due).await;
+                if let Some(app) = app.upgrade() {
+                    app.claims.read(&caller, &claim, Recency::Recent).await;
+                }
+            });
+        }
     }
 
     fn queue(&self, source: &Arc<ClaimSource>) -> mpsc::UnboundedSender<Waiter> {
@@ -135,6 +157,7 @@ async fn serve(
                             values: values.iter().cloned().collect(),
                             as_of: heads.as_of,
                             heads: Arc::clone(&heads.positions),
+                            has_successor: AtomicBool::new(false),
                         })),
                         _ => ClaimState::TooMany,
                     };
