@@ -1,11 +1,11 @@
 """Cancels a request without losing its place in httpx's pool.
 
-The pool keeps a connection for ever if a request is cancelled between being assigned it and using it. So the request
-runs in a task of its own, which is cancelled only in a network operation, where httpcore cleans up.
+The pool keeps a connection for ever if a request is cancelled before it uses it, or while it gives it back. So both
+run in tasks of their own, which are cancelled only in a network operation, where httpcore cleans up.
 """
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from contextlib import suppress
 from typing import Any
 
@@ -22,6 +22,17 @@ def spawn(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
     return task
+
+
+class _ShieldedBody(httpx.AsyncByteStream):
+    def __init__(self, inner: httpx.AsyncByteStream) -> None:
+        self._inner = inner
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return aiter(self._inner)
+
+    async def aclose(self) -> None:
+        await asyncio.shield(spawn(self._inner.aclose()))
 
 
 async def send_cancellable(client: httpx.AsyncClient, request: httpx.Request) -> httpx.Response:
@@ -44,7 +55,10 @@ async def send_cancellable(client: httpx.AsyncClient, request: httpx.Request) ->
             sending.cancel()
         spawn(_discard(sending))
         raise
-    return sending.result()
+    response = sending.result()
+    if isinstance(response.stream, httpx.AsyncByteStream):
+        response.stream = _ShieldedBody(response.stream)
+    return response
 
 
 async def _discard(sending: asyncio.Task[httpx.Response]) -> None:
