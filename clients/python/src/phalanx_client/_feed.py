@@ -53,7 +53,9 @@ class Subscriber:
 
     def show_result(self, reply: Reply) -> None:
         lag = reply.body["lag"]
-        status = "live" if self.is_following and lag["seconds"] < _BEHIND_S else "behind"
+        # A `status` follows when a view catches up on events, so this cannot outlast the lag.
+        lacks_events = lag["seconds"] >= _BEHIND_S and lag["events"] > 0
+        status = "live" if self.is_following and not lacks_events else "behind"
         self.show(status=status, lag=lag, result=self.parse(reply), error=None)
 
     def show_lag(self, lag: dict[str, Any], is_following: bool) -> None:
@@ -221,7 +223,7 @@ class Feed:
                 if isinstance(reply, Failure):
                     self._refuse(subscriber, reply)
                 else:
-                    subscriber.is_following = True
+                    subscriber.is_following = reply.body["lag"]["seconds"] < _BEHIND_S
                     subscriber.show_result(reply)
             await self._cluster.io.pause(_POLL_INTERVAL_S, lambda: self._is_outdated or self._is_over())
 
