@@ -42,7 +42,7 @@ test("equal queries are sent once, and each hundred gets a stream", async (t) =>
 test("a new query begins no earlier than the client's writes and what it has seen", async (t) => {
   const { db, node, follow, stream } = setUp(t);
   const first = follow();
-  (await stream(0)).push([], "0:1,1:4");
+  (await stream(0)).push([], "0:1,1:2/0:1,1:4");
   await is(first, "live");
   await Promise.all([db.aggregate("account", "a").send("Deposit"), until(() => node.replies[0]).then(() => node.replies[0]())]);
   const second = follow();

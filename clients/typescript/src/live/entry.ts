@@ -115,10 +115,11 @@ export class Entry {
   }
 
   #advance(cursor: string): void {
-    const [positions = ""] = cursor.split("/");
+    // The result has all events up to the first list, and may have some up to the second.
+    const [positions = "", furthest = positions] = cursor.split("/");
     this.cursor = cursor || undefined;
     this.positions = new Positions().add(positions);
-    this.#floors.raise(this.spec.view, positions);
+    this.#floors.raise(this.spec.view, furthest);
   }
 
   #set(state: EntryState): void {

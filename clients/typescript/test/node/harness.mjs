@@ -49,6 +49,15 @@ export async function startNode(t, settings = {}) {
   return `http://${address}`;
 }
 
+/** Returns the function that resumes the view. */
+export async function pauseAccounts(node, headers = {}) {
+  const url = `${node}/v1/projections/accounts`;
+  const steer = (action) => until(`the node takes the ${action}`, async () => (await fetch(`${url}/${action}`, { method: "POST", headers })).ok);
+  await steer("pause");
+  await until("the view is paused", async () => (await (await fetch(url, { headers })).json()).state === "paused");
+  return () => steer("resume");
+}
+
 /** While `isDown` is set, it breaks every connection. */
 export async function servePackage(t, root = PACKAGE) {
   const site = { isDown: false };

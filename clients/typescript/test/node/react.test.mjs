@@ -11,7 +11,7 @@ import { build } from "esbuild";
 import { createElement } from "react";
 import { renderToString } from "react-dom/server";
 import { connect } from "../../dist/index.js";
-import { PACKAGE, TIMEOUT_MS, openBrowser, servePackage, startNode, until } from "./harness.mjs";
+import { PACKAGE, TIMEOUT_MS, openBrowser, pauseAccounts, servePackage, startNode, until } from "./harness.mjs";
 
 const GUIDE = join(process.env.PHALANX_DOCS ?? join(PACKAGE, "../../docs"), "clients/react.md");
 const tokenOf = (name) => name.padEnd(40, "-");
@@ -90,15 +90,12 @@ test("the hooks", { timeout: 3 * TIMEOUT_MS }, async (suite) => {
   });
 
   await suite.test("an optimistic change stays until the view has the command", async () => {
-    const steer = async (action) => {
-      const reply = await fetch(`${node}/v1/projections/accounts/${action}`, { method: "POST", headers: { Authorization: `Bearer ${tokenOf("root")}` } });
-      assert(reply.ok);
-    };
-    await steer("pause");
+    const resume = await pauseAccounts(node, { Authorization: `Bearer ${tokenOf("root")}` });
     await takeScreens();
     await Promise.all([page.waitForResponse(/Withdraw/), press("Withdraw")]);
     await see("ada-1: 50 (saving)");
-    await steer("resume");
+    await resume();
+    await see("Total: 50");
     await see("ada-1: 50 Withdraw");
     assert.deepEqual(await history(/ada-1: .*?W/), ["ada-1: 50 (saving) W", "ada-1: 50 W"]);
   });

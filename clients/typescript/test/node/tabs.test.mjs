@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createServer, request as forward } from "node:http";
 import { test } from "node:test";
 import { connect } from "../../dist/index.js";
-import { TIMEOUT_MS, openBrowser, servePackage, startNode, until } from "./harness.mjs";
+import { TIMEOUT_MS, openBrowser, pauseAccounts, servePackage, startNode, until } from "./harness.mjs";
 
 const deposit = (id) => ({ type: "account", id, command: "Deposit", body: { amount_cents: 5 } });
 
@@ -54,13 +54,13 @@ test("in Chromium", { timeout: 5 * TIMEOUT_MS }, async (suite) => {
     for (const tab of [mine, other]) await openQueue(tab);
     await mine.evaluate((command) => queue.add(command), deposit("shared"));
     await server.view("accounts").get("shared");
-    await fetch(`${node}/v1/projections/accounts/pause`, { method: "POST" });
+    const resume = await pauseAccounts(node);
     await other.evaluate(() => queue.flush());
     await mine.evaluate(() => queue.flush());
     const firstAnswer = mine.waitForResponse(/views/);
     const reading = mine.evaluate(() => db.view("accounts").get("shared"));
     await firstAnswer;
-    await fetch(`${node}/v1/projections/accounts/resume`, { method: "POST" });
+    await resume();
     assert.equal((await reading).balance_cents, 5);
   });
 
