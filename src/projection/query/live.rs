@@ -11,7 +11,6 @@ mod updates;
 use std::borrow::Cow;
 use std::time::Duration;
 
-use phalanx_actors::projection::{Table, Value};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -20,14 +19,13 @@ pub use self::offsets::{LiveCursor, Offsets};
 pub use self::updates::{Health, Mark, ViewUpdate};
 use super::json::Layout;
 use super::links::LinkGrants;
+use super::lookup_batcher::LookupOptions;
 use super::page::Access;
 use super::report::ReportKind;
 use super::row_filter::RowFilter;
-use super::selection::parse_key;
-use super::views::{Freshness, Views, view_table};
+use super::views::{Freshness, Views};
 use crate::state::coverage::Coverage;
 use crate::state::error::ViewError;
-use crate::store::sql::TableSql;
 
 /// A query with its reader's permissions.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -68,17 +66,8 @@ impl LiveSlots {
     }
 }
 
-impl LiveQuery {
-    fn row_body(&self, table: &Table, row: Option<Vec<Value>>) -> Vec<u8> {
-        let visible = self.rows.as_ref().map(|filter| filter.predicate(table));
-        let Some(row) = row.filter(|row| visible.is_none_or(|it| it.accepts(row))) else {
-            return Vec::new();
-        };
-        let mut body = vec![b'{'];
-        Layout::of(table).append_members(&mut body, &row);
-        body.extend_from_slice(br#","lag":{}}"#);
-        body
-    }
+fn row_body(members: &[u8]) -> Vec<u8> {
+    [b"{", members, br#","lag":{}}"#].concat()
 }
 
 impl Views {
@@ -95,7 +84,11 @@ impl Views {
             true => slots.scans.acquire().await.ok(),
             false => None,
         };
-        let _slot = slots.all.acquire().await;
+        // Stored rows are read in batches, on one connection for each view.
+        let _slot = match query.key.is_some() && self.0.on_demand.get(&query.view).is_none() {
+            true => None,
+            false => slots.all.acquire().await.ok(),
+        };
         let read = tokio::time::timeout(timeout, Box::pin(self.read_live(query))).await;
         Ok(read.ok().transpose()?.map(|(body, cursor)| LiveResult {
             body,
@@ -113,7 +106,13 @@ impl Views {
                 let mut offsets = self.committed();
                 let (row, until) = Box::pin(self.fold_values(&definition, key, fresh)).await?;
                 offsets.extend(until);
-                Ok((query.row_body(table, row), LiveCursor::spanning([offsets])))
+                let row = row.filter(|row| rows.is_none_or(|it| it.predicate(table).accepts(row)));
+                let body = row.map_or_else(Vec::new, |row| {
+                    let mut members = Vec::new();
+                    Layout::of(table).append_members(&mut members, &row);
+                    row_body(&members)
+                });
+                Ok((body, LiveCursor::spanning([offsets])))
             }
             (Some(key), None) => Box::pin(self.read_live_row(query, key)).await,
             (None, _) if ReportKind::of(pairs).is_some() => {
@@ -133,30 +132,21 @@ impl Views {
         query: &LiveQuery,
         key: &str,
     ) -> Result<(Vec<u8>, LiveCursor), ViewError> {
-        let (entries, fresh) = ([self.entry(&query.view)?], Freshness::default());
-        let is_stale = || self.coverage(&query.view) == Some(Coverage::Stale);
+        let (entry, fresh) = (&self.entry(&query.view)?, &Freshness::default());
+        let is_stale = || entry.coverage() == Coverage::Stale;
         let was_stale = is_stale();
-        let mut session = Box::pin(self.session(&entries, &fresh, &self.patience(&fresh))).await?;
-        let (reader, build) = (&mut session.reader, session.builds.get(&query.view)?);
-        let table = view_table(build)?;
-        if !self.is_shared() {
-            self.run(reader.connection(), "BEGIN").await?;
-        }
-        let cursor = session.builds.cursor(self, reader.connection()).await?;
-        let keys = Vec::from_iter(parse_key(table, key).map(|key| self.as_stored(key)));
-        let sql = TableSql::new(table, self.dialect(), &build.stored_as(&table.name));
-        let mut loaded = Vec::new();
-        let read = sql.load(reader.connection(), 0, &keys, &mut loaded).await;
-        read.map_err(|error| self.failed(error))?;
-        if !self.is_shared() {
-            self.run(reader.connection(), "ROLLBACK").await?;
-        }
-        session.reader.finish();
-        let body = query.row_body(table, loaded.pop().and_then(|row| row.values));
+        self.reach(entry, fresh, &self.patience(fresh)).await?;
+        let options = LookupOptions {
+            after: Vec::new(),
+            visible: query.rows.clone(),
+            wants_offsets: true,
+        };
+        let found = entry.rows.row(self, entry, key, options).await?;
+        let body = found.members.as_deref().map_or_else(Vec::new, row_body);
         if body.is_empty() && (was_stale || is_stale()) {
             return Err(ViewError::stale(&query.view));
         }
-        Ok((body, cursor))
+        Ok((body, LiveCursor::spanning([found.offsets])))
     }
 
     fn committed(&self) -> Offsets {

@@ -10,24 +10,44 @@ use parking_lot::Mutex;
 use phalanx_actors::names::Position;
 use tokio::sync::oneshot;
 
-use super::views::{FoundRow, Views};
+use super::live::Offsets;
+use super::row_filter::RowFilter;
+use super::views::Views;
 use crate::state::build::BuildId;
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
+use crate::state::lag::Lag;
 use crate::store::sql::TableSql;
 
 /// Rows that share a question, at most.
 const MAX_BATCH_ROWS: usize = 128;
 
 /// What each of them hears.
-pub(crate) type Answer = Result<FoundRow, ViewError>;
+pub(crate) type Answer = Result<LookedUp, ViewError>;
+
+#[derive(Debug)]
+pub(crate) struct LookedUp {
+    /// Those of the row's JSON object, if the reader has such a row.
+    pub(super) members: Option<Vec<u8>>,
+    pub(super) lag: Lag,
+    /// Empty unless they were wanted.
+    pub(super) offsets: Offsets,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct LookupOptions {
+    /// The events that must be in the row.
+    pub(super) after: Vec<Position>,
+    pub(super) visible: Option<RowFilter>,
+    /// Whether to give the offsets of the row's snapshot, which costs its batch a transaction.
+    pub(super) wants_offsets: bool,
+}
 
 /// A row that somebody waits for.
 #[derive(Debug)]
 pub(crate) struct Asked {
     pub(super) key: String,
-    /// The events that must be in it.
-    pub(super) after: Vec<Position>,
+    pub(super) options: LookupOptions,
     reply: oneshot::Sender<Answer>,
 }
 
@@ -56,12 +76,12 @@ impl LookupBatcher {
         views: &Views,
         entry: &Arc<Entry>,
         key: &str,
-        after: &[Position],
+        options: LookupOptions,
     ) -> Answer {
         let (reply, answer) = oneshot::channel();
         let asked = Asked {
             key: key.to_owned(),
-            after: after.to_vec(),
+            options,
             reply,
         };
         let was_served = {
@@ -115,7 +135,7 @@ async fn serve(views: Views, entry: Arc<Entry>) {
             serving.is_over = true;
             return;
         }
-        let answers = views.rows(&entry, &mut known, &asked).await;
+        let answers = Box::pin(views.rows(&entry, &mut known, &asked)).await;
         let answers =
             answers.unwrap_or_else(|error| asked.iter().map(|_| Err(error.clone())).collect());
         for (asked, answer) in asked.into_iter().zip(answers) {
@@ -135,8 +155,12 @@ mod tests {
         let answers: Vec<_> = (0..300)
             .map(|key| {
                 let (reply, answer) = oneshot::channel();
-                let (key, after) = (key.to_string(), Vec::new());
-                let asked = Asked { key, after, reply };
+                let (key, options) = (key.to_string(), LookupOptions::default());
+                let asked = Asked {
+                    key,
+                    options,
+                    reply,
+                };
                 gatherer.queue.lock().waiting.push(asked);
                 answer
             })

@@ -51,12 +51,9 @@ impl Builds {
     ) -> Result<LiveCursor, ViewError> {
         let mut all = Vec::with_capacity(self.0.len());
         for (build, reached) in &self.0 {
-            let mut offsets = Offsets(reached.clone().into_offsets());
-            // A file may have advanced since. Its own offsets may omit events that the view ignores.
-            if !views.is_shared() {
-                let stored = Box::pin(views.stored_offsets(connection.again(), build)).await?;
-                offsets.advance_to(&Offsets(stored));
-            }
+            let offsets = views
+                .exact_offsets(connection.again(), build, reached)
+                .await?;
             all.push(offsets);
         }
         Ok(LiveCursor::spanning(all))
@@ -133,6 +130,22 @@ impl Views {
         Err(ViewError::Away {
             reason: format!("the server has older rows of `{view}` than this node has seen"),
         })
+    }
+
+    /// The offsets of a build in the connection's transaction, which began after it had `reached`.
+    pub(super) async fn exact_offsets(
+        &self,
+        connection: Connection<'_>,
+        build: &Build,
+        reached: &Reached,
+    ) -> Result<Offsets, ViewError> {
+        let mut offsets = Offsets(reached.clone().into_offsets());
+        // A file may have advanced since. Its own offsets may omit events that the view ignores.
+        if !self.is_shared() {
+            let stored = Box::pin(self.stored_offsets(connection, build)).await?;
+            offsets.advance_to(&Offsets(stored));
+        }
+        Ok(offsets)
     }
 
     async fn stored_offsets(

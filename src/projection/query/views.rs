@@ -17,8 +17,8 @@ use phalanx_actors::runtime::tasks::Tasks;
 use tokio::time::Instant;
 
 use super::json::Layout;
-use super::live::LiveSlots;
-use super::lookup_batcher::{Answer, Asked, Known};
+use super::live::{LiveSlots, Offsets};
+use super::lookup_batcher::{Answer, Asked, Known, LookedUp, LookupOptions};
 use super::on_demand::OnDemand;
 use super::page::Access;
 use super::selection::parse_key;
@@ -174,7 +174,13 @@ impl Views {
         self.bide(entry, &patience).await;
         self.shown(entry)?;
         self.reach(entry, fresh, &patience).await?;
-        entry.rows.row(self, entry, key, &fresh.after).await
+        let options = LookupOptions {
+            after: fresh.after.clone(),
+            ..LookupOptions::default()
+        };
+        let LookedUp { members, lag, .. } = entry.rows.row(self, entry, key, options).await?;
+        let members = members.ok_or(ViewError::NoRow { lag })?;
+        Ok(FoundRow { members, lag })
     }
 
     /// The rows of these keys, in their order. What was seen of the view before is in them.
@@ -197,10 +203,30 @@ impl Views {
         wanted.sort_unstable();
         wanted.dedup();
         let mut loaded = Vec::with_capacity(wanted.len());
-        if let Some((_, sql)) = known {
-            let found = sql.load(reader.connection(), 0, &wanted, &mut loaded).await;
-            found.map_err(|error| self.failed(error))?;
+        let wants_offsets = asked.iter().any(|it| it.options.wants_offsets);
+        let needs_transaction = wants_offsets && !self.is_shared();
+        if needs_transaction {
+            self.run(reader.connection(), "BEGIN").await?;
         }
+        let read = async {
+            if let Some((_, sql)) = known {
+                let found = sql.load(reader.connection(), 0, &wanted, &mut loaded).await;
+                found.map_err(|error| self.failed(error))?;
+            }
+            match wants_offsets {
+                true => {
+                    self.exact_offsets(reader.connection(), &build, &reached)
+                        .await
+                }
+                false => Ok(Offsets::default()),
+            }
+        };
+        let offsets = read.await;
+        // Also after a failure, because the connection is used again.
+        if needs_transaction {
+            self.run(reader.connection(), "ROLLBACK").await?;
+        }
+        let offsets = offsets?;
         drop(reader);
         let lag = self.lag(&build, &reached);
         let loaded = loaded.into_iter();
@@ -209,12 +235,21 @@ impl Views {
             .collect();
         let layout = Layout::of(table);
         let answer = |(key, asked): (Option<Key>, &Asked)| {
-            self.require(&asked.after, &build, &reached)?;
+            self.require(&asked.options.after, &build, &reached)?;
             let values = key.and_then(|key| found.get(&key));
-            let values = values.ok_or(ViewError::NoRow { lag })?;
-            let mut members = Vec::with_capacity(256);
-            layout.append_members(&mut members, values);
-            Ok(FoundRow { members, lag })
+            let visible = asked.options.visible.as_ref();
+            let values =
+                values.filter(|row| visible.is_none_or(|it| it.predicate(table).accepts(row)));
+            let members = values.map(|values| {
+                let mut members = Vec::with_capacity(256);
+                layout.append_members(&mut members, values);
+                members
+            });
+            Ok(LookedUp {
+                members,
+                lag,
+                offsets: offsets.clone(),
+            })
         };
         Ok(parsed.into_iter().zip(asked).map(answer).collect())
     }
