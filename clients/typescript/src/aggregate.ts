@@ -24,6 +24,11 @@ import {
 export interface SendOptions extends WriteOptions {
   /** Runs the command only at this version; else it fails with `sequence-mismatch`, or `position-unknown` after a restore. */
   ifMatch?: Condition | undefined;
+  /**
+   * For a command that overwrites its predecessor, as in autosave. It is ordered, and replaces a command with the same name
+   * and this option that waits directly before it. That one fails with `superseded`.
+   */
+  latest?: boolean | undefined;
   /** Adds `state`, as of this command, to the result. */
   state?: boolean | undefined;
 }
@@ -83,7 +88,8 @@ export class Aggregate<Api, T extends string> extends Handle {
   ): Promise<SendResult<Api, T>> {
     const request = this.#command(command, body, options.ifMatch, { state: options.state || undefined });
     const commands = [{ ...this.#address, command, body: request.body }];
-    return write(this.#transport, { ...request, commands, expects: "position" }, options, (reply) =>
+    const series = options.latest && !options.dryRun ? `${this.#transport.credentials.user} ${command}` : undefined;
+    return write(this.#transport, { ...request, commands, series, expects: "position" }, options, (reply) =>
       options.dryRun ? dryReply(reply.body, reply.timeline) : noteWrite(this.#transport.session, reply.body, reply.timeline),
     );
   }

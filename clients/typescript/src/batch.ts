@@ -2,7 +2,7 @@
 
 import { NotAppliedError, PhalanxError, type Problem, type UnknownOutcomeError, problemError } from "./errors.js";
 import { stringify } from "./json.js";
-import type { Turn } from "./pending.js";
+import type { Turn } from "./order.js";
 import type { Condition, Expected, Session } from "./session.js";
 import { Call, type CallSettings, type Transport } from "./transport.js";
 import type { Command, Rejection } from "./types.js";

@@ -107,13 +107,21 @@ export class Client<Api = unknown> extends Handle {
     options: BatchOptions = {},
   ): Promise<BatchResult<RejectionOf<Api, AggregateType<Api>>>[]> {
     const { signal, lasting, resend, ordered = this.#transport.settings.ordered } = options;
-    const { pending } = this.#transport;
-    const items = (commands as readonly (Command & ItemOptions)[]).map((command) => itemOf(this.#transport.session, command, resend));
-    const turn = pending.turn(ordered ? items : []);
-    const added = items.map((item) => pending.add(item));
+    const { pending, order, session } = this.#transport;
+    const items = (commands as readonly (Command & ItemOptions)[]).map((command) => itemOf(session, command, resend));
+    const turn = order.turn(ordered ? items : []);
+    const added = items.map((item) => pending.add(item, resend || session.isInDoubt(item.key) ? 0 : Date.now()));
     try {
       const results = await sendBatch<never>(this.#transport, items, { signal, lasting, resend, turn });
-      for (const [index, result] of results.entries()) if (result.status === "accepted") pending.settle(added[index], result.position);
+      for (const [index, result] of results.entries()) {
+        const aggregates = ordered ? items.slice(index, index + 1) : [];
+        if (result.status === "accepted") {
+          pending.settle(added[index], result.position);
+          Object.assign(result, order.accept(aggregates, result.key));
+        } else if (result.status === "unknown" || (result.status === "rejected" && result.uncertain)) {
+          order.doubt(aggregates, result.key);
+        }
+      }
       return this.#transport.trapped(results);
     } finally {
       for (const each of added) pending.settle(each);

@@ -67,6 +67,11 @@ export function subjectOf(token: string | undefined): string | undefined {
   return claims?.sub === undefined ? undefined : JSON.stringify([claims.iss, claims.sub]);
 }
 
+/** Whether this is a JWT at its end, allowing for a clock that is five seconds slow. */
+export function hasExpired(token: string | undefined): boolean {
+  return Number(claimsOf(token)?.exp) * 1000 <= Date.now() + 5000;
+}
+
 function grantsTheSame(one: string | undefined, other: string | undefined): boolean {
   return one === other || grantOf(one) === grantOf(other);
 }

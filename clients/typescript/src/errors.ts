@@ -23,7 +23,8 @@ export class PhalanxError extends Error {
   override name = "PhalanxError";
   /**
    * The code of the node's problem, or one of `unreachable`, `timeout`, `unexpected-response`, `cancelled`,
-   * `token-failed`, `unsafe-integer`, `wrong-principal`, `wrong-cluster`, `store-failed`, `handler-failed` and `lease-ended`.
+   * `token-failed`, `unsafe-integer`, `wrong-principal`, `wrong-cluster`, `store-failed`, `queue-behind`,
+   * `superseded`, `handler-failed` and `lease-ended`.
    */
   readonly code: string;
   /** The HTTP status, if there was a response. */

@@ -1,14 +1,19 @@
 // Server-sent events that resume at any node. The next chunk is read only when the previous messages are consumed,
 // so the id from which a stream resumes is always that of the last consumed one.
 
+import { hasExpired } from "./credentials.js";
 import { PhalanxError, isProblem, problemError } from "./errors.js";
 import { Handle } from "./handle.js";
 import { parse } from "./json.js";
+import { onCrowding } from "./live/crowding.js";
 import type { CallOptions } from "./options.js";
 import { type Message, SseParser } from "./sse.js";
-import { onAbort, onWake, startTimer } from "./time.js";
+import { onAbort, onWake, sleep, startTimer } from "./time.js";
 import { Call, type Reply, type Transport } from "./transport.js";
 import { type Query, withQuery } from "./url.js";
+
+/** How long a stream leaves its connection to a request and its preflight. */
+const GIVE_WAY_MS = 500;
 
 export interface StreamOptions extends CallOptions {
   /** The `cursor` of an earlier stream, to resume behind it. */
@@ -138,23 +143,33 @@ export class ResumingStream<T> extends Handle implements Stream<T> {
   }
 }
 
-/** The messages of one connection, until the signal aborts or the tab wakes. If it ends or falls silent, the client leaves its node. */
-export async function* messagesOf(transport: Transport, reply: Reply, signal: AbortSignal, silenceMs: number): AsyncGenerator<Message, undefined> {
+/**
+ * The messages of one connection, until the signal aborts or the tab wakes. If it ends or falls silent, the client leaves
+ * its node, unless the end is routine: the token has expired, or a request needs the connection.
+ */
+export async function* messagesOf(
+  transport: Transport,
+  reply: Reply,
+  signal: AbortSignal,
+  silenceMs: number,
+  onRoutineEnd?: () => void,
+): AsyncGenerator<Message, undefined> {
   const reader = reply.response.body?.getReader();
   if (!reader) return;
   const hangUp = (): void => void reader.cancel().catch(() => {});
-  let isWoken = false;
-  const stopListening = onAbort(signal, hangUp);
-  const stopWaking = onWake(() => {
-    isWoken = true;
+  let cause: "wake" | "crowding" | "silence" | "break" | undefined;
+  const endBy = (reason: typeof cause) => (): undefined => {
+    cause ??= reason;
     hangUp();
-  });
+  };
+  const stops = [onAbort(signal, hangUp), onWake(endBy("wake")), onCrowding(reply.url, endBy("crowding"))];
+  const openedAt = performance.now();
   const parser = new SseParser();
   try {
     for (;;) {
       // The timer runs only during a read: a slow consumer is not a silent node.
-      const stopTimer = startTimer(silenceMs, hangUp);
-      const chunk = await reader.read().catch(() => undefined);
+      const stopTimer = startTimer(silenceMs, endBy("silence"));
+      const chunk = await reader.read().catch(endBy("break"));
       stopTimer();
       if (!chunk?.value) break;
       for (const message of parser.push(chunk.value)) {
@@ -162,10 +177,14 @@ export async function* messagesOf(transport: Transport, reply: Reply, signal: Ab
         yield message;
       }
     }
-    if (!isWoken && !signal.aborted) transport.leave(reply.url);
+    if (cause === "wake" || signal.aborted) return;
+    // A node that ends streams at once is at fault, whatever the clock says.
+    const isExpiry = !cause && hasExpired(reply.token) && performance.now() - openedAt > 1000;
+    if (isExpiry || cause === "crowding") onRoutineEnd?.();
+    else transport.leave(reply.url);
+    if (cause === "crowding") await sleep(GIVE_WAY_MS, signal);
   } finally {
-    stopListening();
-    stopWaking();
+    for (const stop of stops) stop();
     hangUp();
   }
 }

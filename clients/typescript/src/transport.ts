@@ -3,8 +3,10 @@
 import { Credentials, type Token, subjectOf } from "./credentials.js";
 import { PhalanxError, isProblem, messageOf, notify, problemError } from "./errors.js";
 import { parse, refuseBigInts, trapBigInts } from "./json.js";
+import { IS_BROWSER, askIfUnanswered } from "./live/crowding.js";
 import type { Settings, TokenSource } from "./options.js";
-import { PendingCommands, type Turn } from "./pending.js";
+import { Order, type Turn } from "./order.js";
+import { PendingCommands } from "./pending.js";
 import type { Session } from "./session.js";
 import { abortable, backoffMs, onAbort, sleep, startTimer } from "./time.js";
 import { isCrossOrigin } from "./url.js";
@@ -27,6 +29,7 @@ export interface Reply {
   response: Response;
   timeline: string;
   url: string;
+  token: string | undefined;
 }
 
 export interface CallSettings {
@@ -50,13 +53,13 @@ interface Failure {
 const NOT_CONNECTED = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
 /** A cancelled attempt counts against its node after this, beyond its `wait`. A deadline of one second is enough. */
 const OVERDUE_MS = 900;
-const IS_BROWSER = "document" in globalThis || "WorkerGlobalScope" in globalThis;
 
 export class Transport {
   readonly settings: Settings;
   readonly session: Session;
   readonly credentials: Credentials;
   readonly pending: PendingCommands;
+  readonly order = new Order();
   /** The URLs whose responses this client could read. */
   readonly reached = new Set<string>();
   /** Called after each accepted write, once the session has its positions. */
@@ -133,6 +136,9 @@ export class Call {
   #source: Token;
   /** Of a write's first token, if that is a JWT. */
   #subject: string | undefined;
+  #sentToken: string | undefined;
+  /** Why its turn does not come. */
+  #refusal: PhalanxError | undefined;
   #deadline: number;
   #failures = 0;
   #hasSent = false;
@@ -151,13 +157,14 @@ export class Call {
     const since = performance.now();
     // Fixes the subject. A failure comes again in the first attempt.
     this.#nextToken().catch(() => {});
-    await abortable(ready, this.#settings.signal).catch(() => {});
+    this.#refusal = await abortable(ready, this.#settings.signal).catch(() => undefined);
     this.#deadline += performance.now() - since;
   }
 
   /** Returns the first success, or throws the last attempt's `PhalanxError`. */
   async send(request: Request): Promise<Reply> {
     const { signal } = this.#settings;
+    if (this.#refusal) throw this.#refusal;
     for (;;) {
       if (signal?.aborted) throw cancelled(signal);
       const url = this.#transport.url;
@@ -198,6 +205,7 @@ export class Call {
     const stopTimer = startTimer(timeoutMs + (request.waitMs ?? 0), () => attempt.abort());
     let isSent = false;
     let overdueAt = Infinity;
+    let stopAsking: (() => void) | undefined;
     try {
       const headers = await abortable(this.#headers(request), attempt.signal);
       const { method = "GET", body = null } = request;
@@ -207,7 +215,10 @@ export class Call {
       overdueAt = performance.now() + (request.waitMs ?? 0) + OVERDUE_MS;
       // Without `no-store`, Chromium holds a request back while an identical one is unanswered.
       const init = { method, headers, body, signal: attempt.signal, redirect: "manual", cache: "no-store" } as const;
-      return await this.#read(url, request, await fetch(url + request.path, init), before);
+      if (request.streams !== "text/event-stream") stopAsking = askIfUnanswered(url, request.waitMs ?? 0);
+      const response = await fetch(url + request.path, init);
+      stopAsking?.();
+      return await this.#read(url, request, response, before);
     } catch (cause) {
       if (signal?.aborted) return { error: cancelled(signal), isUncertain: isSent, movesOn: performance.now() >= overdueAt };
       if (!isSent) return { error: tokenError(attempt.signal.aborted ? "no token in time" : cause) };
@@ -217,6 +228,7 @@ export class Call {
         : new PhalanxError("unreachable", `no answer from ${url}: ${reason ?? messageOf(cause)}${this.#originHint(url)}`, { retryable: true, cause });
       return { error, isUncertain: !NOT_CONNECTED.has(reason ?? ""), movesOn: true };
     } finally {
+      stopAsking?.();
       stopTimer();
       stopListening();
     }
@@ -245,6 +257,7 @@ export class Call {
 
   async #headers(request: Request): Promise<Headers> {
     const token = await this.#nextToken();
+    this.#sentToken = token;
     if (this.#token === "refresh") this.#token = "refreshed";
     // The error of `Headers` would quote the token.
     if (token && !/^[ -~]+$/.test(token)) throw new PhalanxError("token-failed", "the token has a line break or is not ASCII");
@@ -267,7 +280,7 @@ export class Call {
     const isExpected = typeof body === "object" && body !== null && (!request.expects || request.expects in body);
     if (isStream || (ok && !request.streams && isExpected)) {
       this.#transport.session.observe(timeline, before);
-      return { body, response, timeline, url };
+      return { body, response, timeline, url, token: this.#sentToken };
     }
 
     const retryAfterMs = retryAfter(headers.get("Retry-After"));

@@ -46,6 +46,8 @@ export interface Accepted {
   key: string;
   /** Whether this is the stored reply of an earlier attempt. */
   replayed: boolean;
+  /** Of an ordered write: the keys of earlier ones to its aggregates whose outcome is unknown. They may be stored after it. */
+  inDoubt?: string[];
 }
 
 export interface Rejected<R = Rejection> {
@@ -69,6 +71,8 @@ export interface Write {
   aggregates: readonly { type: string; id: string }[];
   /** What it stores at once, for optimistic rows. */
   commands?: Omit<Outgoing, "key">[];
+  /** Of consecutive waiting writes with the same text here, only the last is sent. */
+  series?: string | undefined;
 }
 
 export function keyOf(key: string | undefined, isResend = false): string {
@@ -100,20 +104,24 @@ export async function write<T extends object, R>(
   const headers = { ...request.headers, "Idempotency-Key": key, "Phalanx-Occurred-At": occurredAt };
 
   const call = new Call(transport, { signal, isWrite: true });
-  const turn = transport.pending.turn((options.ordered ?? transport.settings.ordered) ? request.aggregates : []);
+  const ordered = request.series || (options.ordered ?? transport.settings.ordered) ? request.aggregates : [];
+  const turn = transport.order.turn(ordered, request.series);
+  const isResend = (): boolean => options.resend === true || transport.session.isInDoubt(key);
   const commands = dryRun ? [] : (request.commands ?? []);
-  const pending = commands.map((command, index) => transport.pending.add({ ...command, key: `${key} ${index}` }));
+  const pending = commands.map((command, index) => transport.pending.add({ ...command, key: `${key} ${index}` }, isResend() ? 0 : undefined));
   try {
     await call.waitFor(turn);
-    call.isUncertain = options.resend === true || transport.session.isInDoubt(key);
+    call.isUncertain = isResend();
+    for (const each of pending) each.sentAt ??= Date.now();
     const reply = await call.send({ method: "POST", path, headers, body: request.body, waitMs, expects: request.expects });
     const replayed = reply.response.headers.get("Idempotent-Replay") === "true";
-    const accepted = read(reply);
+    const accepted = { ...read(reply), ...(!dryRun && transport.order.accept(ordered, key)) };
     for (const each of pending) transport.pending.settle(each, (reply.body as { position: string }).position);
     if (!dryRun) transport.announceWrite();
     return transport.trapped({ ...accepted, ok: true, status: "accepted", key, replayed });
   } catch (error) {
     if (!(error instanceof PhalanxError)) throw error;
+    if (call.isUncertain && !dryRun) transport.order.doubt(ordered, key);
     const result = unaccepted<R>(transport, key, error, call.isUncertain && !dryRun);
     if (result instanceof Error) throw result;
     return transport.trapped(result);

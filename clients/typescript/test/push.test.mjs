@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Overlay, applyCommands } from "../dist/react/overlay.js";
 import { STORED, changes, fakeClient, jwt, problem, until } from "./fake.mjs";
 
@@ -12,9 +13,11 @@ function setUp(t, options) {
     if (method === "GET") return Response.json({ rows: [{ id: "fetched" }] });
     if (!url.endsWith("/v1/live")) return new Promise((resolve) => node.replies.push(() => resolve(Response.json(STORED))));
     if (node.isOlder) return problem(404, "not-found");
-    const stream = { ...JSON.parse(body), token: headers.get("Authorization"), isOpen: true };
+    if (headers.get("Authorization") === `Bearer ${node.refused}`) return problem(401, "unauthenticated");
+    const stream = { ...JSON.parse(body), url, token: headers.get("Authorization"), isOpen: true };
     const start = (sink) => {
       stream.send = (event, data) => sink.enqueue(Buffer.from(`event: ${event}\ndata: ${JSON.stringify({ name: "0", ...data })}\n\n`));
+      stream.end = () => sink.close();
       stream.push = (rows, cursor = "0:1") => stream.send("result", { result: { rows }, cursor });
     };
     node.streams.push(stream);
@@ -118,16 +121,22 @@ test("after an upgrade, the stream takes over from fetching", async (t) => {
   assert.deepEqual(node.streams[0].cursors, { 0: "0:1" });
 });
 
+/** Records what a screen shows if each command adds 1. */
+function drawCounts(t, db, live = db.view("accounts").live()) {
+  const screen = { overlay: new Overlay(db.transport, live, true), counts: new Set() };
+  const draw = () => {
+    const { live: { rows, status }, commands } = screen.overlay.getSnapshot();
+    screen.status = status;
+    if (rows) screen.counts.add(applyCommands(rows, commands, ([{ count }]) => [{ count: count + 1 }], "id")[0].count);
+  };
+  t.after(screen.overlay.subscribe(draw));
+  return screen;
+}
+
 test("rows that overtake a command's reply do not count it twice", async (t) => {
   const { db, node, stream } = setUp(t);
   const live = db.view("accounts").live();
-  const overlay = new Overlay(db.transport, live, true);
-  const counts = new Set();
-  const draw = () => {
-    const { live: { rows }, commands } = overlay.getSnapshot();
-    if (rows) counts.add(applyCommands(rows, commands, ([{ count }]) => [{ count: count + 1 }], "id")[0].count);
-  };
-  t.after(overlay.subscribe(draw));
+  const { overlay, counts } = drawCounts(t, db, live);
   const { push } = await stream(0);
   push([{ count: 0 }]);
   await is(live, "live");
@@ -137,4 +146,49 @@ test("rows that overtake a command's reply do not count it twice", async (t) => 
   push([{ count: 1 }], STORED.position);
   await sending;
   assert.deepEqual([[...counts], overlay.getSnapshot().commands], [[0, 1], []]);
+});
+
+test("a late reply counts once, also in a query that begins meanwhile", async (t) => {
+  const { db, node, stream } = setUp(t);
+  const first = drawCounts(t, db);
+  const { push } = await stream(0);
+  push([{ count: 0 }]);
+  await until(() => first.status === "live");
+  const sending = db.aggregate("account", "a").send("Deposit");
+  await until(() => node.replies[0]);
+  await sleep(5);
+  push([{ count: 1 }], STORED.position);
+  await until(() => first.status === "reconnecting" || first.counts.has(2));
+  const second = drawCounts(t, db);
+  await until(() => second.status === "live");
+  node.replies[0]();
+  await sending;
+  assert.deepEqual([[...first.counts], [...second.counts], first.status], [[0, 1], [1], "live"]);
+});
+
+for (const token of ["revoked", () => "revoked"]) {
+  test(`a 401 for a token ${typeof token} takes the rows away`, async (t) => {
+    const { node, follow, stream } = setUp(t, { token });
+    const live = follow();
+    const { push, end } = await stream(0);
+    push([{ id: "a" }]);
+    await is(live, "live");
+    node.refused = "revoked";
+    end();
+    await until(() => live.getSnapshot().error?.status === 401);
+    assert.equal(live.getSnapshot().rows, undefined);
+  });
+}
+
+test("a JWT's expiry changes neither the status nor the node", async (t) => {
+  let token = jwt({ sub: "ada", exp: Date.now() / 1000 + 1 });
+  const { node, follow, stream } = setUp(t, { token: ({ refresh }) => (refresh ? (token = jwt({ sub: "ada" })) : token) });
+  const live = follow();
+  const first = await stream(0);
+  first.push([]);
+  await is(live, "live");
+  await sleep(1100);
+  node.refused = token;
+  first.end();
+  assert.deepEqual([(await stream(1)).url, live.getSnapshot().status], [first.url, "live"]);
 });

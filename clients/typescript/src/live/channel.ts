@@ -4,7 +4,7 @@
 import { PhalanxError, type Problem, hasCode, problemError } from "../errors.js";
 import { refusesPositions } from "../session.js";
 import { dataOf, messagesOf } from "../stream.js";
-import { backoffMs, sleep } from "../time.js";
+import { backoffMs, sleep, startTimer } from "../time.js";
 import { Call, type Reply, type Transport } from "../transport.js";
 import { isCrossOrigin, withQuery } from "../url.js";
 import type { Entry, Floors } from "./entry.js";
@@ -13,6 +13,8 @@ import type { Refetcher } from "./refetch.js";
 /** The statuses with which an older node, or a gateway that lists the routes, refuses the stream as a whole. */
 const NO_ROUTE = new Set([403, 404, 405, 413, 501]);
 const MAX_ROUTE_CHECK_INTERVAL_MS = 60_000;
+/** After a routine end, the queries stay `live` this long without a stream. */
+const GRACE_MS = 2000;
 
 interface LiveMessage {
   name: string;
@@ -39,6 +41,7 @@ export class Channel {
   readonly #refetching = new Map<Entry, AbortController>();
   #entries: Entry[] = [];
   #running: AbortController | undefined;
+  #stopGrace: (() => void) | undefined;
 
   constructor(transport: Transport, floors: Floors, refetcher: Refetcher) {
     this.#transport = transport;
@@ -114,7 +117,12 @@ export class Channel {
   }
 
   async #read(reply: Reply, slots: Slot[], signal: AbortSignal): Promise<void> {
-    for await (const message of messagesOf(this.#transport, reply, signal, this.#transport.settings.liveSilenceMs)) {
+    const showEnd = (): void => {
+      if (!signal.aborted) this.#interrupt(new PhalanxError("unreachable", `the live stream of ${reply.url} ended or fell silent`, { retryable: true }));
+    };
+    let isRoutine = false;
+    for await (const message of messagesOf(this.#transport, reply, signal, this.#transport.settings.liveSilenceMs, () => (isRoutine = true))) {
+      this.#stopGrace?.();
       if (!["result", "status", "error"].includes(message.event)) continue;
       const data = dataOf(message) as LiveMessage | undefined;
       const slot = slots[Number(data?.name)];
@@ -127,7 +135,10 @@ export class Channel {
       if (data.problem) this.#onProblem(slots, slot, problemError(data.problem), data.final === true);
       else slot.entry.showResult(data.result, data.cursor ?? "", reply.timeline);
     }
-    if (!signal.aborted) this.#interrupt(new PhalanxError("unreachable", `the live stream of ${reply.url} ended or fell silent`, { retryable: true }));
+    if (signal.aborted) return;
+    this.#stopGrace?.();
+    if (isRoutine) this.#stopGrace = startTimer(GRACE_MS, showEnd);
+    else showEnd();
   }
 
   #onStatus({ entry, isAnswered }: Slot, { lag, cursor, following }: LiveMessage): void {
@@ -150,8 +161,9 @@ export class Channel {
   }
 
   #interrupt(error: PhalanxError): void {
+    this.#stopGrace?.();
     if (this.#refetching.size > 0) return;
-    for (const entry of this.#entries) if (entry.state.status !== "failed") entry.interrupt(error);
+    for (const entry of this.#entries) if (entry.state.status !== "failed" || error.status === 401) entry.interrupt(error);
   }
 
   /** Has exactly these entries fetched. New ones start first, so that a view's change stream stays open. */

@@ -22,6 +22,15 @@ export interface EntryState {
   error?: unknown;
 }
 
+/** `Date.now()` at the arrival of each list of rows. */
+export const arrivals = new WeakMap<object, number>();
+
+/** Whether the caller has lost the right to the rows. A 401 gets here only after the token function was asked for a new token. */
+export function deniesAccess(error: unknown): boolean {
+  const status = (error as PhalanxError | undefined)?.status;
+  return status === 401 || status === 403;
+}
+
 export function keyOf({ path, query, linked }: Spec): string {
   return `${withQuery(path, query)} ${linked?.join(",")}`;
 }
@@ -92,6 +101,7 @@ export class Entry {
     const text = stringify([timeline, fresh], false);
     const result = (text === this.#text && this.state.result) || fresh;
     this.#text = text;
+    if (page.rows) arrivals.set(page.rows, Date.now());
     for (const row of page.rows ?? []) this.#transport.session.gaveRow(row, timeline);
     this.#advance(cursor);
     this.#set({ status: "live", result: withLag(result, lag) });
@@ -105,13 +115,12 @@ export class Entry {
 
   /** `undefined` ends the interruption. */
   interrupt(error: PhalanxError | undefined): void {
-    const { result } = this.state;
+    const result = deniesAccess(error) ? null : this.state.result;
     this.#set({ status: error ? "reconnecting" : result ? "live" : "loading", result, error });
   }
 
   fail(error: unknown): void {
-    const isForbidden = (error as PhalanxError | undefined)?.status === 403;
-    this.#set({ status: "failed", result: isForbidden ? null : this.state.result, error });
+    this.#set({ status: "failed", result: deniesAccess(error) ? null : this.state.result, error });
   }
 
   #advance(cursor: string): void {

@@ -62,8 +62,13 @@ export class Refetcher {
       isFetching = false;
     };
     const onChange = (): void => void refresh().catch(fail);
+    const onConnection = (): void => {
+      showConnection();
+      // A stream that resumes after a 401 announces nothing that would bring the rows back.
+      if (entry.state.result === null && !entry.state.error) onChange();
+    };
 
-    for (const feed of feeds) onAbort(signal, feed.listen({ onChange, onConnection: showConnection, onEnd: fail }));
+    for (const feed of feeds) onAbort(signal, feed.listen({ onChange, onConnection, onEnd: fail }));
     // The stream may hang on a node that the client has left, and then announces no write.
     this.#transport.writeListeners.add(onChange);
     onAbort(signal, () => this.#transport.writeListeners.delete(onChange));

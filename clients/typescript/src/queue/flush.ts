@@ -7,6 +7,9 @@ import { type BatchResult, itemText, sendBatch } from "../batch.js";
 import { PhalanxError } from "../errors.js";
 import { stringify } from "../json.js";
 import type { TokenSource } from "../options.js";
+import { aggregateOf } from "../order.js";
+import { passGate } from "./gates.js";
+import type { Ledger } from "./ledger.js";
 import type { QueueStore, Receipt, StoredCommand } from "./store.js";
 import type { Transport } from "../transport.js";
 
@@ -18,15 +21,11 @@ export interface Flush {
   transport: Transport;
   store: QueueStore;
   /** The queue's own part of the store. */
-  ledger: { cluster: string[]; load(): Promise<StoredCommand[]>; accept(receipts: Receipt[]): Promise<void> };
+  ledger: Ledger;
   principal: string;
   signal: AbortSignal;
   /** Called once the store shows these outcomes. */
   onOutcomes(outcomes: [StoredCommand, BatchResult][]): void;
-}
-
-export function aggregateOf(command: StoredCommand): string {
-  return `${command.type}/${command.id}`;
 }
 
 export function sizeOf(command: StoredCommand): number {
@@ -54,6 +53,8 @@ export function nextBatch(commands: StoredCommand[], limit: number): StoredComma
     timeline ??= own;
     const fits = batch.length < limit && bytes <= MAX_BYTES && (own ?? timeline) === timeline;
     if (first && !(fits && aggregateOf(first) === aggregateOf(command))) break;
+    // The call that it waits for may itself wait for the commands so far.
+    if (first && command.hasGate) break;
     batch.push(command);
   }
   return batch;
@@ -62,13 +63,16 @@ export function nextBatch(commands: StoredCommand[], limit: number): StoredComma
 /** Resolves when nothing is left to send. Throws if a command has no outcome yet, which stops all later ones. */
 export async function flush({ transport, store, ledger, principal, signal, onOutcomes }: Flush): Promise<void> {
   const token = tokenOf(transport, principal, signal);
-  const load = async (): Promise<StoredCommand[]> => sendable(await ledger.load());
+  const load = async (): Promise<StoredCommand[]> => sendable(await ledger.load()).map((command) => ({ ...command }));
   const asSent = (command: StoredCommand): StoredCommand => ({ ...command, isSent: true, cluster: command.cluster ?? ledger.cluster });
   let limit = MAX_COMMANDS;
   let waiting = await load();
   while (waiting.length > 0) {
     signal.throwIfAborted();
     const batch = nextBatch(waiting, limit);
+    if (batch[0]?.hasGate) await passGate(batch[0].entryId, signal);
+    for (const command of batch) if (!command.isSent) command.sentAt ??= Date.now();
+    ledger.noteSent(batch);
     const unsent = batch.filter((command) => !command.isSent || !command.cluster);
     if (unsent.length > 0) await store.update(unsent.map(asSent));
     const results = await sendBatch<never>(transport, batch, { lasting: true, isQueued: true, signal, token });

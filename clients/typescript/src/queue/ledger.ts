@@ -2,10 +2,11 @@
 // has the position of a command that another tab has sent before anything shows that command as gone.
 
 import { PhalanxError } from "../errors.js";
+import { aggregateOf } from "../order.js";
 import type { Pending } from "../pending.js";
 import type { Transport } from "../transport.js";
 import type { QueueStore, Receipt, StoredCommand } from "./store.js";
-import { aggregateOf, sendable } from "./flush.js";
+import { sendable } from "./flush.js";
 
 export class Ledger {
   /** What this queue writes into its commands. */
@@ -37,10 +38,19 @@ export class Ledger {
     const known = this.#known.get(command.entryId) ?? { aggregate: aggregateOf(command) };
     this.#known.set(command.entryId, known);
     if (isPending && !this.#isClosed) {
-      known.pending ??= this.#transport.pending.add(command);
+      const sentAt = command.isSent ? (command.sentAt ?? 0) : undefined;
+      known.pending ??= this.#transport.pending.add(command, sentAt);
+      known.pending.sentAt ??= sentAt;
     } else {
       this.#transport.pending.settle(known.pending);
       known.pending = undefined;
+    }
+  }
+
+  noteSent(commands: StoredCommand[]): void {
+    for (const { entryId, sentAt } of commands) {
+      const pending = this.#known.get(entryId)?.pending;
+      if (pending) pending.sentAt ??= sentAt;
     }
   }
 

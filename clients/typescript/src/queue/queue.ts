@@ -2,11 +2,14 @@
 
 import { type BatchResult, type ItemOptions, itemOf } from "../batch.js";
 import { PhalanxError, type Problem, messageOf, notify } from "../errors.js";
-import { MAX_BYTES, aggregateOf, flush, sendable, sizeOf } from "./flush.js";
+import { MAX_BYTES, flush, sendable, sizeOf } from "./flush.js";
+import { closeGate } from "./gates.js";
 import { Handle } from "../handle.js";
 import { parse, randomId } from "../json.js";
 import { Ledger } from "./ledger.js";
+import { type Backlog, aggregateOf } from "../order.js";
 import { type QueueStore, type StoredCommand, indexedDbStore } from "./store.js";
+import { onAbort, startTimer } from "../time.js";
 import type { Transport } from "../transport.js";
 import type { AggregateType, Command, RejectionOf } from "../types.js";
 import { rejectionOf } from "../writes.js";
@@ -68,6 +71,7 @@ export class Queue<Api = unknown> extends Handle {
     this.#options = options;
     this.#store = options.store ?? indexedDbStore();
     this.#ledger = new Ledger(transport, this.#store, options.principal, options.cluster);
+    transport.order.backlogs.add(this.#backlog);
     this.#stopWatching = this.#store.watch?.(() => this.#onChange());
     this.#onChange();
   }
@@ -88,6 +92,11 @@ export class Queue<Api = unknown> extends Handle {
     const { occurredAt = new Date().toISOString(), ...rest } = itemOf(this.#transport.session, item as Command & ItemOptions);
     const stored: StoredCommand = { ...rest, occurredAt, entryId: randomId(), principal: this.#options.principal, cluster: this.#ledger.cluster };
     if (sizeOf(stored) > MAX_BYTES) throw new RangeError("the command does not fit a request of 1 MiB");
+    const earlier = this.#transport.order.follow(stored);
+    if (earlier) {
+      stored.hasGate = true;
+      closeGate(stored.entryId, earlier);
+    }
     await this.#change(async () => {
       await this.#store.append(stored);
       this.#ledger.note(stored, true);
@@ -154,9 +163,35 @@ export class Queue<Api = unknown> extends Handle {
   async close(): Promise<void> {
     this.#closing.abort(new PhalanxError("cancelled", "the queue is closed"));
     this.#stopWatching?.();
+    this.#transport.order.backlogs.delete(this.#backlog);
     this.#ledger.close();
     await Promise.all([this.#flushed, this.#changed]);
   }
+
+  readonly #backlog: Backlog = async (aggregates, signal) => {
+    // In the chain of changes, it sees each earlier `add` and no later one. A broken store must not stop all writes.
+    const loading = this.#changed.then(() => this.#ledger.load()).catch(() => []);
+    this.#changed = loading;
+    const earlier = new Set((await loading).filter((it) => aggregates.includes(aggregateOf(it))).map((it) => it.entryId));
+    if (earlier.size === 0) return;
+    const { retryForMs, timeoutMs } = this.#transport.settings;
+    await new Promise<void>((resolve, reject) => {
+      const refuse = (state: string): void => {
+        reject(new PhalanxError("queue-behind", `an earlier command to the same aggregate is ${state}`, { retryable: true }));
+      };
+      const check = (entries: readonly QueueEntry<Api>[]): void => {
+        const statuses = new Set(entries.filter((it) => earlier.has(it.entryId)).map((it) => it.status));
+        if (statuses.has("held")) refuse("held in the queue; resolve the entry before it");
+        else if (!statuses.has("pending")) resolve();
+      };
+      const stops = [
+        this.subscribe(check),
+        startTimer(Math.max(retryForMs, timeoutMs), () => refuse("still in the queue")),
+        onAbort(this.#closing.signal, () => refuse("in a queue that was closed")),
+      ];
+      for (const stop of stops) onAbort(signal, stop);
+    });
+  };
 
   async #change(change: () => Promise<void>): Promise<void> {
     this.#closing.signal.throwIfAborted();

@@ -20,6 +20,10 @@ export interface StoredCommand {
   expected?: Expected | undefined;
   /** Set before the first attempt. From then on, the command may be stored. */
   isSent?: boolean;
+  /** `Date.now()` at that moment. Release 0.3.0 stored none. */
+  sentAt?: number | undefined;
+  /** It was added while an ordered call to its aggregate was unfinished. */
+  hasGate?: boolean;
   /** Why it holds back its aggregate. `problem` is JSON text. */
   failure?: { problem: string; uncertain: boolean } | undefined;
 }

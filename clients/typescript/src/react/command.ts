@@ -3,10 +3,12 @@
 import { useCallback, useState, useSyncExternalStore } from "react";
 import type { SendOptions, SendResult } from "../aggregate.js";
 import type { Client } from "../client.js";
+import { hasCode } from "../errors.js";
 import type { AggregateType, BodyArguments, CommandBody, CommandName, RejectionOf } from "../types.js";
+import { guardUnload } from "./unload.js";
 
 export interface UseCommandResult<Api, T extends string, C extends string> {
-  /** Sends in the order of the calls. It never throws: after a failure it gives `undefined`, and `error` is set. */
+  /** Sends in the order of the calls. It never throws: after a failure it gives `undefined`, and `error` is set unless it was superseded. */
   send(id: string, ...rest: BodyArguments<CommandBody<Api, T, C>, SendOptions>): Promise<SendResult<Api, T> | undefined>;
   /** Whether any call has no outcome yet. */
   isPending: boolean;
@@ -49,11 +51,11 @@ export function useCommand<Api, T extends AggregateType<Api>, C extends CommandN
       setRunning((all) => [...all, sender]);
       try {
         const rest = [body, { ...options, ordered: options?.ordered ?? true }] as BodyArguments<CommandBody<Api, T, C>, SendOptions>;
-        const result = await client.aggregate(type, id).send(command, ...rest);
+        const result = await guardUnload(client.aggregate(type, id).send(command, ...rest));
         if (!result.ok) setFailure({ ...sender, rejection: result.rejection });
         return result;
       } catch (error) {
-        setFailure({ ...sender, error: error as Error });
+        if (!hasCode(error, "superseded")) setFailure({ ...sender, error: error as Error });
         return undefined;
       } finally {
         setRunning((all) => all.filter((other) => other !== sender));

@@ -23,7 +23,15 @@ export interface UseLiveOptions<Api, R> extends UseLiveGroupsOptions {
   initial?: Page<R> | undefined;
 }
 
+/** A hook has no signal, whose reason could be any value. A `PhalanxError` has the `code`. */
+type LiveError = Error & { code?: string };
+
+export interface UseLiveGroupsResult<G> extends LiveGroupsSnapshot<G> {
+  error?: LiveError;
+}
+
 export interface UseLiveResult<R> extends LiveSnapshot<R> {
+  error?: LiveError;
   /** Whether `optimistic` has added or replaced this row. */
   isOptimistic(row: R): boolean;
 }
@@ -48,13 +56,13 @@ export function useLive<Api, V extends ViewName<Api>>(
 
   const [first] = useState({ client, key: wanted?.key });
   const isFirst = first.client === client && first.key === wanted?.key && client.transport.credentials.user === 0;
-  const initial = isFirst && !live.rows && live.status !== "failed" ? options.initial : undefined;
+  const initial = isFirst && !live.rows && !overlay?.wasDenied && live.status !== "failed" ? options.initial : undefined;
   const real = live.rows ?? initial?.rows;
   // An inline `optimistic` is new in each render. Rows that followed it would rerun every effect that depends on them.
   const rows = useMemo(() => (real && optimistic ? applyCommands(real, commands, optimistic, key) : real), [real, commands, key]);
   return useMemo(() => {
     const stored = new Set(real);
-    return { ...initial, ...live, ...(rows && { rows }), isOptimistic: (row: R) => !stored.has(row) };
+    return { ...initial, ...live, ...(rows && { rows }), isOptimistic: (row: R) => !stored.has(row) } as UseLiveResult<R>;
   }, [initial, live, real, rows]);
 }
 
@@ -64,10 +72,10 @@ export function useLiveGroups<Api, V extends ViewName<Api>, K extends GroupKey<A
   view: V,
   query: GroupQuery<Api, V, K, M> = {},
   { enabled = true }: UseLiveGroupsOptions = {},
-): LiveGroupsSnapshot<Group<Api, V, K, M>> {
+): UseLiveGroupsResult<Group<Api, V, K, M>> {
   const wanted = enabled ? client.view(view).liveGroups(query) : undefined;
   const live = useMemo(() => wanted, [client, wanted?.key]);
-  return useStore<LiveGroupsSnapshot<Group<Api, V, K, M>>>(live, LOADING);
+  return useStore<LiveGroupsSnapshot<Group<Api, V, K, M>>>(live, LOADING) as UseLiveGroupsResult<Group<Api, V, K, M>>;
 }
 
 /** `empty` is the snapshot without a store, on a server and during hydration. */

@@ -1,15 +1,21 @@
 // A live query together with the client's commands that its rows do not include. Both change in one snapshot, so an
 // optimistic row is replaced by the real one without a gap.
+//
+// Only its reply tells whether rows that came after a command's first attempt include it. Such rows are held back
+// until then, and if there are no earlier ones to show, the command is not applied to them.
 
+import { PhalanxError } from "../errors.js";
 import { parse } from "../json.js";
+import { arrivals, deniesAccess } from "../live/entry.js";
 import type { LiveQuery, LiveSnapshot } from "../live/query.js";
+import { aggregateOf } from "../order.js";
 import type { Pending } from "../pending.js";
 import type { Positions } from "../session.js";
 import { startTimer } from "../time.js";
 import type { Transport } from "../transport.js";
 
-/** Rows can arrive before the reply that tells whether they include a command. They wait this long for it. */
-const MAX_HOLD_MS = 1000;
+/** Rows that are held for longer are not `live`. By then the client also knows which commands another tab has sent. */
+const QUIET_HOLD_MS = 1000;
 
 export interface Overlaid<R> {
   live: LiveSnapshot<R>;
@@ -22,11 +28,16 @@ interface Base<R> {
 }
 
 export class Overlay<R> {
+  /** Whether the caller has been refused the rows at any time. */
+  wasDenied = false;
+  readonly #createdAt = Date.now();
   readonly #transport: Transport;
   readonly #query: LiveQuery<R>;
   readonly #isOptimistic: boolean;
   #base: Base<R>;
   #held: { base: Base<R>; awaited: Pending[]; stopTimer: () => void } | undefined;
+  /** The commands that the base is not known to include. */
+  #uncovered: Pending[] = [];
   #snapshot: Overlaid<R>;
 
   constructor(transport: Transport, query: LiveQuery<R>, isOptimistic: boolean) {
@@ -48,7 +59,9 @@ export class Overlay<R> {
   readonly subscribe = (listener: () => void): (() => void) => {
     const update = (): void => {
       this.#takeRows(update);
-      const [{ live }, commands, last] = [this.#base, this.#commands(), this.#snapshot];
+      this.#uncovered = this.#commands();
+      const [{ live }, commands, last] = [this.#base, this.#applicable(this.#uncovered), this.#snapshot];
+      this.wasDenied ||= deniesAccess(live.error);
       const isSame = commands.length === last.commands.length && commands.every((it, index) => it === last.commands[index]);
       if (!isSame || live !== last.live) this.#snapshot = { live, commands: isSame ? last.commands : commands };
       listener();
@@ -71,19 +84,42 @@ export class Overlay<R> {
 
   #takeRows(update: () => void): void {
     const base = { live: this.#query.getSnapshot(), positions: this.#query.positions };
-    if (base.live.rows && this.#held?.awaited.some((pending) => this.#transport.pending.open.has(pending))) return;
+    if (base.live.rows && this.#held?.awaited.some((pending) => this.#transport.pending.open.has(pending))) {
+      if (base.live.status !== "live") this.#showStatus(base.live.status, base.live.error);
+      return;
+    }
     this.#release();
-    const awaited = this.#open();
     const shown = this.#base.live.rows;
-    if (awaited.length === 0 || !shown || !base.live.rows || base.live.rows === shown) {
+    const awaited = shown ? this.#applicable(this.#open()) : this.#open().filter((it) => this.#mayInclude(base, it));
+    if (awaited.length === 0 || !base.live.rows || base.live.rows === shown) {
       this.#base = base;
       return;
     }
-    const stopTimer = startTimer(MAX_HOLD_MS, () => {
-      this.#release();
+    const stopTimer = startTimer(QUIET_HOLD_MS, () => {
+      held.awaited = shown ? awaited.filter((it) => this.#mayInclude(base, it)) : [];
+      this.#showStatus("reconnecting", new PhalanxError("timeout", "newer rows wait for the reply to a command", { retryable: true }));
       update();
     });
-    this.#held = { base, awaited, stopTimer };
+    const held = { base, awaited, stopTimer };
+    this.#held = held;
+  }
+
+  #showStatus(status: LiveSnapshot<R>["status"], error: unknown): void {
+    const { live, positions } = this.#base;
+    if (status !== live.status || error !== live.error) this.#base = { live: { ...live, status, error }, positions };
+  }
+
+  #mayInclude({ live: { rows } }: Base<R>, { position, sentAt = Infinity }: Pending): boolean {
+    return !position && sentAt < ((rows && arrivals.get(rows)) ?? this.#createdAt);
+  }
+
+  /** Leaves out each command that the base may include, and the later ones of its aggregate. */
+  #applicable(commands: Pending[]): Pending[] {
+    const unclear = new Set<string>();
+    return commands.filter((it) => {
+      if (this.#mayInclude(this.#base, it)) unclear.add(aggregateOf(it.command));
+      return !unclear.has(aggregateOf(it.command));
+    });
   }
 
   #release(): void {
@@ -94,7 +130,7 @@ export class Overlay<R> {
 
   #commands(): Pending[] {
     const { pending, credentials } = this.#transport;
-    return [...new Set([...this.#snapshot.commands, ...this.#open()])].filter(
+    return [...new Set([...this.#uncovered, ...this.#open()])].filter(
       (it) => it.user === credentials.user && (it.position ? !this.#base.positions?.covers(it.position) : pending.open.has(it)),
     );
   }

@@ -5,6 +5,7 @@ import type { Client } from "../client.js";
 import { notify } from "../errors.js";
 import type { Queue, QueueEntry, QueueOptions } from "../queue/queue.js";
 import { startTimer } from "../time.js";
+import { guardUnload } from "./unload.js";
 
 /** The `store` is that of the component that opens the queue. */
 export type UseQueueOptions<Api> = Pick<QueueOptions<Api>, "cluster" | "store" | "onResult">;
@@ -35,7 +36,7 @@ export function useQueue<Api>(client: Client<Api>, principal: string | undefined
     const withQueue = async <T>(action: (queue: Queue<Api>) => Promise<T>): Promise<T> => {
       if (principal === undefined) throw new TypeError("the queue is closed, because useQueue has no principal");
       const [queue, release] = acquire(client, { principal, cluster, store: latest.current.store });
-      return action(queue).finally(release);
+      return guardUnload(action(queue)).finally(release);
     };
     return {
       subscribe(listener: () => void): () => void {

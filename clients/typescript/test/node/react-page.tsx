@@ -1,10 +1,10 @@
 // A page around the components of the guide. In `useMistakes`, tsc fails on a marked line that compiles.
 
-import type { Page, Row } from "phalanx-client";
+import type { Client, Page, Row } from "phalanx-client";
 import { useCommand, useLive, useLiveGroups, useQueue } from "phalanx-client/react";
 import { StrictMode, useState } from "react";
 import type { paths as Api } from "./api.js";
-import { Accounts, Deposits, Total, db } from "./guide.js";
+import { Accounts, Deposits, Note, Total, db } from "./guide.js";
 
 type Account = Row<Api, "accounts">;
 
@@ -40,11 +40,13 @@ export function App({ initial, bobsToken }: { initial: Page<Account>; bobsToken:
       <Deposits user={user} id={`${user}-1`} />
       <Opener user={user} initial={initial} />
       <button onClick={signIn}>Switch</button>
+      <Note client={db as unknown as Client} id="n" text="" />
     </StrictMode>
   );
 }
 
 export function useMistakes(): void {
+  void [useLive(db, "accounts").error?.message, useLiveGroups(db, "accounts").error?.code];
   // @ts-expect-error
   useLive(db, "acounts");
   // @ts-expect-error

@@ -108,11 +108,12 @@ test("the hooks", { timeout: 3 * TIMEOUT_MS }, async (suite) => {
     await see("ada-1: 50 Withdrawinsufficient-funds");
   });
 
-  await suite.test("an added row gives way to the real one, also before the reply", async () => {
+  await suite.test("an added row stays optimistic until a late reply", async () => {
     await hold("reply");
     await takeScreens();
     await press("Open");
-    await see("[ada-1,ada-2]Opening");
+    await page.waitForSelector('[aria-busy="true"]');
+    await see("[ada-1,ada-2?]Opening");
     await hold(undefined);
     await see("]OpenDollars");
     assert.deepEqual(await history(/\[.*\]/), ["[ada-1,ada-2?]", "[ada-1,ada-2]"]);
@@ -130,12 +131,36 @@ test("the hooks", { timeout: 3 * TIMEOUT_MS }, async (suite) => {
     for (const text of bobs) assert.doesNotMatch(text, /ada|insufficient|1 waiting|50/);
   });
 
-  await suite.test("a queued command keeps its optimistic row through a reload, and is sent once", async () => {
+  await suite.test("a queued command survives reloads, and counts once although its reply is lost", async () => {
     await page.reload();
-    await see("ada-1: 150 (saving)");
+    await see("1 waiting");
+    await hold("reply");
     await page.evaluate(() => localStorage.clear());
+    await see("Total: 150");
+    await page.evaluate(() => (localStorage.offline = "yes"));
+    await page.reload();
+    await see("1 waiting");
     await see("ada-1: 150 Withdraw");
+    await page.evaluate(() => localStorage.clear());
     await see("0 waiting");
+    for (const text of await takeScreens()) assert.doesNotMatch(text, /250/);
+  });
+
+  await suite.test("autosave skips to the latest text, and the browser asks before unloading until it is stored", async () => {
+    const texts = [];
+    await page.route("**/Edit", (route) => {
+      texts.push(route.request().postDataJSON().text);
+      return route.fulfill({ json: { position: "0:0" } });
+    });
+    const asks = () => page.evaluate(() => !dispatchEvent(new Event("beforeunload", { cancelable: true })));
+    await hold("reply");
+    await page.getByRole("textbox").press("a");
+    await until("the first text is sent", () => texts.length > 0);
+    await page.keyboard.type("bcd");
+    assert(await asks());
+    await hold(undefined);
+    await see("Saved");
+    assert.deepEqual([texts, await asks()], [["a", "abcd"], false]);
   });
 
   await suite.test("another query shows neither the old rows nor the server's", async () => {

@@ -110,6 +110,34 @@ test("in Chromium", { timeout: 5 * TIMEOUT_MS }, async (suite) => {
     await followAndSend(tab, Array.from({ length: 8 }, (_, index) => `alias${index}`), "eight");
   });
 
+  await suite.test("the streams of six tabs give way to a command of a seventh", async (t) => {
+    await open("six");
+    const [sender, ...tabs] = await openTabs(t, 7);
+    const allShow = (cents) => Promise.all(tabs.map((tab) => tab.waitForFunction((value) => globalThis.cents === value, cents)));
+    for (const tab of tabs) {
+      await tab.evaluate(() => void db.view("accounts").live({ owner: "six" }).subscribe(({ rows }) => (globalThis.cents = rows?.[0]?.balance_cents)));
+    }
+    await allShow(0);
+    assert.equal(await sender.evaluate(async (item) => (await db.batch([item]))[0].status, deposit("six")), "accepted");
+    await allShow(5);
+  });
+
+  await suite.test("another tab does not send a queued command before this tab's earlier call", async (t) => {
+    const [mine, other] = await openTabs(t, 2);
+    for (const tab of [mine, other]) await openQueue(tab);
+    let held;
+    await mine.route("**/OpenAccount", (route) => void (held = route));
+    await mine.evaluate((command) => {
+      void db.aggregate("account", "gate").send("OpenAccount", { owner: "gate", currency: "EUR" }, { ordered: true });
+      return queue.add(command);
+    }, deposit("gate"));
+    await other.evaluate(() => void queue.flush().then(() => (globalThis.isFlushed = true)));
+    await until("the other tab waits or has sent", () => held && other.evaluate(async () => globalThis.isFlushed || (await navigator.locks.query()).pending.length));
+    await held.continue();
+    await other.waitForFunction(() => globalThis.isFlushed);
+    assert.deepEqual(await other.evaluate(() => queue.entries()), []);
+  });
+
   await suite.test("a live query falls back when a node without the route fails the preflight", async (t) => {
     const [tab] = await openTabs(t, 1, await startProxy(t, node, (text) => text.replace("/v1/live", "/v1/missing")));
     await followAndSend(tab, ["accounts"], "older");

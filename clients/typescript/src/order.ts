@@ -1,0 +1,76 @@
+// The order of a client's writes to each aggregate. A write waits only for those made before it, so none waits in a circle.
+
+import { PhalanxError } from "./errors.js";
+
+const MAX_IN_DOUBT = 1000;
+
+export interface Address {
+  type: string;
+  id: string;
+}
+
+export interface Turn {
+  /** Resolves when the earlier writes have their outcomes, or with the reason not to send this one. Absent if there are none. */
+  ready: Promise<PhalanxError | undefined> | undefined;
+  end(): void;
+}
+
+/** Waits for the commands that a queue holds for these aggregates at this moment, and throws if they stay. */
+export type Backlog = (aggregates: string[], signal: AbortSignal) => Promise<void>;
+
+interface Tail {
+  /** Resolves when all ordered calls so far have ended. */
+  ended: Promise<unknown>;
+  series: string | undefined;
+  refuse(reason: PhalanxError): void;
+}
+
+export function aggregateOf({ type, id }: Address): string {
+  return `${type}/${id}`;
+}
+
+export class Order {
+  /** One for each open queue. */
+  readonly backlogs = new Set<Backlog>();
+  readonly #tails = new Map<string, Tail>();
+  #inDoubt: { name: string; key: string }[] = [];
+
+  /** Takes the next place for all these aggregates at once. It replaces a call of the same `series` that waits directly before it. */
+  turn(aggregates: readonly Address[], series?: string): Turn {
+    const names = aggregates.map(aggregateOf);
+    const earlier = names.flatMap((name) => this.#tails.get(name) ?? []);
+    if (series && earlier[0]?.series === series) earlier[0].refuse(new PhalanxError("superseded", "a later command has taken its place"));
+
+    const ending = new AbortController();
+    const calls = earlier.map(({ ended }) => ended);
+    const queued = names.length > 0 ? Array.from(this.backlogs, (backlog) => backlog(names, ending.signal)) : [];
+    // A call that is cancelled while it waits must not let its successor overtake the earlier ones.
+    const ended: Promise<void> = Promise.all([...calls, new Promise((resolve) => ending.signal.addEventListener("abort", resolve))]).then(() => {
+      for (const name of names) if (this.#tails.get(name)?.ended === ended) this.#tails.delete(name);
+    });
+    const ready = new Promise<PhalanxError | undefined>((resolve) => {
+      for (const name of names) this.#tails.set(name, { ended, series, refuse: resolve });
+      Promise.all([...calls, ...queued]).then(() => resolve(undefined), resolve);
+    });
+    return { ready: calls.length + queued.length > 0 ? ready : undefined, end: () => ending.abort() };
+  }
+
+  /** The calls that a queued command must wait for. It may depend on them, so none is replaced from here on. */
+  follow(aggregate: Address): Promise<unknown> | undefined {
+    const tail = this.#tails.get(aggregateOf(aggregate));
+    if (tail) tail.series = undefined;
+    return tail?.ended;
+  }
+
+  doubt(aggregates: readonly Address[], key: string): void {
+    this.#inDoubt = [...this.#inDoubt, ...aggregates.map((it) => ({ name: aggregateOf(it), key }))].slice(-MAX_IN_DOUBT);
+  }
+
+  /** Ends the doubt about this key, and returns the result's member for the keys that remain. */
+  accept(aggregates: readonly Address[], key: string): { inDoubt?: string[] } {
+    const names = new Set(aggregates.map(aggregateOf));
+    this.#inDoubt = this.#inDoubt.filter((it) => it.key !== key || !names.has(it.name));
+    const keys = new Set(this.#inDoubt.filter((it) => names.has(it.name)).map((it) => it.key));
+    return keys.size > 0 ? { inDoubt: [...keys] } : {};
+  }
+}
