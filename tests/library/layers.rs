@@ -16,7 +16,7 @@ const NOT_LAYERS: &[&str] = &["build", "compat", "facade", "lib", "test_peers", 
 /// Modules joined by `+` are one layer. Between crates, the compiler holds the direction.
 const LAYERS: &[(&str, &str)] = &[
     ("src", "client node verify testkit cli bin"),
-    ("src/base", "util timeline settings telemetry"),
+    ("src/base", "util claim_source timeline settings telemetry"),
     ("actors/src", "api+format+replay runtime+modules testkit"),
     ("src/journal", "format disk write read purge open"),
     (

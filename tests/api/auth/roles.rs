@@ -178,6 +178,7 @@ fn every_endpoint_needs_a_token_and_a_permission_unless_it_is_listed() {
     let for_any_token = [
         "whoAmI",
         "createStreamTicket",
+        "followQueries",
         "listTypes",
         "describeType",
         "eventSchema",
