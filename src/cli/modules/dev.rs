@@ -59,7 +59,7 @@ pub(crate) struct Arguments {
     /// Delete the data of earlier runs first
     #[arg(long)]
     reset: bool,
-    /// After each deployment, write client types to this file with the project's openapi-typescript
+    /// After each deployment, write client types to this file with openapi-typescript
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     types: Option<PathBuf>,
     /// Settings file with sections of endpoints, inboxes and calls, and no others

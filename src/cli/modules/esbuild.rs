@@ -56,7 +56,7 @@ pub(super) fn bundle(
         source,
     })?;
     let purpose = "a module in TypeScript or with imports";
-    let program = tool::find("esbuild", purpose, &[&entry])?;
+    let program = tool::find("esbuild", "--save-dev", purpose, &[&entry])?;
     let temporary = tempfile::tempdir().map_err(BundleError::Temporary)?;
     let scratch = temporary.path().canonicalize();
     let scratch = scratch.map_err(BundleError::Temporary)?;

@@ -9,11 +9,12 @@ use std::process::{Command, Output};
 pub(crate) enum ToolError {
     #[error(
         "{purpose} needs {name}, which is neither in a node_modules/.bin above {} nor on the PATH; \
-         install it with `npm install --save-dev {name}`",
+         install it with `npm install {install_flag} {name}`",
         file.display()
     )]
     Missing {
         name: &'static str,
+        install_flag: &'static str,
         purpose: &'static str,
         file: PathBuf,
     },
@@ -24,6 +25,7 @@ pub(crate) enum ToolError {
 /// The program in the nearest `node_modules/.bin` above one of the files, or else on the `PATH`.
 pub(super) fn find(
     name: &'static str,
+    install_flag: &'static str,
     purpose: &'static str,
     files: &[&Path],
 ) -> Result<PathBuf, ToolError> {
@@ -38,6 +40,7 @@ pub(super) fn find(
         .find(|program| program.is_file());
     found.ok_or_else(|| ToolError::Missing {
         name,
+        install_flag,
         purpose,
         file: files.first().cloned().unwrap_or_default(),
     })

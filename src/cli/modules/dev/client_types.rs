@@ -27,7 +27,9 @@ pub(super) enum ClientTypesError {
     Document(#[from] AskError),
     #[error("failed to write a temporary file for --types: {0}")]
     Temporary(#[from] io::Error),
-    #[error("{GENERATOR} failed:\n{messages}")]
+    #[error(
+        "{GENERATOR} failed:\n{messages}\nIf it does not support the project's TypeScript, remove it there, and run `npm install --global {GENERATOR}`"
+    )]
     Generator { messages: String },
 }
 
@@ -48,7 +50,8 @@ impl ClientTypes {
             return Err(ClientTypesError::Foreign { file });
         }
         Ok(Self {
-            generator: tool::find(GENERATOR, "--types", &[target, module])?,
+            // It needs TypeScript 5, so npm refuses it in a project that has a later one.
+            generator: tool::find(GENERATOR, "--global", "--types", &[target, module])?,
             target: target.into(),
             document: Vec::new(),
         })
