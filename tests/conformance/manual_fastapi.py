@@ -36,6 +36,7 @@ def visit(url: str) -> None:
         for name in ("ada", "bob", "stranger")
     )
     expect("a stranger's status", 401, stranger.get("/accounts").status_code)
+    expect("the same for a stream", 401, stranger.get("/accounts/live").status_code)
     expect("a bad cookie's status", 200, ada.get("/accounts", headers={"Cookie": "positions=x"}).status_code)
     with ada.stream("GET", "/accounts/live") as hers, bob.stream("GET", "/accounts/live") as his:
         for user, lines, account in ((ada, hers.iter_lines(), "ada-1"), (bob, his.iter_lines(), "bob-1")):
