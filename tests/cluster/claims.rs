@@ -107,12 +107,13 @@ impl User {
         Client::new(self.1).send(&self.sign(request))
     }
 
-    /// Repeats after 503 and 504.
+    /// Repeats after 503, 504, and a download that was aborted because its claim could not be renewed.
     #[track_caller]
     fn send(self, request: &Request) -> Response {
         let mut last = String::new();
         let answer = wait::poll(SOON, || {
-            let answer = self.once(request);
+            let answer = Client::new(self.1).try_send(&self.sign(request));
+            let answer = answer.inspect_err(|error| last = error.to_string()).ok()?;
             last = answer.text();
             (answer.status < 503).then_some(answer)
         });

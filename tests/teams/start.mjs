@@ -24,7 +24,10 @@ const [, key, body, refunds] = await find(/Authorization: (.+)' -d (\S+) (\S+)\n
 assert((await fetch(refunds, { method: "POST", headers: { Authorization: key }, body })).ok);
 await ada.see("€15.00");
 const [, token, report] = await find(/Authorization: (.+)' '(.+)'/);
-const { groups } = await (await fetch(report, { headers: { Authorization: token } })).json();
+const { groups } = await eventually(async () => {
+  const reply = await fetch(report, { headers: { Authorization: token } });
+  return reply.ok ? reply.json() : assert.fail(await reply.text());
+});
 assert.equal(groups[0].sum.revenue, 1500);
 assert.deepEqual(errors, []);
 await browser.close();

@@ -41,7 +41,7 @@ fn the_manuals_stream_follows_writes_has_a_heartbeat_and_ends_with_the_node() {
         false
     );
     store(&site, &client::open("a-1"));
-    let at = store(&site, &deposit("a-1", 150));
+    let at = store(&site, &deposit("a-1", 150).key("k"));
     assert_eq!(live.result_at("mine", &at)["balance_cents"], 150);
     assert_eq!(
         live.result_at("richest", &at)["rows"][0]["balance_cents"],
@@ -49,7 +49,7 @@ fn the_manuals_stream_follows_writes_has_a_heartbeat_and_ends_with_the_node() {
     );
 
     let ignored = client::command("order", "o", "CreateOrder", &json!({"customer": "ada"}));
-    let at = store(&site, &ignored);
+    let at = store(&site, &ignored.key("k"));
     assert_eq!(live.result_at("mine", &at)["balance_cents"], 150);
     while live.stream.message().unwrap().comments == 0 {}
     site.node.stop();
@@ -66,10 +66,8 @@ fn a_write_reruns_only_the_queries_of_its_row_and_equal_ones_once() {
         queries[format!("equal {n}")] = ROW.into();
     }
     let at = store(&site, &client::open("a-1"));
-    client::get(
-        &mut site.node.client(),
-        &format!("{ROW}?after={}", at.as_str().unwrap()),
-    );
+    let after = [at.as_str().unwrap().to_owned()];
+    harness::views::rows(&mut site.node.client(), "accounts", &after);
     let mut streams = [(); 2].map(|()| Live::open(site.node.address, &queries));
     let mut runs_until = |at: &Value| {
         for live in &mut streams {
@@ -118,7 +116,7 @@ fn a_paused_view_reports_its_lag_and_holds_up_only_its_own_queries() {
     operate(&site, "pause");
     plain.expect("q", "/following", false);
 
-    let at = store(&site, &deposit("a-1", 5));
+    let at = store(&site, &deposit("a-1", 5).key("k"));
     let after = format!("{ROW}?after={}", at.as_str().unwrap());
     let queries = json!({"cursor": ROW, "after": after, "other": "/v1/views/account_totals/EUR"});
     let mut ahead = Live::send(
@@ -212,7 +210,7 @@ fn after_a_restore_a_lost_cursor_is_refused_and_others_go_on() {
     store(&site, &client::open("a-1"));
     let kept = live.expect("q", BALANCE, 0)["cursor"].take();
     point(&mut site.node.client(), "early");
-    store(&site, &deposit("a-1", 5));
+    store(&site, &deposit("a-1", 5).key("k"));
     let lost = live.expect("q", BALANCE, 5)["cursor"].take();
     site.node.stop();
 

@@ -1,10 +1,10 @@
 //! Live queries at nodes that lag, forward a view, share a database or are cut off.
 
 use harness::client::{self, deposit};
-use harness::cluster::Cluster;
+use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::live::{self, Live};
-use harness::temp_dir;
+use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::bills::{new_key, postgres};
@@ -26,6 +26,12 @@ fn a_result_does_not_go_back_at_a_lagging_node_and_a_cut_off_one_reports_its_lag
     cluster.store_at(1, &client::open("a"));
     let [mut first, mut second] = [1, 2].map(|it| Live::open(cluster.address(it), &queries()));
     second.expect("q", BALANCE, 0);
+    // A view that is paused before it is whole leaves its queries to another member.
+    for node in [1, 2] {
+        wait::until("the node's own view is whole", SOON, || {
+            (cluster.node(node).metric("phalanx_live_query_runs_total") > Some(0.0)).then_some(())
+        });
+    }
     cluster.store_at(2, &Request::post("/v1/projections/accounts/pause", ""));
     second.expect("q", "/following", false);
     add_one(&cluster);
