@@ -351,7 +351,11 @@ impl Authenticator {
         let [loaded, refused] =
             ["loaded", "refused"].map(|outcome| counter!(POLICY_LOADS, "outcome" => outcome));
         let mut watch = self.watch.clone();
-        self.announce(&catalog());
+        self.announce();
+        // A development node warns after each deployment.
+        if self.deployer.is_none() {
+            self.warn(&catalog());
+        }
         loop {
             watch.changed().await;
             let policy = Policy::load(&self.settings.policy_file);
@@ -363,7 +367,8 @@ impl Authenticator {
                     *self.current.write() = snapshot;
                     self.changes.send_replace(());
                     loaded.increment(1);
-                    self.announce(&catalog());
+                    self.announce();
+                    self.warn(&catalog());
                 }
                 Err(error) => {
                     refused.increment(1);
@@ -373,7 +378,7 @@ impl Authenticator {
         }
     }
 
-    fn announce(&self, catalog: &Catalog) {
+    fn announce(&self) {
         let snapshot = self.snapshot();
         let policy = &snapshot.policy;
         let [a, b, c, d, ..] = policy.digest;
@@ -381,6 +386,10 @@ impl Authenticator {
         let (roles, tokens) = (policy.roles.len(), policy.tokens.len());
         let sha256 = policy::hex(&policy.digest);
         phalanx_base::info!(roles, tokens, %sha256, "loaded the policy");
+    }
+
+    /// Logs the [warnings](Self::warnings).
+    pub fn warn(&self, catalog: &Catalog) {
         for warning in self.warnings(catalog) {
             phalanx_base::warn!("{warning}");
         }

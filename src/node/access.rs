@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use phalanx_actors::modules::Revisions;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_auth::{Authenticator, Catalog};
 use phalanx_base::settings::Settings;
@@ -17,6 +18,7 @@ pub(super) struct Access {
     certificate: Option<Arc<HttpsCertificate>>,
     authenticator: Option<Arc<Authenticator>>,
     data_dir: PathBuf,
+    is_development: bool,
 }
 
 impl Access {
@@ -36,6 +38,7 @@ impl Access {
             certificate: certificate.map(Arc::new),
             authenticator: authenticator.map(Arc::new),
             data_dir: settings.node.data_dir.clone(),
+            is_development: deployer.is_some(),
         })
     }
 
@@ -43,7 +46,8 @@ impl Access {
     pub(super) fn start(
         self,
         callers: &mut Callers,
-        catalog: impl Fn() -> Catalog + Send + 'static,
+        catalog: impl Fn() -> Catalog + Clone + Send + 'static,
+        revisions: &Arc<Revisions>,
     ) -> Vec<JoinHandle<()>> {
         let mut tasks = Vec::new();
         if let Some(certificate) = self.certificate {
@@ -52,10 +56,31 @@ impl Access {
         }
         if let Some(authenticator) = self.authenticator {
             callers.authenticate_with(Arc::clone(&authenticator));
+            if self.is_development {
+                let warning = warn_after_deployments(
+                    Arc::clone(&authenticator),
+                    catalog.clone(),
+                    Arc::clone(revisions),
+                );
+                tasks.push(Tasks::current().spawn("policy-warnings", warning));
+            }
             let reloading = authenticator.run(catalog, self.data_dir);
             tasks.push(Tasks::current().spawn("auth", reloading));
         }
         tasks
+    }
+}
+
+async fn warn_after_deployments(
+    authenticator: Arc<Authenticator>,
+    catalog: impl Fn() -> Catalog,
+    revisions: Arc<Revisions>,
+) {
+    let mut seen = 0;
+    loop {
+        revisions.passed(seen).await;
+        seen = revisions.number();
+        authenticator.warn(&catalog());
     }
 }
 

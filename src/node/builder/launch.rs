@@ -126,7 +126,7 @@ impl NodeBuilder {
             Catalog::new(&types, &views, routes.clone())
         };
         let doctor = Doctor::new(&settings, &extra, settings_warnings, catalog.clone());
-        launch.keep(access.start(&mut app.callers, catalog));
+        launch.keep(access.start(&mut app.callers, catalog, launch.core.model.revisions()));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);
         let mut app = phalanx_http::App::new(app, limits).with_backup(Arc::clone(&backup));

@@ -139,11 +139,17 @@ fn the_data_outlasts_a_restart_and_only_a_reset_deletes_it() {
 fn a_policy_holds_for_clients_and_saves_are_still_deployed() {
     let project = Project::new();
     project.write("doors.js", greeter("'hello'"));
-    let role = "[roles.guest]\nallow = ['command:door/{subject}/Greet']\n";
+    let role = "[roles.guest]\nallow = ['command:door/{subject}/Greet', 'command:gate/*/Greet']\n";
     project.write("policy.toml", role);
     let mut dev = Dev::start(&project, "doors.js --policy policy.toml");
     dev.says("version 1 is active");
     assert_eq!(send(dev.address, "Greet", "{}").status, 401);
+    let printed = wait::until("the unknown type is named", TIMEOUT, || {
+        fs::read_to_string(&dev.output)
+            .ok()
+            .filter(|it| it.contains("`gate`"))
+    });
+    assert!(!printed.contains("`door`"), "{printed}");
 
     let mut new = project.command("token new --name ada --role guest --policy policy.toml");
     let token = String::from_utf8(new.output().unwrap().stdout).unwrap();
