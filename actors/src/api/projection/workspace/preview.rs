@@ -147,14 +147,17 @@ impl Preview {
 
     /// Adds the changes to the digest and the size.
     fn commit(&mut self) {
+        // The code of `api: 2` keeps the order of keys, but that of a `HashMap` in Rust differs between runs.
+        let has_key_order =
+            self.definition.has_zones() && self.definition.compiled_sources().0.is_empty();
         for change in self.workspace.changes() {
             let table = &self.definition.tables[change.table];
             if let Stored::Row(old) = change.stored {
-                self.digest -= row_hash(table, old);
+                self.digest -= row_hash(table, old, has_key_order);
                 self.row_bytes -= row_bytes(old);
             }
             if let Some(new) = change.values {
-                self.digest += row_hash(table, new);
+                self.digest += row_hash(table, new, has_key_order);
                 self.row_bytes += row_bytes(new);
             }
         }
@@ -169,7 +172,7 @@ fn letter_hash(stream: &StreamName, sequence: u64) -> u64 {
     xxh3_64_with_seed(stream.as_str().as_bytes(), sequence)
 }
 
-fn row_hash(table: &Table, values: &[Value]) -> u64 {
+fn row_hash(table: &Table, values: &[Value], has_key_order: bool) -> u64 {
     if table.name == STATE_TABLE {
         return 0;
     }
@@ -179,7 +182,7 @@ fn row_hash(table: &Table, values: &[Value]) -> u64 {
         match value {
             // No text has this byte.
             Value::Null => hash(&[0xff]),
-            Value::Text(json) if table.kind(&column.name) == ColumnKind::Json => {
+            Value::Text(json) if !has_key_order && table.kind(&column.name) == ColumnKind::Json => {
                 hash(sorted(json).as_deref().unwrap_or(&**json).as_bytes())
             }
             Value::Text(text) => hash(text.as_bytes()),
