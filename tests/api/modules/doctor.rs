@@ -6,7 +6,7 @@ use harness::erasure::{erase_and_start_purge, erase_request, wait_for_only};
 use serde_json::{Value, json};
 
 use super::effects::set_off;
-use super::{Modules as _, fixture, fund, post, serving, subscribe};
+use super::{Modules as _, fixture, fund, patched, post, serving, subscribe};
 use crate::cases::Fixture;
 
 const OF_SETTINGS: &str = "no-allowed-hosts,no-auth,no-backup";
@@ -86,6 +86,9 @@ fn views_that_keep_erased_rows_and_whatever_is_stuck_are_found() {
         &found[0],
         "`deposits` keeps the rows of an erased `account`",
     );
+    let declared = "m.views.deposits.keepsErased = true;";
+    site.deploy("readers", &patched(&fixture("readers"), declared));
+    assert_eq!(finds(&site, &["view-keeps-erased-rows"]).len(), 1);
 
     for name in ["idle", "stuck"] {
         site.ok(&subscribe(name, "notes"));

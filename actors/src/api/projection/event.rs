@@ -23,6 +23,11 @@ pub(crate) trait Handler: Debug + Send + Sync {
     fn erasure(&self, _aggregate_type: &str) -> Option<Box<dyn Body>> {
         None
     }
+
+    /// Whether its view declares that rows may outlast an erasure.
+    fn keeps_erased(&self) -> bool {
+        false
+    }
 }
 
 /// A decoded event with its handler.

@@ -187,14 +187,14 @@ impl ProjectionDefinition {
         }
     }
 
-    /// Whether it has rows of this type that only a purge removes after an erasure.
+    /// Whether it has rows of this type that only a purge removes after an erasure, and does not declare that.
     #[doc(hidden)]
     #[must_use]
     pub fn ignores_erasures_of(&self, aggregate_type: &str) -> bool {
         let handler = self.handlers.get(aggregate_type);
         !self.is_scoped()
             && !self.on_erased.contains_key(aggregate_type)
-            && handler.is_some_and(|it| it.erasure(aggregate_type).is_none())
+            && handler.is_some_and(|it| !it.keeps_erased() && it.erasure(aggregate_type).is_none())
     }
 
     /// What deletes an aggregate's rows from a scoped view that has not reached its erasure.

@@ -112,6 +112,7 @@ impl ViewCode {
             source,
             view: self.name(),
             version,
+            keeps_erased: self.manifest().keeps_erased,
         });
         let sources = || self.manifest().reader.sources.iter();
         let handlers = sources().map(|source| (intern(&source.name), Arc::clone(&handler)));
@@ -161,6 +162,7 @@ struct ViewHandler {
     source: CodeSource,
     view: &'static str,
     version: u32,
+    keeps_erased: bool,
 }
 
 impl ViewHandler {
@@ -244,6 +246,10 @@ impl Handler for ViewHandler {
         let source = code.manifest().reader.source(aggregate_type)?;
         let body = || Box::new(ViewEvent::new(Arc::clone(code), Vec::new())) as Box<dyn Body>;
         source.handles_erasure.then(body)
+    }
+
+    fn keeps_erased(&self) -> bool {
+        self.keeps_erased
     }
 }
 
