@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use phalanx_actors::Aggregate as _;
+use phalanx_actors::effects::Attempt;
 use phalanx_actors::format::calls::{CALL_TYPE, provider_key};
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
 use phalanx_actors::format::erasure::is_erased;
@@ -392,9 +393,10 @@ impl Sampler<'_> {
     /// No refusal, because a request that keeps failing must be correctable.
     fn compare_requests(&mut self, effect: &PendingEffect) {
         let JsonCommand { name, body } = &effect.delivery.command;
+        let attempt = Attempt::new(provider_key(effect)).declared_at(effect.time_us);
         let request = |types: &TypeRegistry| {
             let call = types.call(name)?.of_module()?;
-            call.request(body, &provider_key(effect)).ok()
+            call.request(body, &attempt).ok()
         };
         if self.found.warnings.len() < MAX_FINDINGS
             && let Some(sent) = request(self.active)

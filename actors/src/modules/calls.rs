@@ -155,10 +155,17 @@ impl ModuleCall {
     pub fn request(
         &self,
         input: &str,
-        key: &str,
+        attempt: &Attempt,
     ) -> Result<(&'static str, HttpRequest), ScriptError> {
         let (call, body) = (self.name, raw(input)?);
-        let request = Request::Prepare { call, body, key }.send(&*self.code.script)?;
+        let (key, time) = (attempt.key(), attempt.declared_ms);
+        let request = Request::Prepare {
+            call,
+            body,
+            key,
+            time,
+        }
+        .send(&*self.code.script)?;
         Ok((self.endpoint_name, request))
     }
 
@@ -179,7 +186,7 @@ impl ModuleCall {
                 "the settings of the shard's leader lack [endpoints.{name}]"
             )));
         };
-        let (_, request) = self.request(input, attempt.key())?;
+        let (_, request) = self.request(input, attempt)?;
         let reply = match endpoint.exchange(request, attempt).await {
             Ok(reply) => reply,
             Err(error) => {
@@ -195,7 +202,13 @@ impl ModuleCall {
             }
         };
         let (call, body, reply) = (self.name, raw(input)?, &reply);
-        Request::Interpret { call, body, reply }.send(&*self.code.script)
+        Request::Interpret {
+            call,
+            body,
+            reply,
+            time: attempt.declared_ms,
+        }
+        .send(&*self.code.script)
     }
 }
 

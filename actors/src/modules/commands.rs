@@ -230,13 +230,13 @@ impl Decider for Scripted {
         }))
     }
 
-    fn check_command(&self, command: &AnyCommand) -> Result<(), Failure> {
+    fn check_command(&self, command: &AnyCommand, is_due: bool) -> Result<(), Failure> {
         let command: &Command = command.downcast_ref().expect("`parse_command` made it");
         self.check_here(command)?;
         if self.0.commands.is_checked_here(&command.name) {
             return Ok(());
         }
-        let checked = self.check("commands", &command.name, &command.body)?;
+        let checked = self.check("commands", &command.name, &command.body, is_due)?;
         checked
             .invalid
             .map_or(Ok(()), |invalid| Err(malformed(invalid.into())))

@@ -132,6 +132,7 @@ pub(super) enum Request<'a> {
     Participants {
         transaction: &'a str,
         body: &'a RawValue,
+        now: i64,
         invalid: bool,
     },
     Transact {
@@ -161,23 +162,27 @@ pub(super) enum Request<'a> {
         kind: &'a str,
         name: &'a str,
         data: &'a RawValue,
+        /// `None` for a command that is decided at another time.
+        now: Option<i64>,
     },
     /// Checks the input of a call.
     Input {
         call: &'a str,
         body: &'a RawValue,
     },
-    /// Runs its `request`.
+    /// Runs its `request`. `time` is that of the effect, for the schema.
     Prepare {
         call: &'a str,
         body: &'a RawValue,
         key: &'a str,
+        time: i64,
     },
     /// Runs its `response`.
     Interpret {
         call: &'a str,
         body: &'a RawValue,
         reply: &'a HttpReply,
+        time: i64,
     },
     /// `rows` are keys with their rows, or with null.
     Project {

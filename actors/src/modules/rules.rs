@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -103,12 +104,14 @@ impl Scripted {
         kind: &str,
         name: &str,
         data: &RawValue,
+        has_clock: bool,
     ) -> Result<Checked, ScriptError> {
         Request::Check {
             r#type: self.0.name,
             kind,
             name,
             data,
+            now: has_clock.then(|| Timestamp::now().as_millisecond()),
         }
         .send(&*self.0.code.script)
     }
@@ -363,7 +366,7 @@ impl Rules for Scripted {
         let value = read_object(data.get().as_bytes()).map_err(malformed)?;
         self.0.events.check(name, &value).map_err(malformed)?;
         // Also without a Standard Schema, so that the data is written as JavaScript writes it.
-        let Checked { invalid, data } = self.check("events", name, data)?;
+        let Checked { invalid, data } = self.check("events", name, data, true)?;
         match (invalid, data) {
             (None, Some(data)) => Ok(DynEvent::new(Event {
                 name: self.static_name(name),

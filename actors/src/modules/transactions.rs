@@ -113,6 +113,7 @@ impl TransactionCode {
         let request = Request::Participants {
             transaction,
             body: &body,
+            now: Timestamp::now().as_millisecond(),
             invalid: violation.is_some(),
         };
         let mut named: Named = match request.send(&*self.code.script) {

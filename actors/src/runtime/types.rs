@@ -206,7 +206,17 @@ impl TypeRegistry {
     ) -> Result<(), Failure> {
         let known = self.erased(aggregate_type);
         let known = known.ok_or_else(|| unknown_type(aggregate_type))?;
-        known.check_command(command, body, is_effect)
+        known.check_command(command, body, is_effect, false)
+    }
+
+    /// The same for the command of an effect that is due, so that a schema's rules about the time count too.
+    ///
+    /// # Errors
+    /// The failure that sending it would give.
+    #[doc(hidden)]
+    pub fn check_due_command(&self, kind: &str, command: &str, body: &[u8]) -> Result<(), Failure> {
+        let known = self.erased(kind).ok_or_else(|| unknown_type(kind))?;
+        known.check_command(command, body, true, true)
     }
 
     /// The inboxes that send commands to these types.

@@ -1,5 +1,6 @@
 // Runs `request` and `response` of a module's calls, and checks what they return.
 
+import { withClock } from "./clock.js";
 import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
 import { conform } from "./schema.js";
 
@@ -15,8 +16,8 @@ const MAX_OUTPUT_BYTES = 65_536;
  * @param {string} key
  * @returns {{method: string, target: string, headers: Record<string, string>, body: string | null}}
  */
-export function buildRequest(call, body, key) {
-  const returned = call.request(conform(call.schema, body, "the input"), { key });
+export function buildRequest(call, body, key, time = 0) {
+  const returned = call.request(inputAt(time, call, body), { key });
   const request = seal(fields(returned, "the request", ["method", "path", "query", "headers", "json", "form"]), "the request");
   const { method = "POST", path = "", json, form } = request;
   if (!METHODS.includes(method)) throw new ContractError(`\`method\` must be one of ${METHODS.join(", ")}`);
@@ -47,8 +48,8 @@ export function isRetried(status) {
  * @param {{status: number, headers: Record<string, string>, text: string}} reply
  * @returns {{output: unknown} | {rejection: string} | {retry: string}}
  */
-export function readResponse(call, body, reply) {
-  const returned = call.response({ ...reply, json: parsed(reply.text) }, conform(call.schema, body, "the input"));
+export function readResponse(call, body, reply, time = 0) {
+  const returned = call.response({ ...reply, json: parsed(reply.text) }, inputAt(time, call, body));
   const result = seal(fields(returned, "the result", ["output", "rejection", "retry"]), "the result");
   if (Object.keys(result).length !== 1) throw new ContractError("it must return just one of `output`, `rejection` and `retry`, which is not undefined");
   if ("retry" in result) {
@@ -59,6 +60,15 @@ export function readResponse(call, body, reply) {
     throw new ContractError(`\`rejection\` must have 1 to ${MAX_CODE_BYTES} bytes`);
   }
   return result;
+}
+
+/**
+ * @param {number} time That of the effect, which is the same for every attempt.
+ * @param {Record<string, any>} call
+ * @param {unknown} body
+ */
+function inputAt(time, call, body) {
+  return withClock(time, () => conform(call.schema, body, "the input"));
 }
 
 /** @param {string} value */

@@ -6,6 +6,7 @@
  */
 let time = 0;
 let hasZones = true;
+let readings = 0;
 /**
  * Libraries catch such an error and go on with `NaN`, so it is thrown again when the function ends.
  * @type {Error | undefined}
@@ -55,7 +56,13 @@ export function withAnyClock(action) {
 
 export function now() {
   if (time === null) throw refuseClock();
+  readings++;
   return time;
+}
+
+/** How often the time has been read. */
+export function clockReadings() {
+  return readings;
 }
 
 /**

@@ -6,7 +6,7 @@ import { receive } from "./inboxes.js";
 import { seal } from "./json.js";
 import { describe } from "./manifest.js";
 import { Runner } from "./runner.js";
-import { validate } from "./schema.js";
+import { certainMismatch } from "./schema.js";
 import { participants, transact } from "./transactions.js";
 
 /** The bytes of heap that a byte of a state's JSON takes. */
@@ -81,19 +81,24 @@ export function start(module, cacheBytes, nextEvent) {
     cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
     fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, state, events, reconsiders, nextEvent), count: runner.step }),
     erase: ({ type, state, context }) => runner.erase(type, state, context),
-    participants: ({ transaction, body, invalid }) => participants(runner, transaction, body, invalid),
+    participants: ({ transaction, body, now, invalid }) => participants(runner, transaction, body, now, invalid),
     transact: ({ transaction, states, body, context }) => transact(runner, transaction, states, body, context),
     receive: ({ inbox, json, headers }) => receive(runner, inbox, json, headers),
     upcast: ({ type, event }) => ({ events: runner.upcast(type, event) }),
     replace: ({ type, event }) => runner.replacement(type, event),
-    check({ type, kind, name, data }) {
-      const checked = runner.check(type, kind, name, data);
-      if (checked.invalid) return checked;
-      return kind === "events" ? { data: seal(checked.value, "the event") } : {};
+    check({ type, kind, name, data, now }) {
+      runner.enter(type, name, "schema");
+      if (now === null) return { invalid: certainMismatch(module.aggregates[type].commands[name].schema, data) };
+      const checkAt = (/** @type {number} */ time) => withClock(time, () => runner.check(type, kind, name, data));
+      let checked = checkAt(now);
+      if (kind === "commands") return { invalid: checked.invalid };
+      // An imported event is of some time in the past, so a rule about time holds at one end of that.
+      if (checked.invalid) checked = checkAt(0);
+      return checked.invalid ? checked : { data: seal(checked.value, "the event") };
     },
-    input: ({ call, body }) => ({ invalid: validate(enterCall(call, "schema").schema, body).invalid }),
-    prepare: ({ call, body, key }) => buildRequest(enterCall(call, "request"), body, key),
-    interpret: ({ call, body, reply }) => readResponse(enterCall(call, "response"), body, reply),
+    input: ({ call, body }) => ({ invalid: certainMismatch(enterCall(call, "schema").schema, body) }),
+    prepare: ({ call, body, key, time }) => buildRequest(enterCall(call, "request"), body, key, time),
+    interpret: ({ call, body, reply, time }) => readResponse(enterCall(call, "response"), body, reply, time),
     project: ({ view, events, rows }) => runner.project(view, events, rows, nextEvent),
     row: ({ view, state, meta }) => ({ row: runner.row(view, state, meta) }),
     publish: ({ publication, type, event, meta, state }) => ({ event: runner.publish(publication, type, event, meta, state) }),

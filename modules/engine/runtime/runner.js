@@ -10,7 +10,7 @@ import { conform, validate } from "./schema.js";
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
 /**
  * `pins` has, by retired event, the versions that its `replace` was written for.
- * @typedef {Event & {meta?: object, pins?: Record<string, Record<string, number>>}} StoredEvent
+ * @typedef {Event & {meta?: Record<string, any>, pins?: Record<string, Record<string, number>>}} StoredEvent
  */
 /** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
 /** @typedef {{id: string, time: number}} Meta */
@@ -170,7 +170,9 @@ export class Runner {
       const current = definition?.version ?? 1;
       const version = stated ?? own(own(stored.pins, stored.type), name) ?? current;
       if (!Number.isInteger(version) || version < 1 || version > current) throw new ContractError(`the event \`${name}\` has no version ${version}`);
-      if (version === current && definition?.replace === undefined) return [this.#newEvent(aggregate, { type: name, data })];
+      if (version === current && definition?.replace === undefined) {
+        return [withClock(stored.meta?.time ?? 0, () => this.#newEvent(aggregate, { type: name, data }))];
+      }
       return this.upcast(type, { ...stored, type: name, data, version }, [...(replaced ?? []), stored.type]);
     });
   }

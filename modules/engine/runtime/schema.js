@@ -1,6 +1,6 @@
 // Schemas: a Standard Schema validates here, and a JSON Schema in the node.
 
-import { withAnyClock } from "./clock.js";
+import { clockReadings, withAnyClock } from "./clock.js";
 import { ContractError, isPlain, kindOf } from "./json.js";
 
 const EMPTY = { type: "object", properties: {}, additionalProperties: false };
@@ -61,7 +61,7 @@ export function describeFields(schema, side, path) {
 export function validate(schema, value) {
   const standard = schema?.["~standard"];
   if (!standard) return { value };
-  // Schemas also check pending commands and imports, which have no time, and luxon cannot parse without one.
+  // Schemas also check pending commands, which have no time, and luxon cannot parse without one.
   const result = withAnyClock(() => standard.validate(value));
   if (result instanceof Promise) {
     // zod answers so when a refinement throws, too.
@@ -77,7 +77,18 @@ export function validate(schema, value) {
 }
 
 /**
- * The same for what the module itself has made.
+ * How a value violates a schema at any time. One that reads the clock can only tell when the value is used.
+ * @param {any} schema
+ * @param {unknown} value
+ */
+export function certainMismatch(schema, value) {
+  const before = clockReadings();
+  const { invalid } = validate(schema, value);
+  return clockReadings() === before ? invalid : undefined;
+}
+
+/**
+ * Validates what the module itself has made.
  * @param {any} schema
  * @param {unknown} value
  * @param {string} subject

@@ -14,13 +14,14 @@ import { isId, readSend, readTarget } from "./sends.js";
  * @param {Runner} runner
  * @param {string} name
  * @param {unknown} body
+ * @param {number} now For the schema only.
  * @param {boolean} isInvalid Whether the body violates a schema that the node checks.
  * @returns {{invalid?: Mismatch | undefined, participants: Target[]}}
  */
-export function participants(runner, name, body, isInvalid = false) {
+export function participants(runner, name, body, now, isInvalid = false) {
   const transaction = runner.module.transactions[name];
   runner.enter(`the transaction ${name}`, "", "schema");
-  const checked = validate(transaction.schema, body);
+  const checked = withClock(now, () => validate(transaction.schema, body));
   runner.enter(`the transaction ${name}`, "", "participants");
   if (checked.invalid || isInvalid) return { invalid: checked.invalid, participants: participantsOfInvalid(transaction, body) };
   const returned = transaction.participants(checked.value);

@@ -5,6 +5,7 @@ import { test } from "node:test";
 
 import { testkit, world } from "phalanx-sdk/testing";
 import club, { DELAY_MS } from "./club.js";
+import diary from "./diary.js";
 import reports from "./reports.js";
 
 const HOUR_MS = 3_600_000;
@@ -142,4 +143,11 @@ test("given/when/then shows calls and cron timers as they were written", () => {
   const replies = { done: { command: "Confirm", field: "receipt" }, rejected: { command: "Note", field: "text" } };
   assert.deepEqual(ada.when("Pay", { card: "visa" }).effects, [{ call: "charge", body: { card: "visa" }, ...replies }]);
   assert.deepEqual(ada.when("Plan", nightly).effects, [{ timer: "remind", cron: nightly.cron, zone: nightly.zone, command: "Remind" }]);
+});
+
+test("a schema that reads the clock takes a valid body from every sender", () => {
+  const memory = world(diary as { api: number }).endpoint("archive", () => ({})).advance(5);
+  memory.transact("begin", { at: 6 }).thenInvalid();
+  memory.transact("begin", { at: 5 });
+  assert.deepEqual(memory.advance(1).state("diary", "a"), { notes: 2 });
 });

@@ -125,7 +125,8 @@ impl Calls {
         let (key, mut backoff) = (provider_key(effect), RETRY_BACKOFF);
         loop {
             let number = backoff.failures().saturating_add(1);
-            let attempt = Attempt::numbered(key.clone(), number, traceparent.to_owned());
+            let attempt = Attempt::numbered(key.clone(), number, traceparent.to_owned())
+                .declared_at(effect.time_us);
             let attempted = Box::pin(self.attempt(&provider, effect, attempt, outcomes)).await;
             if let Some(ended) = attempted.transpose() {
                 self.renewed.lock().remove(&effect.id);

@@ -323,11 +323,10 @@ impl Deliverer {
             }
             for reply in replies {
                 let kind = effect.id.source.aggregate_type();
-                (router.current_types()).check_command(
+                (router.current_types()).check_due_command(
                     kind,
                     &reply.name,
                     reply.body.as_bytes(),
-                    true,
                 )?;
             }
             if delivery.replies().next().is_some() {

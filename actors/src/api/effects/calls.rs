@@ -35,6 +35,7 @@ pub struct Attempt {
     key: String,
     number: u32,
     traceparent: String,
+    pub(crate) declared_ms: i64,
 }
 
 impl Attempt {
@@ -52,7 +53,16 @@ impl Attempt {
             key,
             number,
             traceparent,
+            declared_ms: 0,
         }
+    }
+
+    /// Sets the time of its effect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn declared_at(mut self, time_us: i64) -> Self {
+        self.declared_ms = time_us / 1000;
+        self
     }
 
     /// The idempotency key to give the provider: a UUID that is the same for every attempt of this call, on

@@ -69,8 +69,9 @@ pub(crate) trait Decider: Rules {
     /// It does not panic.
     fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure>;
 
-    /// Makes those checks of a command's form that [`Self::decide`] would make.
-    fn check_command(&self, _command: &AnyCommand) -> Result<(), Failure> {
+    /// Makes those checks of a command's form that [`Self::decide`] would make. Rules about the time count only
+    /// if it is due.
+    fn check_command(&self, _command: &AnyCommand, _is_due: bool) -> Result<(), Failure> {
         Ok(())
     }
 

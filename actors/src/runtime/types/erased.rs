@@ -106,7 +106,7 @@ impl ErasedType {
         let command = self.parse(name, body, is_trusted)?;
         // It will not be decided, and asks whether it could be.
         if request.precondition == Precondition::Never {
-            self.rules.check_command(&command)?;
+            self.rules.check_command(&command, true)?;
         }
         if (self.rules.name(), name) == NEW_SAMPLE_COMMAND
             && !shard_term.services().journal.accepts_format_3()
@@ -166,11 +166,12 @@ impl ErasedType {
         name: &str,
         body: &[u8],
         is_effect: bool,
+        is_due: bool,
     ) -> Result<(), Failure> {
         if is_effect && name == ERASE_COMMAND {
             return Ok(());
         }
-        (self.rules).check_command(&self.parse(name, body, is_effect)?)?;
+        (self.rules).check_command(&self.parse(name, body, is_effect)?, is_due)?;
         self.validate(name, body, is_effect)
     }
 

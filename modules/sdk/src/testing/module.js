@@ -3,7 +3,7 @@
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
 import { describe } from "../../runtime/manifest.js";
 import { Runner } from "../../runtime/runner.js";
-import { validate } from "../../runtime/schema.js";
+import { certainMismatch } from "../../runtime/schema.js";
 import { compile } from "./json-schema.js";
 import { sandboxed } from "./sandbox.js";
 
@@ -173,7 +173,7 @@ export function violation({ pointer, detail }) {
 function validator(part, definition, path, api) {
   if (!part.isStandard) return compile(part.schema, path);
   const schema = definition["~standard"] ? definition : definition.schema;
-  return (value) => sandboxed(() => validate(schema, value), api).invalid;
+  return (value) => sandboxed(() => certainMismatch(schema, value), api);
 }
 
 /**

@@ -48,7 +48,7 @@ export class Dispatcher {
    */
   #apply({ source, action: { send, timer, call, erase, eraseAt, claim, release } }, cause) {
     if (send || timer) return this.#send(send ?? { ...source, command: timer.command }, cause);
-    if (call) return this.#endpoints.call(call.name, call.body);
+    if (call) return this.#endpoints.call(call.name, call.body, cause.now);
     if (erase || eraseAt) return { rejection: this.#journal.erase(erase ?? source, cause).rejection?.code };
     const { namespace, value } = claim ?? release;
     const [key, owner] = [JSON.stringify([namespace, value]), nameOf(source)];

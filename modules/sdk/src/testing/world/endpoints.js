@@ -32,9 +32,10 @@ export class Endpoints {
   /**
    * @param {string} name
    * @param {string} body
+   * @param {number} time
    * @returns {import("./dispatcher.js").Delivered}
    */
-  call(name, body) {
+  call(name, body, time) {
     const module = this.#modules.owner("calls", name);
     const mismatch = module.bodyMismatch("calls", name, JSON.parse(body));
     if (mismatch) throw new ContractError(`an effect is invalid: the call \`${name}\` ${violation(mismatch)}`);
@@ -49,12 +50,12 @@ export class Endpoints {
       });
     const key = `00000000-0000-8000-8000-${String(++this.#calls).padStart(12, "0")}`;
     for (let attempt = 1; ; attempt++) {
-      const request = received(run("request", (call) => buildRequest(call, JSON.parse(body), key)), key);
+      const request = received(run("request", (call) => buildRequest(call, JSON.parse(body), key, time)), key);
       requests.push(request);
       const response = sent(handler(request), `the response of the endpoint \`${endpoint}\``);
       const result = isRetried(response.status)
         ? { retry: `status ${response.status}` }
-        : run("response", (call) => readResponse(call, JSON.parse(body), response));
+        : run("response", (call) => readResponse(call, JSON.parse(body), response, time));
       if (!("retry" in result)) return result;
       if (attempt === MAX_ATTEMPTS) throw new ContractError(`the call \`${name}\` has failed ${MAX_ATTEMPTS} times: ${result.retry}`);
     }

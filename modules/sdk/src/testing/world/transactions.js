@@ -19,7 +19,9 @@ const TOO_LARGE = { invalid: { pointer: "", detail: `a transaction has 1 to ${MA
 export function runTransaction(module, journal, { name, body, hasOneShard }, cause) {
   const invalid = module.bodyMismatch("transactions", name, asSent(body, name));
   if (invalid) return { invalid };
-  const streams = module.run((runner) => participants(runner, name, asSent(body, name))).participants.map((it) => journal.stream(it));
+  const named = module.run((runner) => participants(runner, name, asSent(body, name), cause.now));
+  if (named.invalid) return { invalid: named.invalid };
+  const streams = named.participants.map((it) => journal.stream(it));
   if (streams.length === 0 || streams.length > MAX_ITEMS) return TOO_LARGE;
   const names = streams.map(nameOf);
   const partitions = new Set(streams.map((it) => (it.id.includes("!") ? it.id.split("!")[0] : nameOf(it))));
