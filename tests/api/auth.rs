@@ -11,7 +11,7 @@ mod https;
 mod indirect;
 mod jwt;
 mod live;
-mod providers;
+pub(crate) mod providers;
 mod reads;
 mod reports;
 mod roles;

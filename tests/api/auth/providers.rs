@@ -7,7 +7,7 @@ mod outage;
 mod real;
 mod settings;
 pub(super) mod signer;
-mod site;
+pub(crate) mod site;
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use harness::backup::Ran;
+use harness::backup::{Ran, file_url, point, restore, resume_effects};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
 use harness::receiver::Receiver;
@@ -11,6 +11,7 @@ use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::{Modules as _, command, patched, put, reasons, text, two_shards};
+use crate::auth::providers::site::Site;
 
 const PAGE: &str = include_str!("../../../docs/modules/calls.md");
 const TOKEN: &str = "sk_test_0123456789";
@@ -268,4 +269,62 @@ fn check_config_names_what_is_wrong_with_an_endpoint() {
         check.arg("check-config").arg(file);
         Ran::of(check).fails(2, words);
     }
+}
+
+#[test]
+fn a_pending_call_keeps_its_key_across_a_restore() {
+    let (store, home) = (temp_dir(), temp_dir());
+    let url = file_url(&store.path().join("store"));
+    let mut shop = Shop::start("", &format!("[backup]\nurl = '{url}'\n"));
+    shop.check_out("a", &["503 Down"]);
+    let key = wait::until("a first attempt", super::SOON, || shop.keys().pop());
+    point(&mut shop.node.client(), "pending");
+    shop.node.kill();
+
+    shop.provider = Receiver::start();
+    shop.provider.answer(|_| CHARGED);
+    let section = format!(
+        "[endpoints.payments]\nurl = 'http://{}'\n",
+        shop.provider.address
+    );
+    let setup = NodeSetup::new(home.path())
+        .set("CLUSTER__SHARDS", 3)
+        .with_config(&section);
+    restore(&setup, &url, &["--point", "pending", "--shards", "3"]).ok();
+    shop.node = setup.start();
+    resume_effects(&mut shop.node.client());
+    shop.wait_reply("a", json!({"receipt": "ch_1"}));
+    assert_eq!(shop.keys()[0], key);
+}
+
+#[test]
+fn an_endpoint_with_a_private_certificate_needs_its_ca_file() {
+    let (home, provider) = (temp_dir(), Site::start("https"));
+    provider.serve(&provider.url("charge"), &json!({"id": "ch_1"}));
+    let url = format!("url = '{}'", provider.origin);
+    let sections = format!(
+        "[endpoints.payments]\n{url}\n[endpoints.trusted]\n{url}\nca_file = {:?}\n",
+        provider.ca
+    );
+    let node = two_shards(NodeSetup::new(home.path()))
+        .with_config(&sections)
+        .start();
+    let get = "charge.request = () => ({method: 'GET', path: '/charge'});";
+    node.deploy("shop", &module(get));
+    node.run("cart/a", "CheckOut", json!({"cents": 500}));
+    wait::until("the certificate is refused", super::SOON, || {
+        node.get("/v1/calls")
+            .to_string()
+            .contains("ca_file")
+            .then_some(())
+    });
+    node.deploy(
+        "shop",
+        &module(&format!("{get} charge.endpoint = 'trusted';")),
+    );
+    node.wait_for(
+        "/v1/aggregates/cart/a/events",
+        "/1/data/receipt",
+        json!("ch_1"),
+    );
 }

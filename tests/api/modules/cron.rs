@@ -11,6 +11,7 @@ use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::{Modules, SOON, command, each, fixture, patched, serving, subscribe, text, two_shards};
+use crate::cases::Fixture;
 
 fn every_second(command: &str, body: Value) -> Value {
     json!({"timer": "tick", "cron": "* * * * * *", "command": command, "body": body})
@@ -133,4 +134,18 @@ fn a_restored_cron_timer_fires_once_for_what_it_has_missed() {
         Some(seconds()).filter(|it| it.len() >= before + 2)
     });
     assert_eq!(BTreeSet::from_iter(&all).len(), all.len(), "{all:?}");
+}
+
+#[test]
+fn an_export_counts_a_cron_timer_once_however_often_it_has_fired() {
+    let site = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 1));
+    site.deploy("script", &fixture("script"));
+    set(&site, "a", every_second("Inspect", json!({})));
+    wait_moved_on(&site, "a");
+    let page = site.answer(&Request::get("/v1/export"));
+    assert!(page.text().lines().count() >= 2, "{}", page.text());
+    assert_eq!(
+        page.header("Phalanx-Omitted"),
+        Some("claims=0, timers=1, commands=0, erasures=0")
+    );
 }

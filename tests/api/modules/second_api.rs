@@ -1,13 +1,20 @@
 //! What `api: 2` changes for replays and views. `cli/modules/libraries.rs` tests its globals.
 
+use std::time::Duration;
+
+use harness::cluster::Cluster;
 use harness::http::Request;
 use harness::postgres::Postgres;
-use harness::wait;
+use harness::receiver::Receiver;
+use harness::{build, load, temp_dir, wait};
 use serde_json::json;
 
 use super::bills::{billing, bills, build_of, charge, on_both_stores, rows};
-use super::{Modules as _, SOON, put, reasons, subscribe};
-use crate::cases::assert_problem;
+use super::{
+    Modules as _, SOON, assert_refused, command, fixture, patched, post, put, reasons, subscribe,
+    two_shards,
+};
+use crate::cases::{Fixture, assert_problem};
 
 const SECOND: &str = "m.api = 2; Object.values(m.views).forEach((it) => it.keepsErased = true);
     const charged = m.aggregates.bill.events.Charged;";
@@ -139,4 +146,87 @@ fn a_newer_database_of_zones_rebuilds_the_views_that_can_read_it() {
     let rebuilt = || (build_of(&site, "bill_totals").as_u64() > totals.as_u64()).then_some(());
     assert!(wait::poll(SOON, rebuilt).is_some());
     assert_eq!(build_of(&site, "plain"), plain);
+}
+
+#[test]
+fn a_helper_that_only_reorders_keys_rebuilds_its_view() {
+    let version = |pair: &str| {
+        format!(
+            "m.api = 2; const pair = () => ({pair});
+            m.views = {{pairs: {{from: 'bill', key: 'id', columns: {{id: 'text', pair: 'json'}}, row: () => ({{pair: pair()}})}}}};"
+        )
+    };
+    let site = billing("sqlite", &version("{a: 1, b: 2}"));
+    site.row("pairs/a", &charge(&site, "a", "ada", 1));
+    site.deploy("bills", &bills(&version("{b: 2, a: 1}")));
+    wait::until("the keys are reordered", SOON, || {
+        let row = site.answer(&Request::get("/v1/views/pairs/a"));
+        row.text().contains(r#"{"b":2,"a":1}"#).then_some(())
+    });
+}
+
+#[test]
+fn a_schema_that_reads_the_clock_takes_a_valid_body_from_every_sender() {
+    let provider = Receiver::start();
+    let endpoint = format!("[endpoints.archive]\nurl = 'http://{}'\n", provider.address);
+    let site = Fixture::with(|setup| two_shards(setup).with_config(&endpoint));
+    let diary = include_str!("../../../modules/sdk/test/diary.js");
+    site.deploy("diary", diary);
+    let begin = |at: i64| post("/v1/transactions/begin", json!({"at": at}));
+    assert_refused(
+        &site.answer(&begin(1 << 50)),
+        400,
+        "malformed-body",
+        "in the future",
+    );
+    site.ok(&begin(5));
+    // The effect, and the reply to the call.
+    site.wait_for("/v1/aggregates/diary/a", "/state/notes", json!(2));
+
+    site.deploy("script", &fixture("script"));
+    let early = json!({"send": "diary", "id": "a", "command": "Note", "body": {"at": 1_i64 << 50}});
+    site.run("script/a", "Run", json!({"effects": [early]}));
+    site.wait_for("/v1/effects", "/totals/parked", json!(1));
+    wait::let_pass(Duration::from_secs(2));
+    assert!(!site.node.log().contains("parked effects are resumed"));
+
+    let retired = "const {events} = m.aggregates.diary;
+        events.Written = events.Noted;
+        events.Noted = {schema, replace: (data) => [{type: 'Written', data}]};";
+    site.deploy("diary", &patched(diary, retired));
+    assert_eq!(site.history("diary/a")[1]["data"]["at"], 5);
+}
+
+#[test]
+fn it_waits_for_the_upgrade_of_every_member_and_so_does_a_cron_timer() {
+    if build::lacks_failpoints("the version gate of api 2 and cron") {
+        return;
+    }
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| load::patient(setup).set("CLUSTER__SHARDS", 1));
+    let upgraded = cluster.setups[2].clone();
+    cluster.setups[2] = (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-8)");
+    cluster.start_ready();
+    cluster.transfer(0, 1);
+    cluster.store_at(1, &put("script", fixture("script")));
+    let timer = json!({"timer": "t", "cron": "0 3 29 2 *", "command": "Ignore"});
+    let gated = [
+        command("script/a", "Run", json!({"effects": [timer]})),
+        put("bills", bills("m.api = 2; delete m.views;")),
+    ];
+    for request in &gated {
+        wait::until("the gate is named", SOON, || {
+            let refused = cluster.ask(1, request);
+            assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
+            refused.text().contains("format 4").then_some(())
+        });
+    }
+
+    cluster.kill(3);
+    cluster.setups[2] = upgraded;
+    cluster.start(3);
+    for request in &gated {
+        cluster.store_at(1, request);
+    }
 }

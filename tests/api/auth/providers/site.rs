@@ -31,17 +31,17 @@ struct State {
     is_stopped: AtomicBool,
 }
 
-pub(super) struct Site {
+pub(crate) struct Site {
     pub(super) address: SocketAddr,
-    pub(super) origin: String,
-    pub(super) ca: PathBuf,
+    pub(crate) origin: String,
+    pub(crate) ca: PathBuf,
     state: Arc<State>,
     _directory: TempDir,
 }
 
 impl Site {
     /// The scheme is `http` or `https`.
-    pub(super) fn start(scheme: &str) -> Self {
+    pub(crate) fn start(scheme: &str) -> Self {
         let directory = temp_dir();
         let files = Authority::new("issuers").issue(directory.path(), &Wish::name("127.0.0.1"));
         let tls = (scheme == "https").then(|| Arc::new(tls_config(&files)));
@@ -73,11 +73,11 @@ impl Site {
         }
     }
 
-    pub(super) fn url(&self, path: &str) -> String {
+    pub(crate) fn url(&self, path: &str) -> String {
         format!("{}/{path}", self.origin)
     }
 
-    pub(super) fn serve(&self, url: &str, document: &Value) {
+    pub(crate) fn serve(&self, url: &str, document: &Value) {
         let path = url.strip_prefix(&self.origin).unwrap().to_owned();
         self.state
             .documents
