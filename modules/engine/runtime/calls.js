@@ -1,7 +1,7 @@
 // Runs `request` and `response` of a module's calls, and checks what they return.
 
 import { withClock } from "./clock.js";
-import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
+import { ContractError, fields, isPlain, kindOf, parseExactly, seal, sealObject, text } from "./json.js";
 import { conform } from "./schema.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE"];
@@ -79,7 +79,7 @@ function byteLength(value) {
 /** @param {string} json */
 function parsed(json) {
   try {
-    return JSON.parse(json.trim());
+    return parseExactly(json.trim());
   } catch {
     return undefined;
   }

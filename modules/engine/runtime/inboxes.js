@@ -1,12 +1,10 @@
 // Runs `id` and `map` of a module's inboxes. `actors/src/modules/inboxes.rs` is the other side.
 
-import { ContractError, isPlain, kindOf, text } from "./json.js";
+import { ContractError, isPlain, kindOf, parseExactly, text } from "./json.js";
 import { isId, readSend } from "./sends.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
 /** @typedef {import("./sends.js").Send & {retryable: string[]}} InboxSend */
-
-const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
 /**
  * @param {Runner} runner
@@ -32,17 +30,6 @@ export function receive(runner, name, json, headers) {
   // A forgotten `return` would lose events silently.
   if (!Array.isArray(returned)) throw new ContractError(`it must return an array of commands or {refuse}, but returned ${kindOf(returned)}`);
   return { id, commands: Array.from(returned, (it) => ({ ...readSend(it, ["retryable"]), retryable: retryableCodes(runner, it) })) };
-}
-
-/**
- * An integer beyond the exact ones becomes a string, because rounding would make two ids equal.
- * @param {string} json
- * @returns {unknown}
- */
-function parseExactly(json) {
-  /** @param {string} token */
-  const exact = (token) => (/^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token);
-  return JSON.parse(/\d{16}/.test(json) ? json.replace(STRING_OR_NUMBER, exact) : json);
 }
 
 /**

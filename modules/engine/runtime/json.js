@@ -152,3 +152,18 @@ export function sealObject(value, subject) {
   if (value !== undefined && !isPlain(value)) throw new ContractError(`${subject} must be an object, but is ${kindOf(value)}`);
   return seal(value ?? {}, subject);
 }
+
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+
+/**
+ * An integer beyond the exact ones becomes a string, because rounding would make two ids equal.
+ * @param {string} json
+ * @returns {unknown}
+ */
+export function parseExactly(json) {
+  /** @param {string} token */
+  const exact = (token) => (/^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token);
+  // The search for tokens holds only in valid JSON.
+  const rounded = JSON.parse(json);
+  return /\d{16}/.test(json) ? JSON.parse(json.replace(STRING_OR_NUMBER, exact)) : rounded;
+}

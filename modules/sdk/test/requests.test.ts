@@ -30,3 +30,10 @@ test("a response has one result, within its limits", () => {
   assert.throws(() => response({ rejection: "é".repeat(101) }), /200 bytes/);
   assert.throws(() => response({ output: "x".repeat(65_535) }), /65536 bytes/);
 });
+
+test("a reply's big integers stay exact", () => {
+  const call = { response: ({ json }: { json: unknown }) => ({ output: json ?? "no JSON" }) };
+  const read = (text: string) => readResponse(call, {}, { status: 200, headers: {}, text });
+  assert.deepEqual(read("[820982911946154508, 9007199254740991]"), { output: ["820982911946154508", Number.MAX_SAFE_INTEGER] });
+  assert.deepEqual(read("{820982911946154508: 1}"), { output: "no JSON" });
+});
