@@ -138,14 +138,48 @@ impl CommandSchemas {
         let Some(index) = self.by_name.get(name) else {
             return Ok(());
         };
-        self.schemas.validate(body, *index).map_err(|error| {
-            let cause = root_cause(&error);
-            Mismatch {
-                pointer: brief(cause.instance_location.to_string()),
-                detail: brief(format!("the schema is violated: {}", cause.kind)),
-            }
+        let error = self.schemas.validate(body, *index).err();
+        let Some(error) = error.and_then(without_rounding) else {
+            return Ok(());
+        };
+        let cause = root_cause(&error);
+        Err(Mismatch {
+            pointer: brief(cause.instance_location.to_string()),
+            detail: brief(format!("the schema is violated: {}", cause.kind)),
         })
     }
+}
+
+/// What remains of a violation if `multipleOf` allows for rounding. boon wants a whole quotient, which
+/// 19.99 / 0.01 is not in binary, and its keywords cannot be replaced.
+fn without_rounding<'s, 'v>(mut error: ValidationError<'s, 'v>) -> Option<ValidationError<'s, 'v>> {
+    let count = error.causes.len();
+    error.causes = error
+        .causes
+        .into_iter()
+        .filter_map(without_rounding)
+        .collect();
+    let passed = count - error.causes.len();
+    let is_valid = match &error.kind {
+        ErrorKind::MultipleOf { got, want } => {
+            let numbers = got.as_f64().zip(want.as_f64());
+            numbers.is_some_and(|(value, step)| is_rounded_multiple(value, step))
+        }
+        ErrorKind::AnyOf | ErrorKind::Contains => passed > 0,
+        ErrorKind::OneOf(None) => passed == 1,
+        ErrorKind::Group
+        | ErrorKind::Schema { .. }
+        | ErrorKind::Reference { .. }
+        | ErrorKind::AllOf => passed > 0 && passed == count,
+        _ => false,
+    };
+    (!is_valid).then_some(error)
+}
+
+/// Both numbers and their quotient are each off by at most half an epsilon. A whole step is exact.
+fn is_rounded_multiple(value: f64, step: f64) -> bool {
+    let quotient = (value / step).abs();
+    step.fract() > 0.0 && (quotient - quotient.round()).abs() <= 2.0 * f64::EPSILON * quotient
 }
 
 /// The violation to report. Of alternatives, such as a value or `null`, the one that was meant is the one

@@ -203,3 +203,17 @@ fn a_schema_that_cannot_be_enforced_is_refused() {
     let refused = validating::<Cart<RefersToFile>>().unwrap_err().to_string();
     assert!(refused.contains("order.json"), "{refused}");
 }
+
+#[test]
+fn a_price_is_a_multiple_of_a_cent() {
+    let cents = json!({"$ref": "#/$defs/cents"});
+    let schema = json!({
+        "$defs": {"cents": {"type": "number", "multipleOf": 0.01}},
+        "items": {"oneOf": [cents, {"type": "null"}]},
+    });
+    let schemas = CommandSchemas::of_transaction("Price", schema).unwrap();
+    let prices: Value = (-2000..2000).map(|it| f64::from(it) / 100.0).collect();
+    assert!(schemas.check_value("Price", &prices).is_ok());
+    let refused = schemas.check_value("Price", &json!([19.99, 19.991]));
+    assert_eq!(refused.unwrap_err().pointer, "/1");
+}
