@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
+import { defineAggregate } from "phalanx-sdk";
 import { testkit } from "phalanx-sdk/testing";
 import shop from "./shop.js";
 
@@ -109,4 +110,12 @@ test("a publication gets the state after each event", () => {
     .givenErased("cart", "c");
   orders.thenPublished({ type: "cart.ordered", data: { items: ["tea"] } }, { type: "cart.erased", data: { id: "c" } });
   fails(() => orders.thenPublished());
+});
+
+test("a price is a multiple of a cent", () => {
+  const schema = { type: "object", properties: { price: { multipleOf: 0.01 } } } as const;
+  const priced = defineAggregate({ initial: {}, commands: { Price: { schema, decide: () => [] } }, events: {} });
+  const item = () => testkit({ api: 1, aggregates: { priced } }).aggregate("priced");
+  for (const price of [19.99, 0.07]) item().when("Price", { price }).thenEvents();
+  item().when("Price", { price: 19.991 }).thenInvalid("/price");
 });

@@ -105,7 +105,7 @@ export interface World<M> {
   /**
    * A repeat has no events. A rejection is the first among the commands, and does not undo the others.
    * @param body A CloudEvent; or for an inbox with `id`, the webhook or its JSON text.
-   * @param sender By default `inbox:NAME`, as for a signed request.
+   * @param sender By default `inbox:NAME`, as for a signed request: the same body under another id is then a `conflict`.
    */
   receive(
     inbox: Names<M, "inboxes">,

@@ -2,10 +2,11 @@
 
 import { parseCron } from "../../runtime/cron.js";
 import { ContractError } from "../../runtime/json.js";
+import { zoneName, zoneOffset } from "./zones.js";
 
 const DAY = 86_400_000;
-/** The sandbox replaces these globals. */
-const [{ DateTimeFormat }, PlainDate] = [Intl, Date];
+/** The sandbox replaces this global. */
+const PlainDate = Date;
 
 /**
  * The first occurrence that is later than `after`, in epoch milliseconds.
@@ -57,20 +58,6 @@ function firstInstant(local, offsetAt) {
  * @returns {(time: number) => number}
  */
 function offsetsOf(zone) {
-  const format = formatOf(zone);
-  // Later versions of Node.js take an offset for a zone.
-  if (!format || /^[+-]/.test(zone)) throw new ContractError(`\`${zone}\` is no IANA time zone, such as Europe/Berlin`);
-  return (time) => {
-    const [, sign, hours = 0, minutes = 0, seconds = 0] = /GMT(.)(\d+):(\d+)(?::(\d+))?/.exec(format.format(time)) ?? [];
-    return ((Number(hours) * 60 + Number(minutes)) * 60 + Number(seconds)) * (sign === "+" ? 1000 : -1000);
-  };
-}
-
-/** @param {string} timeZone */
-function formatOf(timeZone) {
-  try {
-    return new DateTimeFormat("en-US", { timeZone, timeZoneName: "longOffset" });
-  } catch {
-    return null;
-  }
+  if (!zoneName(zone)) throw new ContractError(`\`${zone}\` is no IANA time zone, such as Europe/Berlin`);
+  return (time) => zoneOffset(zone, time) * 1000;
 }

@@ -1,29 +1,26 @@
 // Validates plain JSON Schemas, which a node does outside the engine.
 
 import { Ajv2020 } from "ajv/dist/2020.js";
-import formats from "ajv-formats";
 
 import { ContractError } from "../../runtime/json.js";
+import { formats } from "./formats.js";
+import { compilePattern } from "./patterns.js";
 
 /** @typedef {import("../../runtime/schema.js").Mismatch} Mismatch */
 
-/** A node's regular expressions run in linear time, so they have neither lookaround nor backreferences. */
-const regExp = Object.assign(
-  /** @type {(pattern: string, flags: string) => RegExp} */
-  (pattern, flags) => {
-    const tokens = pattern.match(/\\.|\[(?:\\.|[^\]\\])*\]|\(\?<?[=!]/gs) ?? [];
-    if (tokens.some((token) => /^(\(|\\[1-9k])/.test(token))) throw new Error(`the pattern ${pattern} has lookaround or a backreference`);
-    return new RegExp(pattern, flags);
+const regExp = Object.assign(compilePattern, { code: "new RegExp" });
+const ajv = new Ajv2020({ strict: false, logger: false, addUsedSchema: false, formats, code: { regExp } });
+// As in `actors/src/runtime/types/validation.rs`, which cannot allow for rounding where no errors are made: under `not` and `if`.
+ajv.removeKeyword("multipleOf").addKeyword({
+  keyword: "multipleOf",
+  type: "number",
+  errors: false,
+  error: { message: ({ schema }) => `must be multiple of ${schema}` },
+  compile(step, _, { createErrors }) {
+    const tolerance = Number.isInteger(step) || createErrors === false ? 0 : 2 * Number.EPSILON;
+    return (value) => Math.abs(value / step - Math.round(value / step)) <= tolerance * Math.abs(value / step);
   },
-  { code: "new RegExp" },
-);
-
-const ajv = new Ajv2020({ strict: false, logger: false, addUsedSchema: false, code: { regExp } });
-// A node asserts the formats of the standard, and ignores others.
-formats.default(ajv, [
-  "date", "date-time", "duration", "email", "hostname", "ipv4", "ipv6", "json-pointer", "regex", "relative-json-pointer",
-  "time", "uri", "uri-reference", "uri-template", "uuid",
-]);
+});
 
 /**
  * @param {object} schema

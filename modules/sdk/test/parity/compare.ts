@@ -1,12 +1,14 @@
 // Runs one story in the world and on a node, and compares all that can be seen after each step. `.ci/sdk parity` starts it.
 
 import assert from "node:assert/strict";
+import { createHmac } from "node:crypto";
 import { test } from "node:test";
 
 import { world, type World } from "phalanx-sdk/testing";
 import club from "../club.js";
 import reports from "../reports.js";
-import { eventually, startNode, type Ask } from "./node.js";
+import edges, { CASES, ZONES } from "./edges.js";
+import { eventually, SECRET, startNode, type Ask } from "./node.js";
 import { AGGREGATES, Provider, STORY, VIEWS, type Step } from "./story.js";
 
 function inWorld(memory: World<unknown>, step: Step) {
@@ -40,6 +42,40 @@ async function compareAggregate(memory: World<unknown>, ask: Ask, type: string, 
   if (events.length > 0) assert.deepEqual((await ask(`aggregates/${type}/${id}`)).state, memory.state(type, id));
 }
 
+async function compareChecks(ask: Ask) {
+  const memory: World<unknown> = world<{ api: number }[]>(edges);
+  const differences: string[] = [];
+  for (const [index, [schema, values]] of CASES.entries()) {
+    for (const value of values) {
+      const step: Step = { send: ["edge", "a", "Check"], body: { [index]: value } };
+      const [kit, node] = [inWorld(memory, step).rejection, rejectionOf(await onNode(ask, step))];
+      if (kit !== node) differences.push(JSON.stringify({ schema, value, kit, node }));
+    }
+  }
+  assert.deepEqual(differences, []);
+}
+
+async function compareZones(ask: Ask) {
+  const memory: World<unknown> = world<{ api: number }[]>(edges);
+  for (const [index, zone] of ZONES.entries()) {
+    for (const command of ["Plan", "Show"]) {
+      const step: Step = { send: ["edge", `zone-${index}`, command], body: { zone } };
+      if (rejectionOf(await onNode(ask, step))) assert.throws(() => inWorld(memory, step), /time zone/, `${command} in ${zone}`);
+      else inWorld(memory, step).thenAccepted();
+    }
+  }
+}
+
+async function compareEqualBodies(ask: Ask) {
+  const memory: World<unknown> = world<{ api: number }[]>(edges);
+  const signature = { "X-Shopify-Hmac-Sha256": createHmac("sha256", SECRET).update("{}").digest("base64") };
+  const deliveries = [["a", true, null], ["b", true, "conflict"], ["a", true, null], ["c", false, null], ["d", false, null]] as const;
+  for (const [delivery, isSigned, expected] of deliveries) {
+    assert.equal(rejectionOf(await ask("inbox/stock", {}, { delivery, ...(isSigned && signature) })), expected, `${delivery} on the node`);
+    assert.equal(memory.receive("stock", {}, { delivery }, isSigned ? {} : { principal: "clerk" }).rejection, expected, `${delivery} in the world`);
+  }
+}
+
 test("a story gives the same in the world and on a node", async (t) => {
   const [fake, real] = [new Provider(), new Provider()];
   const memory: World<unknown> = world<{ api: number }[]>(club, reports).endpoint("payments", (request) => fake.answer(request));
@@ -68,4 +104,7 @@ test("a story gives the same in the world and on a node", async (t) => {
     await compare(step);
   }
   assert.deepEqual([real.requests.length, published.size], [3, 5]);
+  await t.test("plain schemas take the same values", () => compareChecks(ask));
+  await t.test("the same names are time zones", () => compareZones(ask));
+  await t.test("equal bodies under other ids need a token", () => compareEqualBodies(ask));
 });

@@ -15,7 +15,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import type { Provider } from "./story.js";
 
-const SECRET = "whsec_a-secret-of-this-test";
+export const SECRET = "whsec_a-secret-of-this-test";
 const TIMEOUT_MS = 60_000;
 
 /** Repeats an attempt until it stops throwing. */
@@ -48,7 +48,8 @@ export type Ask = (path: string, body?: object | string, headers?: Record<string
 export async function startNode(t: TestContext, binary: string, provider: Provider): Promise<Ask> {
   const cwd = mkdtempSync(join(tmpdir(), "phalanx-parity-"));
   const endpoint = `[endpoints.payments]\nurl = "http://127.0.0.1:${await serve(t, provider)}"\n`;
-  writeFileSync(join(cwd, "dev.toml"), `${endpoint}[inboxes.provider]\nsignature = "stripe"\nsecret_files = ["provider.key"]\n`);
+  const stock = '[inboxes.stock]\nsignature = "shopify"\nsecret_files = ["provider.key"]\n';
+  writeFileSync(join(cwd, "dev.toml"), `${endpoint}${stock}[inboxes.provider]\nsignature = "stripe"\nsecret_files = ["provider.key"]\n`);
   writeFileSync(join(cwd, "provider.key"), SECRET);
   writeFileSync(join(cwd, "policy.toml"), '[roles.all]\nallow = ["*"]\n');
   const token = execFileSync(binary, "token new --name clerk --role all --policy policy.toml".split(" "), { cwd }).toString().trim();
@@ -65,15 +66,16 @@ export async function startNode(t: TestContext, binary: string, provider: Provid
   child.stdout.on("data", (chunk) => (output += chunk));
   const url = await eventually(() => /(http:\/\/[\d.:]+).*is active/s.exec(output)?.[1] ?? assert.fail(output));
   const env = { ...process.env, PHALANX_URL: url, PHALANX_TOKEN: token };
-  execFileSync(binary, ["deploy", resolve("test/reports.ts")], { env });
+  for (const file of ["test/reports.ts", "test/parity/edges.ts"]) execFileSync(binary, ["deploy", resolve(file)], { env });
   await eventually(() => execFileSync(binary, "subscriptions create post --publication letters --start start".split(" "), { env }));
 
   return (path, value, given = {}) => {
     const body = typeof value === "object" ? JSON.stringify(value) : value;
     const time = Math.floor(Date.now() / 1000);
     const signature = `t=${time},v1=${createHmac("sha256", SECRET).update(`${time}.${body}`).digest("hex")}`;
+    const bearer = "X-Shopify-Hmac-Sha256" in given ? {} : { Authorization: `Bearer ${token}` };
     const headers = {
-      ...(path === "inbox/provider" ? { "Stripe-Signature": signature } : { Authorization: `Bearer ${token}` }),
+      ...(path === "inbox/provider" ? { "Stripe-Signature": signature } : bearer),
       ...(body === undefined ? { "Phalanx-Justification": "test" } : { "Content-Type": "application/json", "Idempotency-Key": randomUUID() }),
       ...given,
     } as Record<string, string>;

@@ -23,6 +23,11 @@ export class Inboxes {
    * @type {Map<string, {request: unknown[], reply: Reply}>}
    */
   #outcomes = new Map();
+  /**
+   * The id that came with each signed body.
+   * @type {Map<string, string>}
+   */
+  #signed = new Map();
   #modules;
   #journal;
 
@@ -50,6 +55,12 @@ export class Inboxes {
     const mapped = module.run((runner) => receive(runner, name, text, Object.fromEntries(visible)));
     if ("refusal" in mapped) return { invalid: { pointer: "", detail: mapped.refusal } };
     for (const sent of mapped.commands) this.#check(name, sent);
+    if (mapped.id !== null && mapped.commands.length > 0 && cause.principal === `inbox:${name}`) {
+      const signed = JSON.stringify([name, text, mapped.commands.map((it) => [it.type, it.command.name])]);
+      const first = this.#signed.get(signed) ?? mapped.id;
+      if (first !== mapped.id) return rejected("conflict", `the same signed body came under the id ${first}; see "Equal bodies" in the guide to webhooks`);
+      this.#signed.set(signed, first);
+    }
 
     const time = event?.occurredat ?? event?.time;
     const occurredAt = time === undefined ? null : Date.parse(time);
