@@ -123,6 +123,12 @@ impl Missing {
             let count = omitted.erasures;
             settings::warn(&format!("{DROPPED} {count} erasures, {REUSABLE}; {ADVICE}"));
         }
+        if omitted.inbox_keys > 0 {
+            let count = omitted.inbox_keys;
+            settings::warn(&format!(
+                "{DROPPED} the keys of {count} commands from inboxes, so redelivered webhooks apply again; {ADVICE}"
+            ));
+        }
         offline::report_left_out(&self.left_out)
     }
 }

@@ -67,7 +67,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "A page of `application/x-ndjson`, possibly empty.",
             ).header(
                 "Phalanx-Omitted",
-                "`claims=N, timers=N, commands=N, erasures=N`. Summed over all pages: what the cluster holds and no export carries.",
+                "`claims=N, timers=N, commands=N, erasures=N, inbox_keys=N`. Summed over all pages: what the cluster holds and no export carries.",
             ))
             .problems(&[400, 409, 500, 503]),
     ]
@@ -184,7 +184,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
         newer_types = app.router.current_types();
         exporter.types = &newer_types;
         for record in records.iter().filter(|r| r.first_position <= until) {
-            omitted.count_claims(record);
+            omitted.count(record);
             if erasure::is_erased(record) {
                 omitted.count_erased(record);
             }

@@ -118,6 +118,14 @@ fn the_providers_libraries_agree_with_the_signatures() {
     for scheme in SCHEMES {
         assert_eq!(site.state(&format!("tally/{scheme}"))["total"], 1);
     }
+    let export = Ran::asking(site.node.address, &["export"]);
+    export.fails(0, "redelivered webhooks apply again");
+    let page = site.answer(&Request::get("/v1/export"));
+    assert!(
+        page.header("Phalanx-Omitted")
+            .unwrap()
+            .starts_with("claims=0,")
+    );
 }
 
 #[test]

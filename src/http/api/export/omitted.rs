@@ -5,11 +5,12 @@ use std::fmt;
 use std::ops::Add;
 
 use phalanx_actors::Aggregate as _;
-use phalanx_actors::effects::claims::Claim;
+use phalanx_actors::effects::claims::{Claim, ClaimEvent};
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::{self, Change, EffectId, Update};
-use phalanx_actors::format::record::Record;
+use phalanx_actors::format::record::{FLAG_LASTING_KEY, Record, RecordView};
 use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::fold;
 
 /// What an export, or one page of it, leaves behind. A page that releases claims has a negative count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub struct Omitted {
     pub erasures: i64,
     /// Whether a page came from a release that does not count those.
     pub may_lack_erasures: bool,
+    /// Commands of inboxes, which an imported cluster would apply again.
+    pub inbox_keys: i64,
 }
 
 impl Omitted {
@@ -40,6 +43,7 @@ impl Omitted {
             commands: count("commands")?,
             erasures: count("erasures").unwrap_or(0),
             may_lack_erasures: count("erasures").is_none(),
+            inbox_keys: count("inbox_keys").unwrap_or(0),
         })
     }
 
@@ -49,9 +53,14 @@ impl Omitted {
         self.erasures += i64::from(record.first_sequence == 1 && !is_hidden_type);
     }
 
-    /// A claim's events alternate between taking and releasing it, so it is held after an odd number.
-    pub(super) fn count_claims(&mut self, record: &Record) {
-        if record.stream.aggregate_type() == Claim::TYPE && record.event_count % 2 == 1 {
+    /// Takes any record.
+    pub(super) fn count(&mut self, record: &Record) {
+        self.inbox_keys += i64::from(has_inbox_key(record));
+        // A claim's events alternate between taking and releasing it, so it is held after an odd number.
+        if record.stream.aggregate_type() == Claim::TYPE
+            && record.event_count % 2 == 1
+            && !is_signature(record)
+        {
             self.claims += if record.first_sequence % 2 == 1 {
                 1
             } else {
@@ -59,6 +68,20 @@ impl Omitted {
             };
         }
     }
+}
+
+fn has_inbox_key(record: &Record) -> bool {
+    record.flags & FLAG_LASTING_KEY != 0
+        && RecordView::open(&record.bytes).is_ok_and(|it| it.head.key.starts_with("inbox "))
+}
+
+/// Whether a claim is an inbox's note of signed bytes, which is never released.
+fn is_signature(claim: &Record) -> bool {
+    let events = RecordView::open(&claim.bytes).and_then(|it| fold::decode_events::<Claim>(&it));
+    events.is_ok_and(|events| {
+        let last = events.last().and_then(|it| it.events().last());
+        matches!(last, Some(ClaimEvent::Claimed { owner }) if owner.starts_with("_inbox/"))
+    })
 }
 
 impl Add for Omitted {
@@ -71,6 +94,7 @@ impl Add for Omitted {
             commands: self.commands + other.commands,
             erasures: self.erasures + other.erasures,
             may_lack_erasures: self.may_lack_erasures || other.may_lack_erasures,
+            inbox_keys: self.inbox_keys + other.inbox_keys,
         }
     }
 }
@@ -79,7 +103,8 @@ impl fmt::Display for Omitted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (claims, timers, commands) = (self.claims, self.timers, self.commands);
         write!(f, "claims={claims}, timers={timers}, commands={commands}")?;
-        write!(f, ", erasures={}", self.erasures)
+        write!(f, ", erasures={}", self.erasures)?;
+        write!(f, ", inbox_keys={}", self.inbox_keys)
     }
 }
 
@@ -96,7 +121,7 @@ pub struct OmittedCounter {
 impl OmittedCounter {
     /// Takes every record, in each shard's order.
     pub fn observe(&mut self, record: &Record) -> Result<(), CodecError> {
-        self.counted.count_claims(record);
+        self.counted.count(record);
         for change in effects::changes(record)? {
             let ended = match change {
                 Change::Add(effect) => {
