@@ -29,6 +29,9 @@ pub(crate) struct Arguments {
     /// Settings file in TOML; without it, only the defaults and the environment apply
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
+    /// The same as FILE
+    #[arg(long, short, value_name = "FILE", conflicts_with = "file")]
+    config: Option<PathBuf>,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -39,10 +42,11 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(super) fn run(self, node: NodeBuilder) -> ExitCode {
-        match load(self.file.as_deref(), node) {
+        let file = self.file.as_deref().or(self.config.as_deref());
+        match load(file, node) {
             Ok(_) if self.quiet => ExitCode::SUCCESS,
             Ok(loaded) if self.json => {
-                output::result(format!("{:#}\n", as_json(self.file.as_deref(), &loaded)).as_bytes())
+                output::result(format!("{:#}\n", as_json(file, &loaded)).as_bytes())
             }
             Ok(loaded) => {
                 if let Some(note) = loaded.memory_note() {

@@ -94,6 +94,8 @@ fn the_shipped_file_is_accepted_and_every_line_names_its_place() {
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let text = stdout(&output);
     assert!(text.lines().count() > 40, "{text}");
+    let by_flag = run(&["check-config", "--config", path.to_str().unwrap()]);
+    assert_eq!(stdout(&by_flag), text);
     for line in text.lines() {
         let (setting, origin) = line.split_once("  # ").unwrap();
         assert!(setting.contains(" = "), "{line}");
