@@ -18,6 +18,7 @@ export default {
   },
   aggregates: {
     diary: {
+      justifications: { operator: 1000 },
       commands: { Begin: records("Begun"), Note: records("Noted") },
       events: {
         Begun: {

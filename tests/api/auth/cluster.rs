@@ -87,6 +87,9 @@ fn walk_every_route(http: &mut Client) {
             let powerless = http.send(&by("nobody", request));
             if DESCRIPTIONS.iter().any(|path| template.starts_with(path)) {
                 assert_eq!((method.as_str(), powerless.status), ("get", 200), "{what}");
+            } else if template == "/v1/live" {
+                // Each query is authorized on its own, and this body has none.
+                assert_problem(&powerless, 400, "malformed-body");
             } else if template == "/v1/stream-tickets" {
                 assert_eq!(powerless.status, 200, "{what}");
             } else {

@@ -146,6 +146,6 @@ fn an_export_counts_a_cron_timer_once_however_often_it_has_fired() {
     assert!(page.text().lines().count() >= 2, "{}", page.text());
     assert_eq!(
         page.header("Phalanx-Omitted"),
-        Some("claims=0, timers=1, commands=0, erasures=0")
+        Some("claims=0, timers=1, commands=0, erasures=0, inbox_keys=0")
     );
 }
