@@ -319,7 +319,10 @@ impl MembershipCache {
     pub fn contacts(&self) -> PeerAddresses {
         let heard = self.heard();
         let incarnation = |id: &NodeId| {
-            let member = heard.as_ref()?.members.nodes.get(id)?;
+            let members = &heard.as_ref()?.members;
+            // Incarnations bind a node to its timeline, and one that has yet to be added may need to adopt another.
+            members.standing(self.me)?;
+            let member = members.nodes.get(id)?;
             Uuid::parse_str(&member.incarnation).ok()
         };
         // Whoever was removed has nobody to talk to.
@@ -515,6 +518,20 @@ mod tests {
         let joined = MembershipCache::in_memory(5, configured(&[1, 2, 5]), false);
         assert!(joined.hear(heard(1, &[1, 5], &[])).unwrap());
         assert!(joined.left_out().is_empty());
+    }
+
+    #[test]
+    fn a_node_takes_no_incarnations_until_it_is_added() {
+        let cache = MembershipCache::in_memory(3, configured(&[1, 2, 3]), false);
+        let first = Uuid::from_u128(7);
+        for (mut news, expected) in [
+            (heard(1, &[1, 2], &[]), None),
+            (heard(2, &[1, 2, 3], &[]), Some(first)),
+        ] {
+            news.members.nodes.get_mut(&1).unwrap().incarnation = first.to_string();
+            assert!(cache.hear(news).unwrap());
+            assert_eq!(cache.contacts().peers[&1].incarnation, expected);
+        }
     }
 
     #[test]
