@@ -53,6 +53,19 @@ impl<'a> Selector<'a> {
     }
 }
 
+/// The pattern with each claim from a view named by that view. Claims of one view are ranks over the same values.
+fn without_ranks(policy: &Policy, pattern: &Pattern) -> String {
+    policy
+        .claims
+        .iter()
+        .fold(pattern.to_string(), |text, (name, (_, source))| {
+            text.replace(
+                &format!("{{claim:{name}}}"),
+                &format!("{{view:{}}}", source.view),
+            )
+        })
+}
+
 /// One line for each pair of overlapping patterns, with the first permissions that have them.
 pub(super) fn find(policy: &Policy) -> Vec<String> {
     let mut earlier: Vec<(Selector<'_>, String)> = Vec::new();
@@ -64,6 +77,9 @@ pub(super) fn find(policy: &Policy) -> Vec<String> {
             };
             let place = format!("`{grant}` of the role {:?}", role.name);
             for (other, other_place) in earlier.iter().filter(|(it, _)| it.overlaps(&own)) {
+                if without_ranks(policy, own.pattern) == without_ranks(policy, other.pattern) {
+                    continue;
+                }
                 let mut pair = [own.pattern, other.pattern].map(Pattern::to_string);
                 pair.sort();
                 found.entry(pair).or_insert_with(|| {
@@ -81,6 +97,20 @@ pub(super) fn find(policy: &Policy) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn claims_of_one_view_do_not_overlap_in_the_same_form() {
+        for (view, rest, overlaps) in [("v", "!*", 0), ("w", "!*", 1), ("v", "~*", 1)] {
+            let text = format!(
+                "claims.teams = {{ view = 'v', principal = 'members', value = 'id' }}
+                claims.owned = {{ view = '{view}', principal = 'owner', value = 'id' }}
+                [roles.r]
+                allow = ['read:a/{{claim:teams}}!*', 'erase:a/{{claim:owned}}{rest}']"
+            );
+            let policy = Policy::parse("policy.toml".as_ref(), &text).unwrap();
+            assert_eq!(find(&policy).len(), overlaps, "{text}");
+        }
+    }
 
     #[test]
     fn patterns_overlap_if_different_callers_can_get_one_id() {
