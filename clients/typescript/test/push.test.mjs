@@ -192,3 +192,18 @@ test("a JWT's expiry changes neither the status nor the node", async (t) => {
   first.end();
   assert.deepEqual([(await stream(1)).url, live.getSnapshot().status], [first.url, "live"]);
 });
+
+test("a command counts once while a linked view is behind", async (t) => {
+  const { db, node, stream } = setUp(t);
+  const live = db.view("accounts").live({ "page[with]": "owner" });
+  const { overlay, counts } = drawCounts(t, db, live);
+  const { push, send } = await stream(0);
+  push([{ count: 0 }]);
+  await is(live, "live");
+  await Promise.all([db.aggregate("account", "a").send("Deposit"), until(() => node.replies[0]).then(() => node.replies[0]())]);
+  push([{ count: 1 }], `0:1/${STORED.position}`);
+  await until(() => live.getSnapshot().rows[0].count === 1);
+  send("status", { following: true, cursor: STORED.position });
+  await until(() => overlay.getSnapshot().commands.length === 0);
+  assert.deepEqual([[...counts], overlay.getSnapshot().live.rows], [[0, 1], [{ count: 1 }]]);
+});

@@ -76,6 +76,8 @@ export class Entry {
   cursor: string | undefined;
   /** The result includes these. Before the first one, they are those that it will include. */
   positions: Positions;
+  /** It includes none beyond these. They are later only while linked views differ. */
+  furthest: Positions | undefined;
   readonly #transport: Transport;
   readonly #floors: Floors;
   /** The result without its lag, to recognise it on a new connection. */
@@ -128,6 +130,7 @@ export class Entry {
     const [positions = "", furthest = positions] = cursor.split("/");
     this.cursor = cursor || undefined;
     this.positions = new Positions().add(positions);
+    this.furthest = new Positions().add(furthest);
     this.#floors.raise(this.spec.view, furthest);
   }
 

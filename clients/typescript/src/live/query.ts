@@ -44,6 +44,8 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
   readonly key: string;
   /** @internal What the snapshot includes. */
   positions: Positions | undefined;
+  /** @internal What it may include. */
+  furthest: Positions | undefined;
   readonly #hub: Hub;
   readonly #spec: Spec;
   readonly #signal: AbortSignal | undefined;
@@ -155,7 +157,7 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
     const show = (): void => {
       if (entry?.user !== credentials.user) return;
       const { status, error, result } = entry.state;
-      if (result) this.positions = entry.positions;
+      if (result) [this.positions, this.furthest] = [entry.positions, entry.furthest];
       this.#publish(status, error, result);
     };
     const update = (): void => {

@@ -25,6 +25,12 @@ export interface Overlaid<R> {
 interface Base<R> {
   live: LiveSnapshot<R>;
   positions: Positions | undefined;
+  furthest?: Positions | undefined;
+}
+
+/** Whether only some of the base's linked views include the command. */
+function straddles({ positions, furthest }: Base<unknown>, { position }: Pending): boolean {
+  return Boolean(position && furthest?.covers(position) && !positions?.covers(position));
 }
 
 export class Overlay<R> {
@@ -67,7 +73,7 @@ export class Overlay<R> {
       listener();
     };
     if (this.#isOptimistic) this.#transport.pending.listeners.add(update);
-    this.#base = { live: this.#query.getSnapshot(), positions: this.#query.positions };
+    this.#base = { live: this.#query.getSnapshot(), positions: this.#query.positions, furthest: this.#query.furthest };
     const stop = this.#query.observe(update);
     update();
     return () => {
@@ -83,7 +89,7 @@ export class Overlay<R> {
   }
 
   #takeRows(update: () => void): void {
-    const base = { live: this.#query.getSnapshot(), positions: this.#query.positions };
+    const base = { live: this.#query.getSnapshot(), positions: this.#query.positions, furthest: this.#query.furthest };
     if (base.live.rows && this.#held?.awaited.some((pending) => this.#transport.pending.open.has(pending))) {
       if (base.live.status !== "live") this.#showStatus(base.live.status, base.live.error);
       return;
@@ -92,7 +98,7 @@ export class Overlay<R> {
     const shown = this.#base.live.rows;
     const awaited = shown ? this.#applicable(this.#open()) : this.#open().filter((it) => this.#mayInclude(base, it));
     if (awaited.length === 0 || !base.live.rows || base.live.rows === shown) {
-      this.#base = base;
+      this.#adopt(base);
       return;
     }
     const stopTimer = startTimer(QUIET_HOLD_MS, () => {
@@ -104,9 +110,16 @@ export class Overlay<R> {
     this.#held = held;
   }
 
+  /** Keeps the earlier rows, with the new status and lag, while the new ones include a command in part. */
+  #adopt(base: Base<R>): void {
+    const { rows } = this.#base.live;
+    const isPartial = rows && base.live.rows && this.#uncovered.some((it) => straddles(base, it));
+    this.#base = isPartial ? { ...this.#base, live: { ...base.live, rows } } : base;
+  }
+
   #showStatus(status: LiveSnapshot<R>["status"], error: unknown): void {
-    const { live, positions } = this.#base;
-    if (status !== live.status || error !== live.error) this.#base = { live: { ...live, status, error }, positions };
+    const { live } = this.#base;
+    if (status !== live.status || error !== live.error) this.#base = { ...this.#base, live: { ...live, status, error } };
   }
 
   #mayInclude({ live: { rows } }: Base<R>, { position, sentAt = Infinity }: Pending): boolean {
@@ -117,14 +130,14 @@ export class Overlay<R> {
   #applicable(commands: Pending[]): Pending[] {
     const unclear = new Set<string>();
     return commands.filter((it) => {
-      if (this.#mayInclude(this.#base, it)) unclear.add(aggregateOf(it.command));
+      if (this.#mayInclude(this.#base, it) || straddles(this.#base, it)) unclear.add(aggregateOf(it.command));
       return !unclear.has(aggregateOf(it.command));
     });
   }
 
   #release(): void {
     this.#held?.stopTimer();
-    this.#base = this.#held?.base ?? this.#base;
+    if (this.#held) this.#adopt(this.#held.base);
     this.#held = undefined;
   }
 
