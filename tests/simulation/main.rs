@@ -1,7 +1,7 @@
 //! The real code of a cluster over a simulated network, clock and disk, one seed after the other.
 //!
 //! Each seed runs in a process of its own, on one thread with simulated time, and replays exactly.
-//! See `docs/contributing.md`.
+//! See `tests/README.md`.
 
 #![expect(
     clippy::unwrap_used,
@@ -38,7 +38,7 @@ use world::Report;
 /// Seeds of a full test run.
 const SEEDS: u64 = 240;
 /// Seeds that failed once and showed a mistake in the product. A change of the code gives them other
-/// runs, so each has a test of its own besides; `docs/contributing.md` says what they found.
+/// runs, so each has a test of its own besides; `tests/README.md` says what they found.
 const FAILED_ONCE: [u64; 12] = [
     11, 50, 86, 141, 2_612, 3_063, 2_000_021, 8_100_177, 8_200_385, 9_200_659, 10_011_115,
     10_013_695,
