@@ -115,6 +115,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	.ci/public-api
 	.ci/pekko
 	.ci/restate check
+	.ci/fastify check
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
 	@# There are no examples. Asking for them gives the dependencies the features of clippy, so they are reused.
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --no-deps --document-private-items --features phalanx/failpoints \
@@ -156,8 +157,9 @@ microbench: setup ## The criterion benches of the parts
 compare: ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis and others
 	@.ci/setup peers
 	@.ci/pekko
+	@.ci/fastify
 	$(CARGO) build --profile $(PROFILE)
 	$(CARGO) build --profile $(PROFILE) --package phalanx-peers
 	$(TARGET)/$(PROFILE)/phalanx-peers compare \
-		--phalanx $(PHALANX) --pekko $(TARGET)/pekko --restate $(TARGET)/restate \
+		--phalanx $(PHALANX) --pekko $(TARGET)/pekko --restate $(TARGET)/restate --fastify $(TARGET)/fastify \
 		--json $(TARGET)/compare.json $(COMPARE_ARGS)

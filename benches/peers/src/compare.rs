@@ -59,6 +59,9 @@ pub(crate) struct Args {
     /// Where `.ci/restate install` has put the Restate contestant.
     #[arg(long, default_value = "target/restate")]
     restate: PathBuf,
+    /// Where `.ci/fastify` has put the Fastify contestant.
+    #[arg(long, default_value = "target/fastify")]
+    fastify: PathBuf,
     /// Accounts.
     #[arg(long, default_value_t = 10_000)]
     aggregates: u64,

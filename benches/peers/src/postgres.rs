@@ -27,39 +27,11 @@ pub(crate) struct Args {
     pool: usize,
 }
 
-const SCHEMA: &str = "
-    CREATE TABLE IF NOT EXISTS account (
-        id text PRIMARY KEY,
-        owner text NOT NULL,
-        currency text NOT NULL,
-        balance_cents bigint NOT NULL CHECK (balance_cents >= 0),
-        sequence_number bigint NOT NULL
-    ) WITH (fillfactor = 50);
-    CREATE TABLE IF NOT EXISTS event (
-        position bigint GENERATED ALWAYS AS IDENTITY,
-        aggregate_id text NOT NULL,
-        sequence_number bigint NOT NULL,
-        event_type text NOT NULL,
-        record bytea NOT NULL,
-        PRIMARY KEY (aggregate_id, sequence_number)
-    );";
-
-const OPEN: &str = "
-    WITH opened AS (
-        INSERT INTO account VALUES ($1, $2, $3, 0, 1) ON CONFLICT DO NOTHING RETURNING id
-    )
-    INSERT INTO event (aggregate_id, sequence_number, event_type, record)
-    SELECT id, 1, 'AccountOpened', $4 FROM opened RETURNING sequence_number, position";
-
-const CHANGE: &str = "
-    WITH changed AS (
-        UPDATE account
-        SET balance_cents = balance_cents + $2, sequence_number = sequence_number + 1
-        WHERE id = $1 AND balance_cents + $2 >= 0
-        RETURNING id, sequence_number
-    )
-    INSERT INTO event (aggregate_id, sequence_number, event_type, record)
-    SELECT id, sequence_number, $3, $4 FROM changed RETURNING sequence_number, position";
+// The Fastify contestant runs these too.
+const SCHEMA: &str = include_str!("../sql/schema.sql");
+const OPEN: &str = include_str!("../sql/open.sql");
+const CHANGE: &str = include_str!("../sql/change.sql");
+const READ: &str = include_str!("../sql/read.sql");
 
 /// Locks the rows in one order, so that transfers cannot deadlock and need no retry. The order is
 /// descending because the hot account has the lowest id, and is thus held for the shortest time.
@@ -108,9 +80,6 @@ const TRANSFER_REJECTIONS: [&str; 3] = [
 ];
 
 const TRANSFER: &str = "SELECT sequence_number, position FROM move_money($1, $2, $3, $4, $5)";
-
-const READ: &str =
-    "SELECT owner, currency, balance_cents, sequence_number FROM account WHERE id = $1";
 
 /// A pool of connections.
 struct Postgres {

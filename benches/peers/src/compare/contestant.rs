@@ -17,6 +17,7 @@ pub(super) enum Contestant {
     RocksdbFloor,
     Wal,
     Postgres,
+    Fastify,
     Pekko,
     Restate,
     Redis,
@@ -61,12 +62,13 @@ impl Group {
 }
 
 impl Contestant {
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Phalanx,
         Self::PhalanxAccount,
         Self::RocksdbFloor,
         Self::Wal,
         Self::Postgres,
+        Self::Fastify,
         Self::Pekko,
         Self::Restate,
         Self::Redis,
@@ -86,6 +88,7 @@ impl Contestant {
             | Self::RocksdbFloor
             | Self::Wal
             | Self::Postgres
+            | Self::Fastify
             | Self::Pekko
             | Self::Restate
             | Self::Redis
@@ -109,6 +112,7 @@ impl Contestant {
             Self::RocksdbFloor => "rocksdb-floor",
             Self::Wal => "wal",
             Self::Postgres => "postgres",
+            Self::Fastify => "fastify",
             Self::Pekko => "pekko",
             Self::Restate => "restate",
             Self::Redis => "redis",
@@ -128,6 +132,7 @@ impl Contestant {
             Self::RocksdbFloor => "axum + RocksDB, one writer, group commit, nothing else",
             Self::Wal => "axum + one log file, group commit",
             Self::Postgres => "axum + PostgreSQL, one transaction a command",
+            Self::Fastify => "Fastify in Node.js + PostgreSQL, one transaction a command",
             Self::Pekko => "Apache Pekko HTTP, sharding and persistence (JDBC) over PostgreSQL",
             Self::Restate => "Restate, with a virtual object of its TypeScript SDK in Node.js",
             Self::Redis => "Redis, appendfsync always, rule in Lua, driven without HTTP",
@@ -163,7 +168,11 @@ impl Contestant {
                 "Pekko is not built in {}: install Maven and a JDK, and run `.ci/pekko`",
                 args.pekko.display()
             )),
-            Self::Pekko | Self::Pekko3 => Self::Postgres.missing(args),
+            Self::Fastify if !args.fastify.join("node_modules/fastify").is_dir() => Some(format!(
+                "Fastify is not installed in {}: install Node.js, and run `.ci/fastify`",
+                args.fastify.display()
+            )),
+            Self::Fastify | Self::Pekko | Self::Pekko3 => Self::Postgres.missing(args),
             Self::Restate => (!restate_is_installed(&args.restate)).then(|| {
                 let place = args.restate.display();
                 format!("Restate is not installed in {place}: run `.ci/restate install`")

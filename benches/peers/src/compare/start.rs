@@ -58,6 +58,9 @@ impl Variant {
             Contestant::Etcd3 => etcd::start_three(&path, &mut running)?,
             Contestant::Postgres => postgres::start(&path, 0, &mut running).await?,
             Contestant::Postgres3 => postgres::start(&path, 2, &mut running).await?,
+            Contestant::Fastify => {
+                postgres::start_fastify(&args.fastify, &path, &mut running).await?
+            }
             Contestant::Pekko => pekko::start(args, self, &path, 1, &mut running).await?,
             Contestant::Pekko3 => pekko::start(args, self, &path, 3, &mut running).await?,
             Contestant::Restate => Box::pin(restate::start(args, &path, &mut running)).await?,

@@ -28,6 +28,8 @@ fn comparison(scratch: &Path) -> Option<Command> {
         .arg(phalanx)
         .arg("--pekko")
         .arg(program.parent()?.with_file_name("pekko"))
+        .arg("--fastify")
+        .arg(program.parent()?.with_file_name("fastify"))
         .arg("--scratch-dir")
         .arg(scratch)
         .arg("--json")

@@ -65,3 +65,14 @@ fn the_account_is_measured_as_a_module() {
         assert!(rate > Some(0.0), "{json}");
     }
 }
+
+#[test]
+fn fastify_is_measured_under_deposits_and_reads() {
+    for arguments in ["--clients 4 map fastify", "--clients 4 --reads map fastify"] {
+        let Some(json) = samples("Fastify", arguments) else {
+            return;
+        };
+        let rate = json["variants"][1]["turns"][0]["per_second"].as_f64();
+        assert!(rate > Some(0.0), "{json}");
+    }
+}

@@ -1,4 +1,4 @@
-//! PostgreSQL from Debian's package, alone or with two synchronous standbys, and the axum peer in
+//! PostgreSQL from Debian's package, alone or with two synchronous standbys, and axum or Fastify in
 //! front of it.
 //!
 //! The standbys are real ones: copies made by `pg_basebackup` that stream from the primary over
@@ -53,6 +53,27 @@ pub(super) async fn start(
     let place = start_servers(path, standbys, running).await?;
     let [address] = free_addresses()?;
     let process = start_peer(&place, address)?;
+    running.processes.push(process);
+    running.addresses.push(address);
+    Ok(())
+}
+
+/// Starts the database, and the Node.js process that `.ci/fastify` has installed in `project`.
+pub(super) async fn start_fastify(
+    project: &Path,
+    path: &Path,
+    running: &mut Running,
+) -> Result<(), CompareError> {
+    let place = start_servers(path, 0, running).await?;
+    let [address] = free_addresses()?;
+    let mut node = Command::new("node");
+    node.arg(project.join("account.js"))
+        .args([&address.port().to_string(), POOL])
+        .env("NODE_ENV", "production")
+        .env("PGHOST", place.socket("primary"))
+        .env("PGPORT", place.primary.port().to_string())
+        .envs([("PGUSER", "postgres"), ("PGDATABASE", "postgres")]);
+    let process = Process::start("fastify", &mut node, path, Signal::TERM)?;
     running.processes.push(process);
     running.addresses.push(address);
     Ok(())
