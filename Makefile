@@ -46,6 +46,10 @@ dist: ## Pack a profile-guided, stripped node as a tarball and a .deb, in target
 npm: $(if $(BINARY),,dist) ## Pack the node of make dist, or BINARY=FILE, and the SDK for npm, in target/packages
 	.ci/npm $(TARGET)/packages $(or $(BINARY),$(TARGET)/dist/phalanx)
 
+.PHONY: sdk
+sdk: ## Pack the SDK alone, for phalanx new --typescript, in target/packages
+	.ci/npm $(TARGET)/packages
+
 .PHONY: clients
 clients: ## Pack the TypeScript and Python client libraries, in target/packages
 	.ci/clients pack $(TARGET)/packages

@@ -16,7 +16,7 @@ use harness::{conda, fault, is_root, repository, skipped, temp_dir, wait};
 use serde_json::json;
 
 use crate::docs::history_page::has_curl_with_json;
-use crate::docs::readme_tour;
+use crate::docs::tour;
 
 /// A command that runs in the root of the repository.
 fn command(program: impl AsRef<Path>) -> Command {
@@ -95,7 +95,7 @@ fn the_package_installs_serves_the_tour_and_leaves_the_data_when_purged() {
     let directory = temp_dir();
     let tour = directory.path().join("tour");
     fs::create_dir(&tour).unwrap();
-    for (step, (script, shown)) in readme_tour::steps("127.0.0.1:8080").iter().enumerate() {
+    for (step, (script, shown)) in tour::steps("127.0.0.1:8080").iter().enumerate() {
         fs::write(tour.join(format!("{step:02}.sh")), script).unwrap();
         fs::write(tour.join(format!("{step:02}.shown")), shown).unwrap();
     }

@@ -3,6 +3,7 @@
 mod export_page;
 pub(crate) mod history_page;
 mod modules_page;
-pub(crate) mod readme_tour;
+pub(crate) mod tour;
 mod transactions_page;
 mod tutorial;
+mod tutorial_typescript;

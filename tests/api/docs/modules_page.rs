@@ -81,7 +81,7 @@ impl Terminal {
     }
 }
 
-fn patch(path: &Path, diff: &str) {
+pub(super) fn patch(path: &Path, diff: &str) {
     let mut text = fs::read_to_string(path).expect("the file is there");
     for hunk in diff.split("\n@@\n") {
         let without = |sign: char| {
@@ -95,7 +95,7 @@ fn patch(path: &Path, diff: &str) {
 }
 
 /// Whether each shown line is in a printed one, in this order. `...` stands for any text.
-fn shows(printed: &str, shown: &str) -> bool {
+pub(super) fn shows(printed: &str, shown: &str) -> bool {
     let mut lines = printed.lines();
     shown.lines().all(|wanted| {
         lines.any(|line| {
@@ -164,8 +164,8 @@ fn the_steps_of_the_page_give_what_it_shows() {
     assert_eq!(compared, 6);
 
     // The README's module.
-    let (_, own) = README.split_once("**In JavaScript,**").unwrap();
-    let mut blocks = own.split("\n```").skip(1).step_by(2);
+    let blocks = README.split("\n```").skip(1).step_by(2);
+    let mut blocks = blocks.filter(|block| block.contains("counter.js"));
     let mut next = || blocks.next().unwrap().split_once('\n').unwrap().1;
     fs::write(terminal.directory.join("counter.js"), next()).unwrap();
     let (_, printed) = terminal.run(&next().replace("target/release/", ""));

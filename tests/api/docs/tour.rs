@@ -1,4 +1,4 @@
-//! The tour of `README.md`: its commands, run in their order against a fresh node, do what it says.
+//! `docs/tour.md`: its commands, run in their order against a fresh node, do what it says.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::cases::Fixture;
 use crate::docs::history_page::has_curl_with_json;
 
-const PAGE: &str = include_str!("../../../README.md");
+const PAGE: &str = include_str!("../../../docs/tour.md");
 
 /// A view shows a write after this long at the latest, also on a busy machine.
 const LAG: Duration = Duration::from_secs(60);
@@ -34,11 +34,6 @@ const SHOWN: [&str; 16] = [
     r#""status":"completed""#,
 ];
 
-fn section(heading: &str) -> &'static str {
-    let (_, rest) = PAGE.split_once(heading).expect("the heading");
-    rest.split("\n## ").next().expect("a section")
-}
-
 fn block<'a>(text: &'a str, language: &str) -> &'a str {
     let (_, rest) = text
         .split_once(&format!("```{language}\n"))
@@ -48,7 +43,7 @@ fn block<'a>(text: &'a str, language: &str) -> &'a str {
 
 /// Each command as a script for the node at this address, with a text that it must print.
 pub(crate) fn steps(address: &str) -> Vec<(String, &'static str)> {
-    let script = block(section("## A tour"), "sh").replace("127.0.0.1:8080", address);
+    let script = block(PAGE, "sh").replace("127.0.0.1:8080", address);
     let (base, commands) = script.split_once('\n').expect("a variable comes first");
     let scripts: Vec<String> = commands
         .lines()
@@ -98,7 +93,7 @@ fn the_tour_does_what_it_says() {
             deposited = serde_json::from_str(&shown).expect("JSON");
         }
     }
-    let tour = section("## A tour");
-    let expected: Value = serde_json::from_str(block(tour, "json")).expect("JSON");
+
+    let expected: Value = serde_json::from_str(block(PAGE, "json")).expect("JSON");
     assert_eq!(deposited, expected);
 }
