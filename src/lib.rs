@@ -100,34 +100,24 @@ pub mod prelude {
     };
 }
 
-/// The program in this page must compile.
+/// The examples in this page must compile.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/aggregates.md")]
-mod your_own_aggregate {}
-
-/// And the examples of this one.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/projections.md")]
+#[doc = include_str!("../docs/rust/views.md")]
 mod projections_page {}
 
 /// And this one.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/projections/reports.md")]
-mod reports_page {}
+#[doc = include_str!("../docs/rust/client.md")]
+mod client_page {}
 
 /// And this one.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/effects.md")]
+#[doc = include_str!("../docs/rust/effects.md")]
 mod saga {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/cron.md")]
-mod cron_page {}
-
-/// So must this one.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/evolution.md")]
-mod evolution {}
+#[doc = include_str!("../docs/rust/calls.md")]
+mod calls_page {}
 
 /// And the publication in this one.
 #[cfg(doctest)]
@@ -136,7 +126,7 @@ mod public_events {}
 
 /// And the cascade in this one.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/erasure.md")]
+#[doc = include_str!("../docs/rust/erasure.md")]
 mod personal_data {}
 
 /// And the inbox in this one.
@@ -146,7 +136,7 @@ mod incoming_events {}
 
 /// And the transaction in this one.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/transactions.md")]
+#[doc = include_str!("../docs/rust/transactions.md")]
 mod transactions {}
 
 /// And the application in this one.

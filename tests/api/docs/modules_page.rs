@@ -1,4 +1,4 @@
-//! `docs/modules.md`: its files, edits and commands, in their order against a node, give what the page shows.
+//! The guides for modules: their files, edits and commands, in order against a node, give what the pages show.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,16 @@ use harness::{build, skipped, temp_dir, wait};
 use crate::docs::history_page::has_curl_with_json;
 use crate::tooling::npm::{has_sdk_tools, script};
 
-const PAGE: &str = include_str!("../../../docs/modules.md");
-const TESTING: &str = include_str!("../../../docs/modules/testing.md");
+/// Each goes on in the project of those before it.
+const PAGES: [&str; 7] = [
+    include_str!("../../../docs/modules.md"),
+    include_str!("../../../docs/projections.md"),
+    include_str!("../../../docs/effects.md"),
+    include_str!("../../../docs/modules/publications.md"),
+    include_str!("../../../docs/modules/testing.md"),
+    include_str!("../../../docs/modules/deploying.md"),
+    include_str!("../../../docs/erasure.md"),
+];
 const README: &str = include_str!("../../../README.md");
 const TEST: &str = "the page about modules";
 
@@ -126,8 +134,7 @@ fn the_steps_of_the_page_give_what_it_shows() {
         variables: String::new(),
     };
 
-    // The page about tests goes on in the same project.
-    let pages = format!("{PAGE}{TESTING}");
+    let pages = PAGES.concat();
     let blocks = pages.split("\n```").skip(1).step_by(2);
     let mut blocks = blocks
         .map(|block| block.split_once('\n').expect("a language"))
@@ -161,7 +168,7 @@ fn the_steps_of_the_page_give_what_it_shows() {
             other => panic!("a block of {other}"),
         }
     }
-    assert_eq!(compared, 6);
+    assert_eq!(compared, 8);
 
     // The README's module.
     let blocks = README.split("\n```").skip(1).step_by(2);

@@ -57,7 +57,7 @@ fn the_commands_of_the_page_give_what_it_shows() {
                 assert!(shows(&found, &shown), "{found}\n{shown}");
                 compared += 1;
             }
-            ("rust" | "js", _) => {}
+            ("js", _) => {}
             (other, _) => panic!("a block of {other}"),
         }
     }
