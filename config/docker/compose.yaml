@@ -1,7 +1,7 @@
 # Three nodes on one machine, with tokens, HTTPS and TLS between them. From the root of the repository:
 #     config/make-secrets config/docker/secrets
 #     docker compose --file config/docker/compose.yaml up --build --wait
-# docs/deploy.md has the rest.
+# docs/deploy/docker.md has the rest.
 
 name: phalanx
 
@@ -32,6 +32,11 @@ x-settings: &settings
   PHALANX__AUTH__POLICY_FILE: /etc/phalanx/secrets/policy.toml
   # `after=` justifies a fresh read only this soon after a write; later reads must name a justification.
   PHALANX__HTTP__AFTER_WRITE_WINDOW_S: "60"
+  # `phalanx doctor` asks for the names that clients use, and for a backup.
+  # PHALANX__HTTP__ALLOWED_HOSTS: localhost,orders.example.com
+  # PHALANX__BACKUP__URL: s3://company-backups/phalanx
+  # PHALANX__BACKUP__REGION: eu-central-1
+  # PHALANX__BACKUP__CREDENTIALS_FILE: /etc/phalanx/secrets/s3-keys
   # For `docker compose exec node-1 phalanx ...`.
   PHALANX_CA: /etc/phalanx/secrets/ca.crt
 

@@ -2,7 +2,7 @@
 #     config/make-secrets secrets
 #     kubectl create secret generic phalanx --from-file=secrets/nodes
 #     kubectl apply --filename config/kubernetes/phalanx.yaml
-# docs/deploy.md has the rest.
+# docs/deploy/kubernetes.md has the rest.
 
 apiVersion: v1
 kind: ConfigMap
@@ -13,6 +13,8 @@ data:
     [http]
     # `after=` justifies a fresh read only this soon after a write; later reads must name a justification.
     after_write_window_s = 60
+    # `phalanx doctor` asks for the names that clients use, and for the backup below.
+    # allowed_hosts = ["phalanx", "orders.example.com"]
 
     [http.tls]
     certificate_file = "/etc/phalanx/secrets/https.crt"
@@ -30,6 +32,7 @@ data:
 
     # [backup]
     # url = "s3://company-backups/phalanx"
+    # region = "eu-central-1"
     # credentials_file = "/etc/phalanx/secrets/s3-keys"
 
     [cluster]

@@ -4,16 +4,16 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use harness::authority::{Authority, Wish};
 use harness::backup::Ran;
 use harness::cluster::{Cluster, SOON};
 use harness::doctor::{assert_says, wait_findings};
 use harness::node::{NodeSetup, binary};
-use harness::{ports, temp_dir, tools, wait};
+use harness::{fault, ports, repository, skipped, temp_dir, tools, wait};
 use serde_json::json;
 
 const MANUAL: &str = include_str!("../../docs/production.md");
 const SECURITY: &str = include_str!("../../docs/security.md");
+const TENANTS: &str = include_str!("../../docs/security/tenants.md");
 
 /// The first block of code in a language behind a heading.
 fn block<'a>(page: &'a str, heading: &str, language: &str) -> &'a str {
@@ -34,41 +34,49 @@ fn read(file: impl AsRef<Path>) -> String {
     fs::read_to_string(file).expect("the file can be read")
 }
 
-/// Members with the manual's settings and token, and its role for tenants. The harness keeps them on loopback.
+/// Members with the manual's secrets and settings, and its role for tenants. The harness keeps them on loopback.
 fn by_the_manual(root: &Path) -> Cluster {
-    let script = block(MANUAL, "Set up", "sh").replace("phalanx ", "\"$0\" ");
     tools::run(
         Command::new("sh")
-            .args(["-ec", &script, binary()])
-            .current_dir(root),
+            .args(["-ec", block(MANUAL, "Make the secrets", "sh")])
+            .env("HOME", root)
+            .current_dir(repository()),
     );
-    let policy = read(root.join("policy.toml")) + block(SECURITY, "Tenants", "toml");
-    let (ca, cluster) = (Authority::new("members"), Cluster::new(root));
+    let secrets = root.join("secrets/nodes");
+    let policy =
+        read(secrets.join("policy.toml")) + block(TENANTS, "One role for all tenants", "toml");
+    let mut cluster = Cluster::new(root);
+    let mut first = block(MANUAL, "Write the settings", "toml").replace("0.0.0.0", "127.0.0.1");
+    for (node, setup) in (1..).zip(&cluster.setups) {
+        first = first.replace(
+            &format!("10.0.0.{node}:7080"),
+            &setup.cluster_address.to_string(),
+        );
+    }
+    assert_eq!(first.matches("address = \"127.").count(), 3, "{first}");
     for (node, zone) in (1..).zip(["a", "b", "c"]) {
         let home = root.join(format!("node-{node}"));
-        for (name, wish) in [
-            ("node", Wish::node(node)),
-            ("https", Wish::name("127.0.0.1")),
-        ] {
-            let (certificate, key) = ca.sign(&wish);
-            write(home.join(format!("{name}.crt")), &certificate);
-            write(home.join(format!("{name}.key")), &key);
-        }
-        write(home.join("ca.crt"), ca.pem());
-        write(home.join("policy.toml"), &policy);
-        let settings = block(MANUAL, "Set up", "toml")
-            .replace("zone = \"a\"", &format!("id = {node}\nzone = {zone:?}"))
-            .replace("0.0.0.0", "127.0.0.1")
-            .replace("/etc/phalanx", &home.to_string_lossy())
+        let policy_file = home.join("policy.toml");
+        write(&policy_file, &policy);
+        let settings = first
+            .replace("\nid = 1", &format!("\nid = {node}"))
+            .replace("zone = \"a\"", &format!("zone = {zone:?}"))
+            .replace("node-1", &format!("node-{node}"))
+            .replace("/etc/phalanx/policy.toml", &policy_file.to_string_lossy())
+            .replace("/etc/phalanx", &secrets.to_string_lossy())
             .replace("/mnt/backups", &root.to_string_lossy());
-        let peers = read(home.join("node.toml")).replace(&format!("[node]\nid = {node}\n"), "");
-        write(home.join("node.toml"), &(settings + &peers));
+        write(home.join("node.toml"), &settings);
     }
+    // The manual's roles name the samples.
+    cluster.set_up(|setup| setup.set("MODULES__SAMPLES", true));
     cluster
 }
 
 #[test]
 fn the_cluster_of_the_manual_has_no_findings_until_a_member_departs_from_it() {
+    if !fault::is_there("openssl") {
+        return skipped("the cluster of the manual", "openssl is not installed");
+    }
     let directory = temp_dir();
     let root = directory.path();
     let mut cluster = by_the_manual(root);
@@ -77,7 +85,8 @@ fn the_cluster_of_the_manual_has_no_findings_until_a_member_departs_from_it() {
     let run = |node: usize, arguments: &[&str]| {
         let mut command = Command::new(binary());
         command.current_dir(root).args(arguments);
-        command.args(["--token-file", "ops.token", "--ca", "node-1/ca.crt"]);
+        command.args(["--token-file", "secrets/admin.token"]);
+        command.args(["--ca", "secrets/nodes/ca.crt"]);
         command.args(["--url", &format!("https://{}", addresses[node - 1])]);
         Ran::of(command)
     };

@@ -208,7 +208,7 @@ class Kubernetes(Deployment):
         super().check()
         members = json.loads(self.client.send(self.first + "/v1/cluster")[1])["members"]
         assert members[0]["zone"] == "zone-of-phalanx-1"
-        # The steps of docs/deploy.md for a pod that lost its volume.
+        # The steps of docs/deploy/kubernetes.md for a pod that lost its volume.
         lost = self.containers[1]
         self.sandbox.stop(lost)
         for volume in self.sandbox.work.glob("*-phalanx-2"):

@@ -1,4 +1,4 @@
-"""Follows the Kubernetes steps of docs/deploy.md as they are written: install, roll out, restore and recover.
+"""Follows the steps of docs/deploy/kubernetes.md as they are written: install, roll out, restore and recover.
 
     kubernetes_steps.py BINARY ETCD KUBE_APISERVER KUBE_CONTROLLER_MANAGER KUBECTL
 
@@ -19,7 +19,7 @@ from sandbox import Sandbox
 
 def blocks(heading: str) -> list[str]:
     """The shell blocks between this heading and the next."""
-    section = (ROOT / "docs/deploy.md").read_text().split(f"## {heading}\n")[1].split("\n##")[0]
+    section = (ROOT / "docs/deploy/kubernetes.md").read_text().split(f"## {heading}\n")[1].split("\n##")[0]
     return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
 
 
@@ -64,7 +64,7 @@ class Operator:
         self.edit("volumeMounts: &mounts\n", "volumeMounts: &mounts\n            - { name: b, mountPath: /backups }\n")
         self.edit("      volumes:\n", f"      volumes:\n        - {{ name: b, hostPath: {{ path: {backups} }} }}\n")
         self.edit("minReadySeconds: 10", "minReadySeconds: 1")
-        self.enter(*blocks("Kubernetes"))
+        self.enter(*blocks("Start the cluster"))
         self.client.open_account(self.url(1), "installed")
 
     def roll_out(self) -> None:

@@ -14,7 +14,10 @@ use serde_json::json;
 
 use super::{Secured, block};
 
-const MANUAL: &str = include_str!("../../../docs/security.md");
+const MANUAL: &str = concat!(
+    include_str!("../../../docs/security.md"),
+    include_str!("../../../docs/security/tenants.md")
+);
 
 /// The first TOML block below a heading of the manual.
 fn example(heading: &str) -> &'static str {

@@ -11,9 +11,9 @@ use self::probes::Operation;
 use self::site::Site;
 use self::walk::{Kind, Walk};
 
-const MANUAL: &str = include_str!("../../../docs/security.md");
+const MANUAL: &str = include_str!("../../../docs/security/tenants.md");
 
-/// The role of "Tenants" in the manual.
+/// The role for tenants in the manual.
 fn manual_role() -> String {
     let mut blocks = MANUAL.split("```toml\n");
     let block = blocks.find(|it| it.starts_with("[roles.tenant]")).unwrap();

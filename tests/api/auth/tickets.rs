@@ -157,9 +157,8 @@ fn the_manuals_client_resumes_with_a_new_ticket() {
         setup.set("AUTH__POLICY_FILE", policy.display())
     });
     store(&mut fixture.node.client(), &open_account("ada", "ada"));
-    let manual = include_str!("../../../docs/security.md");
-    let (_, section) = manual.split_once("## Stream tickets").unwrap();
-    let (_, follow) = section.split_once("```js\n").unwrap();
+    let manual = include_str!("../../../docs/security/tickets.md");
+    let (_, follow) = manual.split_once("```js\n").unwrap();
     let (follow, _) = follow.split_once("```").unwrap();
     let (address, token) = (fixture.node.address, token("ada"));
     let script = format!(

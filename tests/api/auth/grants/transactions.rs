@@ -201,7 +201,7 @@ fn a_claim_with_the_separator_reaches_no_other_tenant() {
     ];
     let secured = start(&format!(
         "{}{former}{}",
-        example("Tenants"),
+        example("One role for all tenants"),
         tokens.concat()
     ));
     let (from, to) = ("acme!eu:1", "acme!eu:2");

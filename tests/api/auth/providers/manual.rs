@@ -14,14 +14,14 @@ use super::site::Site;
 use super::{SOON, Server, ada, assert_refused, caller, issuer, trusting, wait_for_log, whoami};
 use crate::cases::assert_problem;
 
-const MANUAL: &str = include_str!("../../../../docs/security.md");
+const MANUAL: &str = include_str!("../../../../docs/security/jwt.md");
 
 /// The keys of a row, with their values in TOML.
 struct Row(BTreeMap<String, String>);
 
 impl Row {
     fn all() -> BTreeMap<&'static str, &'static str> {
-        let (_, section) = MANUAL.split_once("### Providers\n").unwrap();
+        let (_, section) = MANUAL.split_once("## Providers\n").unwrap();
         let lines = section.lines().skip_while(|line| !line.starts_with('|'));
         let rows = lines.take_while(|line| line.starts_with('|')).skip(2);
         let cells = rows.map(|row| row.split('|').map(str::trim).collect::<Vec<_>>());
