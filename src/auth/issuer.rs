@@ -33,6 +33,7 @@ use super::denial::Denial;
 use super::policy::Policy;
 use super::ring_provider;
 
+/// Loads of an issuer's keys: `loaded` or `failed`. Labels: `issuer`, `outcome`.
 const KEY_LOADS: &str = "phalanx_auth_key_loads_total";
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);

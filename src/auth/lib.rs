@@ -57,7 +57,9 @@ use phalanx_base::util::file_watch::FileWatch;
 
 use self::usage::Usage;
 
+/// Changed policy files: `loaded` or `refused`. Labels: `outcome`.
 const POLICY_LOADS: &str = "phalanx_auth_policy_loads_total";
+/// The first 32 bits of the SHA-256 of the policy in use.
 const POLICY_DIGEST: &str = "phalanx_auth_policy_digest";
 
 /// Verified JWTs that are remembered, so that a signature is checked once.

@@ -20,6 +20,9 @@ use super::error::BackupError;
 use super::manifest::claim;
 use super::objects::{self, Head, ShardFolder};
 
+/// Bytes of segments written.
+pub(crate) const BYTES_TOTAL: &str = "phalanx_backup_bytes_total";
+
 /// A segment ends with the log entry that reaches this size, so never inside a group.
 const SEGMENT_BYTES: usize = 2 << 20;
 
@@ -121,7 +124,7 @@ impl Shipper {
             let object = self.folder.store.locate(&name);
             return Err(BackupError::Conflict { object });
         }
-        metrics::counter!("phalanx_backup_bytes_total").increment(length as u64);
+        metrics::counter!(BYTES_TOTAL).increment(length as u64);
         self.head.segment = segment;
         self.head.position = cursor.position();
         (self.cursor, self.checksum, self.end) = (cursor, checksum, name);

@@ -4,9 +4,15 @@ use metrics::{Gauge, Unit, describe_gauge, gauge};
 use phalanx_actors::names::ShardId;
 use phalanx_journal::Journal;
 
+/// Erased aggregates that wait for a purge or for their effects; 0 on all but the shard's leader. Labels:
+/// `shard`.
 const AWAITING: &str = "phalanx_erasures_awaiting_purge";
+/// Age of the purge that members, views or the backup have not completed; 0 without one, and on all but the
+/// shard's leader. Labels: `shard`.
 const RUNNING: &str = "phalanx_purge_running_seconds";
+/// Aggregates that this node's replicas are purging.
 const PURGING: &str = "phalanx_purge_local_aggregates";
+/// Log entries that this node's purges have yet to scan; 0 while files are rewritten.
 const ENTRIES_LEFT: &str = "phalanx_purge_local_entries_left";
 
 /// The gauges of this node's own replicas.

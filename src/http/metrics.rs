@@ -10,29 +10,32 @@ use http::StatusCode;
 use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge};
 use metrics::{Unit, describe_histogram, gauge, histogram};
 
-/// Requests answered, by `route` and `status`.
+/// Requests answered. Labels: `route`, `status`.
 pub const REQUESTS: &str = "phalanx_http_requests_total";
-/// Time from a complete head to the complete answer, by `route`.
+/// Time from a complete request head to the answer. Labels: `route`.
 pub const REQUEST_DURATION: &str = "phalanx_http_request_duration_seconds";
 /// Open connections.
 pub const CONNECTIONS: &str = "phalanx_http_connections";
-/// Connections refused because too many were open.
+/// Connections beyond the limit, including those of probes.
 pub const CONNECTIONS_REFUSED: &str = "phalanx_http_connections_refused_total";
-/// Events sent on event streams.
+/// Messages sent on streams.
 pub const STREAMED: &str = "phalanx_event_stream_events_total";
 /// Runs of live queries on this node's stores.
 const LIVE_RUNS: &str = "phalanx_live_query_runs_total";
-/// Fresh reads, by `aggregate_type` and `justification`.
+/// Fresh reads. Labels: `aggregate_type`, `justification`.
 pub const FRESH_READS: &str = "phalanx_fresh_reads_total";
-/// Reads with `after=` long after the last write, by `aggregate_type`.
+/// Reads with `after=` later than `http.after_write_window_s` after the last write, or 60 s if that is unset;
+/// then a lower bound. Labels: `aggregate_type`.
 const LATE_READS: &str = "phalanx_late_reads_total";
-/// Requests that `[auth]` refused, by `reason`.
+/// Refused requests: `unauthenticated`, `forbidden` or `rate_limited` (a role's limit, or the caller's share
+/// of slots). Labels: `reason`.
 const DENIALS: &str = "phalanx_auth_denials_total";
-/// Operator actions, by `outcome`.
+/// Operator actions: `stored` in the audit trail, or only `logged`. Labels: `outcome`.
 const AUDIT_ENTRIES: &str = "phalanx_audit_entries_total";
-/// Events that an inbox has acknowledged, by `inbox` and `outcome`.
+/// Events that were answered with 200: `handled`, or `ignored` for their type. Labels: `inbox`, `outcome`.
 const INBOX_EVENTS: &str = "phalanx_inbox_events_total";
-/// Their commands, by `inbox` and `outcome`.
+/// Commands: `accepted`, `rejected`, `retryable`, `repeated`, or `conflict` for a reused id. See
+/// `docs/inbox.md`. Labels: `inbox`, `outcome`.
 const INBOX_COMMANDS: &str = "phalanx_inbox_commands_total";
 /// 1 while `/readyz` answers 200.
 const READY: &str = "phalanx_ready";

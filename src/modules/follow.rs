@@ -35,6 +35,8 @@ use super::log::{self, REQUEST_TIMEOUT};
 use super::service::Request;
 use super::{Candidate, Checks, Modules, ViewRunner};
 
+/// The set of modules that this node serves; each deployment raises it on all members. Absent before the
+/// first.
 const REVISION: &str = "phalanx_modules_revision";
 
 /// How often a member reads the head. A deployment tells the connected ones at once.

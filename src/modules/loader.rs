@@ -19,6 +19,7 @@ use super::error::LoadError;
 use super::index::{Activated, Entry, Index, Texts, Version, add_text};
 use super::logs::LogBuffer;
 
+/// Calls into a module that threw, exceeded a limit or returned something invalid. Labels: `module`.
 const FAILURES: &str = "phalanx_module_failures_total";
 
 /// How a program runs modules.

@@ -7,40 +7,41 @@ use phalanx_actors::format::record::Record;
 
 use super::NodeId;
 
-/// Requests handed to another node, by `outcome`: `answered`, `not_here` (it does not lead),
-/// `not_sent`, `unknown`, `refused`.
+/// Forwarded requests: `answered`, `not_sent`, `unknown` or `refused`. `not_here` counts the answered ones
+/// whose receiver did not lead. Labels: `outcome`.
 pub const FORWARDS: &str = "phalanx_forwards_total";
-/// From handing a request to another node to its answer.
+/// Time of a forwarded request.
 pub const FORWARD_DURATION: &str = "phalanx_forward_duration_seconds";
-/// Times that a shard's leader became known to be another one.
+/// Leader changes that this node heard of.
 pub const LEADER_CHANGES: &str = "phalanx_leader_changes_total";
-/// Times that this node was elected leader of a shard and began to serve it.
+/// Times that this node began to serve a shard as its leader.
 pub const ELECTIONS_WON: &str = "phalanx_elections_won_total";
-/// Shards that this node leads.
+/// Shards that this node leads with a quorum.
 pub const SHARDS_LED: &str = "phalanx_shards_led";
 /// Shards of the cluster.
 const SHARDS: &str = "phalanx_shards";
-/// 1 while this node's free disk space is below its reserve.
+/// 1 while free space is below `journal.reserve_free_bytes`.
 const DISK_FULL: &str = "phalanx_disk_full";
-/// Log entries that the slowest shard's copy on a node lacks, by `peer`; of the shards that this
-/// node leads.
+/// Entries that the peer's slowest replica lacks, of shards led here; the whole log if it has not answered
+/// since the election. Labels: `peer`.
 pub const REPLICATION_LAG: &str = "phalanx_replication_lag_entries";
 
-/// Damaged copies of this node that were thrown away and built again until they counted.
+/// Damaged replicas of this node that were rebuilt.
 pub const REPLICA_REPAIRS: &str = "phalanx_replica_repairs_total";
 
-/// Events that came from the copy of another node, for readers on this one.
+/// Events fetched from other members for views and streams.
 pub const FEED_EVENTS: &str = "phalanx_feed_remote_events_total";
-/// Times that a shard's events were taken from another member than before.
+/// Changes of the member that supplies a shard's events.
 pub const FEED_SWITCHES: &str = "phalanx_feed_switches_total";
-/// Long polls for the heads of other members' replicas, by `duty`: `source`, `standby`.
+/// Long polls of other members' replicas: the followed `source`, or a `standby`. Labels: `duty`.
 const FEED_POLLS: &str = "phalanx_feed_polls_total";
-/// Shards that this node follows at another member, by `peer`.
+/// Shards without a current replica here that are followed at that member; 0 without views and readers.
+/// Labels: `peer`.
 const FEED_FOLLOWED: &str = "phalanx_feed_followed_shards";
 
-/// When the certificate that this node shows other members runs out, in seconds since 1970.
+/// Expiry of this node's certificate, in Unix time; only with TLS.
 pub const CERTIFICATE_EXPIRY: &str = "phalanx_tls_certificate_expiry_timestamp_seconds";
-/// Changes of the certificate files, by `outcome`: `loaded`, `refused`.
+/// Changed certificate files: `loaded` or `refused`. Labels: `outcome`.
 pub const CERTIFICATE_LOADS: &str = "phalanx_tls_certificate_loads_total";
 
 /// The handles of the router.

@@ -3,6 +3,7 @@
 mod export_page;
 pub(crate) mod history_page;
 mod modules_page;
+mod reference;
 pub(crate) mod tour;
 mod transactions_page;
 mod tutorial;

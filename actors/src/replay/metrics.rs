@@ -7,7 +7,8 @@ pub(super) const REPLAYED_EVENTS_TOTAL: &str = "phalanx_replayed_events_total";
 /// Events folded in the background to refresh snapshots.
 pub(super) const REFRESHED_EVENTS_TOTAL: &str = "phalanx_snapshot_refresh_events_total";
 
-/// Aggregates whose state new code has changed unannounced.
+/// Aggregates that new code folds to another state within one state version, or no longer folds. See
+/// `docs/runbook.md`.
 pub(super) const STATE_DIFFERENCES_TOTAL: &str = "phalanx_state_differences_total";
 
 /// Describes the counters, and shows them at 0.

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use crate::api::names::StreamName;
 
+/// Long aggregates that are served from a snapshot of former code, and wait for their replay.
 const GAUGE: &str = "phalanx_unverified_aggregates";
 
 /// The list of one node.

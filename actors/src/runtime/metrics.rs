@@ -3,42 +3,49 @@
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use metrics::{describe_counter, describe_gauge, describe_histogram};
 
-/// Commands by type and outcome (`accepted`, `rejected`, `replayed`).
+/// Commands: `accepted`, `rejected` or `replayed`. Labels: `aggregate_type`, `outcome`.
 pub const COMMANDS_TOTAL: &str = "phalanx_commands_total";
-/// Aggregates in memory.
+/// Aggregates that have an actor.
 pub const AGGREGATES_RESIDENT: &str = "phalanx_actors_resident";
 /// Aggregates loaded from the journal.
 pub const ACTIVATIONS_TOTAL: &str = "phalanx_activations_total";
-/// Aggregates that are being loaded.
+/// Aggregates being loaded.
 pub const ACTIVATIONS_LOADING: &str = "phalanx_activations_loading";
-/// The most that were ever being loaded at once.
+/// The most aggregates that were being loaded at once since the start.
 pub const ACTIVATIONS_LOADING_MOST: &str = "phalanx_activations_loading_most";
-/// From the first request for an aggregate that is not in memory until it is.
+/// Time to load an aggregate, queueing included.
 pub const ACTIVATION_SECONDS: &str = "phalanx_activation_duration_seconds";
-/// Aggregates dropped from memory.
+/// Aggregates that gave up their actor.
 pub const PASSIVATIONS_TOTAL: &str = "phalanx_passivations_total";
-/// Aggregates whose code panicked or whose stream cannot be folded.
+/// Aggregates that panicked or cannot be folded.
 pub const QUARANTINES_TOTAL: &str = "phalanx_quarantines_total";
-/// Requests refused for want of a permit.
+/// Requests refused for lack of a permit or of memory.
 pub const OVERLOADED_TOTAL: &str = "phalanx_overloaded_total";
 /// Commands per log entry.
 pub const BATCH_COMMANDS: &str = "phalanx_batch_commands";
-/// From proposal to commit.
+/// Time from proposal to commit, mostly the fsync.
 pub const COMMIT_SECONDS: &str = "phalanx_commit_duration_seconds";
-/// Answers from state that one check of leadership let pass.
+/// Answers released by one leadership check.
 pub const GATE_ANSWERS: &str = "phalanx_read_gate_answers";
-/// From the beginning of such a check to its end.
+/// Time of one leadership check.
 pub const GATE_SECONDS: &str = "phalanx_read_gate_duration_seconds";
-/// Answers that were held back because this node does not lead any more.
+/// Answers withheld because leadership was lost.
 pub const GATE_REFUSED_TOTAL: &str = "phalanx_read_gate_refused_total";
-/// Requests that are admitted and not yet answered.
+/// Requests admitted and not answered, sampled five times a second.
 pub const IN_FLIGHT: &str = "phalanx_requests_in_flight";
 
+/// Size of the cache of passivated states.
 const CACHE_BYTES: &str = "phalanx_state_cache_bytes";
+/// Passivated aggregates whose state is cached.
 const CACHE_ENTRIES: &str = "phalanx_state_cache_entries";
+/// Aggregates started from the cache.
 const CACHE_HITS_TOTAL: &str = "phalanx_state_cache_hits_total";
+/// States evicted because the cache is full.
 const CACHE_EVICTIONS_TOTAL: &str = "phalanx_state_cache_evictions_total";
+/// Encoded size of the resident states, counting those of 4 KiB or more.
 const RESIDENT_BYTES: &str = "phalanx_actors_resident_bytes";
+/// Transactions: `accepted`, `rejected` or `replayed`. The commands of an accepted one, and a command that
+/// rejects one, also count in `phalanx_commands_total`. Labels: `outcome`.
 const TRANSACTIONS_TOTAL: &str = "phalanx_transactions_total";
 
 /// Handles of the transactions that this node has answered as a leader.

@@ -12,7 +12,18 @@ use phalanx_base::util::aligned_interval::AlignedInterval;
 use super::leaders::{CALL_TIMEOUT, CONCURRENT_CALLS, Question};
 use super::slot::Slot;
 use super::worker::Worker;
+use crate::shipper::BYTES_TOTAL;
 use crate::status::Lag;
+
+/// Failed attempts to copy, check or purge a shard.
+pub(super) const ERRORS_TOTAL: &str = "phalanx_backup_errors_total";
+/// Committed events of the shards led here that are not in the backup; only with a backup.
+const LAG_EVENTS: &str = "phalanx_backup_lag_events";
+/// Age of the oldest event of the shards led here that is not in the backup.
+const LAG_SECONDS: &str = "phalanx_backup_lag_seconds";
+/// Shards of the whole cluster whose backup is failing; other leaders are asked every `backup.interval_s`, at
+/// least once a minute. See `docs/backup.md`.
+const FAILING_SHARDS: &str = "phalanx_backup_failing_shards";
 
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Other leaders are asked every `interval_s`, but at least this often.
@@ -20,8 +31,8 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Updates the gauges until the future is dropped.
 pub(super) async fn show(worker: &Worker, slots: &[Slot]) {
-    metrics::counter!("phalanx_backup_bytes_total").increment(0);
-    metrics::counter!("phalanx_backup_errors_total").increment(0);
+    metrics::counter!(BYTES_TOTAL).increment(0);
+    metrics::counter!(ERRORS_TOTAL).increment(0);
     let failing_elsewhere = AtomicUsize::new(0);
     tokio::join!(
         update(slots, &failing_elsewhere),
@@ -41,9 +52,9 @@ async fn update(slots: &[Slot], failing_elsewhere: &AtomicUsize) {
         let lag = Lag::total(&led);
         let failing = led.iter().filter(|shard| shard.error.is_some()).count();
         let failing = failing + failing_elsewhere.load(Ordering::Relaxed);
-        metrics::gauge!("phalanx_backup_lag_events").set(lag.events as f64);
-        metrics::gauge!("phalanx_backup_lag_seconds").set(lag.seconds);
-        metrics::gauge!("phalanx_backup_failing_shards").set(failing as f64);
+        metrics::gauge!(LAG_EVENTS).set(lag.events as f64);
+        metrics::gauge!(LAG_SECONDS).set(lag.seconds);
+        metrics::gauge!(FAILING_SHARDS).set(failing as f64);
         rounds.next().await;
     }
 }

@@ -17,6 +17,7 @@ use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::gauges::ERRORS_TOTAL;
 use super::leaders::{Leaders, hash};
 use super::purging;
 use super::sharing::Sharing;
@@ -367,5 +368,5 @@ fn is_loss(result: &Result<(), BackupError>) -> bool {
 }
 
 pub(super) fn count_error() {
-    metrics::counter!("phalanx_backup_errors_total").increment(1);
+    metrics::counter!(ERRORS_TOTAL).increment(1);
 }

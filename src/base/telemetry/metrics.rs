@@ -7,6 +7,7 @@ use metrics::{describe_gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use phalanx_actors::runtime::metrics::{BATCH_COMMANDS, GATE_ANSWERS};
 
+/// Always 1: the release, and the newest cluster protocol that it speaks. Labels: `version`, `protocol`.
 const BUILD_INFO: &str = "phalanx_build_info";
 
 /// Histograms keep their samples until they are folded into buckets; this is how often.

@@ -27,7 +27,9 @@ use opentelemetry_sdk::trace::{
 use super::variables::Export;
 use crate::settings::Settings;
 
+/// Sampled spans that were started; only with tracing.
 const SPANS: &str = "phalanx_trace_spans_total";
+/// Spans that the collector accepted; a growing difference from those started means dropped spans.
 const SPANS_EXPORTED: &str = "phalanx_trace_spans_exported_total";
 
 /// How long a stopping node waits for the collector.

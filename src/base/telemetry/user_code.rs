@@ -13,6 +13,8 @@ use metrics::{counter, describe_counter};
 
 use crate::util::log_throttle::LogThrottle;
 
+/// Failures of own routes, by prefix, and of tasks: `panic`, `timeout`, a task's `error`, or a thread
+/// `blocked` for over 500 ms. See `docs/applications.md`. Labels: `name`, `reason`.
 const FAILURES: &str = "phalanx_app_failures_total";
 
 /// A longer poll is reported: the node's own work, heartbeats included, shares the threads.

@@ -5,12 +5,19 @@ use metrics::{describe_counter, describe_gauge, describe_histogram};
 use phalanx_actors::names::ShardId;
 use phalanx_journal::EffectCounts;
 
+/// Commands without an outcome; 0 on all but the shard's leader. Labels: `shard`.
 const PENDING: &str = "phalanx_effects_pending";
+/// Effects that wait for an operator or a deployment; 0 on all but the shard's leader. Labels: `shard`.
 const PARKED: &str = "phalanx_effects_parked";
+/// 1 while the delivery of effects is paused; 0 on all but the shard's leader. Labels: `shard`.
 const PAUSED: &str = "phalanx_effects_paused";
+/// Timers that have not fired; 0 on all but the shard's leader. Labels: `shard`.
 const TIMERS: &str = "phalanx_timers_pending";
+/// Effects delivered: `done` or `rejected`. Labels: `outcome`.
 const DELIVERED: &str = "phalanx_effects_delivered_total";
+/// Cascades, retention times and scheduled erasures that their aggregate refused.
 const ERASURES_REFUSED: &str = "phalanx_erasures_refused_total";
+/// From a timer's time to its stored outcome.
 const LATENESS: &str = "phalanx_timer_lateness_seconds";
 
 /// The handles that all shards share.

@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use metrics::counter;
 
-/// Reads that could wait for the device and were made on a runtime worker.
+/// Journal reads that could have blocked a runtime worker; stays near 0.
 pub(crate) const WORKER_READS: &str = "phalanx_journal_worker_reads_total";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

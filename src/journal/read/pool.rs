@@ -17,6 +17,7 @@ use crate::Journal;
 use crate::disk::blocking::{self, WORKER_READS};
 use crate::format::types::{Done, LogEntry};
 
+/// Journal reads that ran on a blocking thread, mostly because memory could not answer them.
 const POOL_READS: &str = "phalanx_journal_pool_reads_total";
 
 /// Concurrent reads of everything but Raft.

@@ -17,7 +17,9 @@ use super::files::{TlsError, certificates, malformed, read};
 const CERTIFICATE: &str = "http.tls.certificate_file";
 const KEY: &str = "http.tls.private_key_file";
 
+/// Changed HTTPS certificate files: `loaded` or `refused`. Labels: `outcome`.
 const LOADS: &str = "phalanx_http_certificate_loads_total";
+/// Expiry of the HTTPS certificate, in Unix time.
 const EXPIRY: &str = "phalanx_http_certificate_expiry_timestamp_seconds";
 
 /// The TLS configuration for new connections of clients.

@@ -18,8 +18,11 @@ use phalanx_base::util::rate_limit::pace;
 use phalanx_journal::{DerivedCursor, Journal};
 use tokio::time::{Instant, sleep};
 
+/// Bytes of the journal that the scrub has verified.
 const BYTES: &str = "phalanx_scrub_bytes_total";
+/// Completed passes of the scrub over this node's replicas.
 const PASSES: &str = "phalanx_scrub_passes_total";
+/// Times that the scrub could not read stored data back.
 const DAMAGE: &str = "phalanx_scrub_damage_total";
 
 const FILE: &str = "scrub";

@@ -8,38 +8,41 @@ use phalanx_actors::projection::DEFAULT_STORE;
 
 use super::store_status::StoreRole;
 
-/// Committed events that a view does not show yet.
+/// Committed events not yet in the view. Labels: `projection`.
 pub(crate) const LAG_EVENTS: &str = "phalanx_projection_lag_events";
-/// For how long the oldest of them has been waiting.
+/// Age of the oldest event that the view lacks, or time since the node was cut off; up to twice
+/// `projections.unread_interval_ms` while no view is read. Labels: `projection`.
 pub(crate) const LAG_SECONDS: &str = "phalanx_projection_lag_seconds";
-/// Events that were handled.
+/// Events handled, rebuilds included. Labels: `projection`.
 pub(crate) const EVENTS_TOTAL: &str = "phalanx_projection_events_total";
-/// The same, each second.
+/// The recent rate of handled events. Labels: `projection`.
 pub(crate) const EVENTS_PER_SECOND: &str = "phalanx_projection_events_per_second";
-/// Aggregates of which something was set aside.
+/// Aggregates with a dead letter. Labels: `projection`.
 pub(crate) const DEAD_LETTERS: &str = "phalanx_projection_dead_letters";
-/// How much of a rebuild is done, from 0 to 1.
+/// Progress of a rebuild; 1 without one. Labels: `projection`.
 pub(crate) const REBUILD_RATIO: &str = "phalanx_projection_rebuild_ratio";
-/// Events that a rebuild reads each second, on average.
+/// The average rate of a rebuild; 0 without one. Labels: `projection`.
 pub(crate) const REBUILD_RATE: &str = "phalanx_projection_rebuild_events_per_second";
-/// Seconds that a rebuild will take at that rate.
+/// The estimated time left of a rebuild; 0 without one, infinite before there is a rate. Labels:
+/// `projection`.
 pub(crate) const REBUILD_SECONDS: &str = "phalanx_projection_rebuild_seconds_left";
-/// Whether a view has caught up on this node.
+/// 1 once the view has caught up on this node. See `docs/projections.md`. Labels: `projection`.
 const WHOLE: &str = "phalanx_projection_whole";
-/// Whether the store of read models can be read.
+/// 1 while a read-model store can be read; the default store has no label. Labels: `store`.
 const STORE_UP: &str = "phalanx_projection_store_up";
-/// Whether this node fills the read models.
+/// 1 on the node that writes the store; always 1 with SQLite. Labels: `store`.
 const STORE_WRITING: &str = "phalanx_projection_store_writing";
-/// Seconds of one transaction of the writer.
+/// Time of one read-model transaction.
 const COMMIT_SECONDS: &str = "phalanx_projection_commit_duration_seconds";
 
-/// How often a file of read models was found damaged.
+/// Times that the SQLite file was found damaged.
 const DAMAGE_TOTAL: &str = "phalanx_projection_damage_total";
 
-/// How often a file of read models was checked while it was used.
+/// Periodic scrubs: `whole`, `damaged`, `put-off`, `failed`. Labels: `result`.
 const CHECKS_TOTAL: &str = "phalanx_projection_checks_total";
 
-/// How often a new program gave a view's sample other rows.
+/// Times that a new build changed a view under the same version. See `docs/projections.md`. Labels:
+/// `projection`.
 const DIFFERENCES_TOTAL: &str = "phalanx_projection_differences_total";
 
 /// What the writer counts.

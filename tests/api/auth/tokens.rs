@@ -69,7 +69,7 @@ fn only_one_bearer_token_in_the_header_counts_and_none_is_logged() {
 
     let metrics = secured.metrics();
     assert!(metrics.contains("phalanx_auth_denials_total{reason=\"unauthenticated\"} 8"));
-    let explained = include_str!("../../../docs/metrics.md");
+    let explained = include_str!("../../../docs/reference/metrics.md");
     for line in metrics
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE "))

@@ -155,7 +155,7 @@ fn every_metric_is_explained_where_operators_look() {
     let fixture = Fixture::new();
     client::expect_success(&mut fixture.node.client(), &client::open("metered"));
     fixture.send(&client::fresh("metered"));
-    let explained = include_str!("../../../docs/metrics.md");
+    let explained = include_str!("../../../docs/reference/metrics.md");
     let text = fixture.send(&Request::get("/metrics")).text();
     let mut seen = 0;
     for line in text.lines().filter(|line| line.starts_with("# TYPE ")) {
@@ -165,8 +165,8 @@ fn every_metric_is_explained_where_operators_look() {
             .lines()
             .find(|row| row.starts_with(&format!("| `{name}` |")));
         let row = row.unwrap_or_else(|| panic!("{name} is not explained"));
-        let is_histogram = words.next() == Some("histogram");
-        assert_eq!(is_histogram, row.contains("| histogram: "), "{line}\n{row}");
+        let kind = words.next().expect("a type");
+        assert!(row.contains(&format!("| {kind} |")), "{line}\n{row}");
         seen += 1;
     }
     assert!(seen > 15, "{text}");

@@ -24,10 +24,16 @@ use super::runner::{RunError, Runner};
 use super::status::{Breaker, CallStatus};
 use super::waiters::Waiters;
 
+/// Runs of a call's handler: `done`, `rejected`, `failed`, `timeout` or `panic`. See `docs/effects.md`.
+/// Labels: `call`, `result`.
 const ATTEMPTS: &str = "phalanx_call_attempts_total";
+/// Time of one run of a call's handler. Labels: `call`.
 const DURATION: &str = "phalanx_call_duration_seconds";
+/// 1 while the call's breaker on this node is open. Labels: `call`.
 const BREAKER_OPEN: &str = "phalanx_call_breaker_open";
+/// Handlers that are running. Labels: `call`.
 const IN_FLIGHT: &str = "phalanx_calls_in_flight";
+/// Calls that this node has taken up, and that wait for their next attempt. Labels: `call`.
 const WAITING: &str = "phalanx_calls_waiting";
 
 const NO_JITTER: f64 = 1.0;

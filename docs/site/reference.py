@@ -1,0 +1,204 @@
+"""Writes the pages of docs/reference from config/node.toml, the metrics' doc comments and a built node."""
+
+import argparse
+import difflib
+import json
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+TIMEOUT_S = 120
+METRIC = re.compile(r'((?:^///.*\n)*)^(?:pub\S* )?const (\w+): &str =\s+"(phalanx_\w+)";', re.MULTILINE)
+GLOBAL_OPTION = re.compile(r"^ +--(?:token-file|ca) <FILE> .*\n", re.MULTILINE)
+# The sections of the page of metrics, and the source folders of each.
+AREAS = {
+    "Commands and aggregates": ("actors/",),
+    "HTTP and access": ("src/http/", "src/auth/", "src/net/tls/"),
+    "Effects and calls": ("src/cluster/effects/",),
+    "Cluster": ("src/net/", "src/cluster/", "src/replication/"),
+    "Journal": ("src/journal/", "src/node/care/"),
+    "Views": ("src/projection/",),
+    "Subscriptions": ("src/outbox/",),
+    "Modules": ("src/modules/", "modules/"),
+    "Erasure": ("src/erasure/",),
+    "Backup": ("src/backup/",),
+    "Process": ("src/",),
+}
+
+
+def markdown(text: str) -> str:
+    """Plain text as Markdown: quoted values become code, and the manual's paths become links."""
+
+    def replace(found: re.Match[str]) -> str:
+        if page := found["page"]:
+            title = (ROOT / "docs" / page).read_text("utf-8").partition("\n")[0].removeprefix("# ")
+            return f"[{title}](../{page}{found['anchor'] or ''})"
+        if found["literal"]:
+            return f"`{found[0]}`"
+        return found["code"] or f"\\{found[0]}"
+
+    link = r"`?docs/(?P<page>[\w/-]+\.md)(?P<anchor>#[\w-]+)?`?"
+    return re.sub(link + r'|(?P<code>`[^`]*`)|(?P<literal>\["[^]]*\]|"[^"]*"|PHALANX__[\w*]+)|[*<~]|\b_', replace, text)
+
+
+def comment(lines: list[str]) -> Iterator[str]:
+    """The paragraphs of a comment in the settings file. An example is indented, or has no space after its `#`."""
+    text = "".join(f"{line[1:]}\n" for line in lines if line.startswith("#") and line != "#")
+    for prose, example in re.findall(r"((?:^ \S.*\n)+)|((?:^(?! \S).*\n)+)", text, re.MULTILINE):
+        if prose:
+            yield markdown(" ".join(prose.split()))
+        else:
+            code = re.sub(r"(?m)^ +", "", example)
+            yield f"```{'toml' if code.startswith('[') else 'sh'}\n{code}```"
+
+
+def settings() -> Iterator[str]:
+    yield "# Settings"
+    head, *blocks = (ROOT / "config/node.toml").read_text("utf-8").strip().split("\n\n")
+    yield from comment(head.splitlines())
+    yield "[`config/node.toml`](../../config/node.toml) has the same text as a file to start from."
+    section = ""
+    for block in blocks:
+        if found := re.search(r"(?m)^\[(.+)\]$", block):
+            section = found[1]
+            yield f"## `[{section}]`"
+        elif keys := re.findall(r"(?m)^(\w+) = ", block):
+            yield "### " + ", ".join(f"`{section}.{key}`" for key in keys)
+        elif found := re.search(r"(?m)^#\[\[(.+)\]\]$", block):
+            yield f"### `{found[1]}`"
+        elif found := re.search(r"(?m)^# {2,}\[(\w+)(\.)?", block):
+            yield f"## `[{found[1]}{'.NAME' if found[2] else ''}]`"
+        yield from comment(block.splitlines())
+
+
+def command(binary: Path, words: list[str]) -> Iterator[str]:
+    """The help of a command, and of all below it. The help would show the values of environment variables."""
+    text = subprocess.check_output([*words, "--help"], executable=binary, env={}, encoding="utf-8")
+    about, _, usage = re.sub(r"(?m) +$", "", text).partition("\n\n")
+    if len(words) > 1:
+        usage = GLOBAL_OPTION.sub("", usage).replace("\nConnecting to a node:\n\n", "\n")
+        usage = usage.removesuffix("\nConnecting to a node:\n")
+    yield f"{'#' * max(2, len(words))} `{' '.join(words)}`"
+    yield markdown(about.removesuffix(".")) + "."
+    yield f"```help\n{usage}```"
+    listed = usage.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    for name in re.findall(r"(?m)^  (\S+)", listed):
+        if name != "help":
+            yield from command(binary, [*words, name])
+
+
+def commands(binary: Path) -> Iterator[str]:
+    yield "# Commands"
+    yield "This page has what `--help` prints for each command. All of them take `--token-file` and `--ca`."
+    yield from command(binary, ["phalanx"])
+
+
+def declared_metrics(path: Path) -> Iterator[str]:
+    """A row for each constant that names a metric. Its doc comment may end in `Labels: ...`."""
+    source = path.read_text("utf-8")
+    for lines, constant, name in METRIC.findall(source):
+        meaning, _, labels = " ".join(lines.replace("///", "").split()).partition(" Labels: ")
+        if not meaning:
+            sys.exit(f"{path}: the metric {name} needs a doc comment")
+        is_histogram = re.search(rf"histogram!\(\s*{constant}\b", source)
+        kind = "histogram" if is_histogram else "counter" if name.endswith("_total") else "gauge"
+        yield f"| `{name}` | {kind} | {labels.removesuffix('.')} | {markdown(meaning)} |"
+
+
+def metrics(scraped: str) -> Iterator[str]:
+    yield "# Metrics"
+    yield "A node serves these at `/metrics`. [Metrics and traces](../metrics.md) sets up scraping and alerts."
+    rows: dict[str, list[str]] = {area: [] for area in AREAS}
+    for folder in ("actors", "modules/engine", "src"):
+        for path in (ROOT / folder).rglob("*.rs"):
+            area = next(area for area in AREAS if str(path.relative_to(ROOT)).startswith(AREAS[area]))
+            rows[area] += declared_metrics(path)
+    # A library declares these.
+    for name, meaning, kind in re.findall(r"# HELP (process_\w+) (.*)\n# TYPE \1 (\w+)", scraped):
+        rows["Process"].append(f"| `{name}` | {kind} |  | {markdown(meaning)} |")
+    for area in AREAS:
+        yield f"## {area}"
+        yield "\n".join(["| metric | type | labels | meaning |", "|---|---|---|---|", *sorted(rows[area])])
+    yield "No `process_` metric counts the engines of modules. CPU time is in whole seconds, and 0 means no limit."
+
+
+def problems(catalogue: str) -> Iterator[str]:
+    yield "# Problem codes"
+    yield (
+        "Every [error of the HTTP API](../http-api.md#errors) has one of these codes. `retryable` and `outcome` are "
+        "given as they usually are; those of the answer itself decide. A node serves this list at `/problems`."
+    )
+    for problem in sorted(json.loads(catalogue)["problems"], key=lambda problem: problem["status"]):
+        retryable = "retryable" if problem["retryable"] else "not retryable"
+        yield f"## `{problem['code']}`"
+        yield f"**{problem['title']}.** Status {problem['status']}, {retryable}, outcome `{problem['outcome']}`."
+        yield markdown(problem["cause"])
+        yield markdown(problem["remedy"])
+
+
+@contextmanager
+def running_node(binary: Path) -> Iterator[str]:
+    """Gives the address of a temporary node, which its log names."""
+    variables = {"PHALANX__HTTP__LISTEN": "127.0.0.1:0", "PHALANX__CLUSTER__SHARDS": "1"}
+    with (
+        tempfile.TemporaryDirectory() as home,
+        subprocess.Popen([binary, "serve"], cwd=home, env=variables, stderr=subprocess.PIPE, text=True) as node,
+    ):
+        try:
+            log = ""
+            for line in node.stderr or ():
+                log += line
+                if found := re.search(r"http://(127\.0\.0\.1:\d+)", line):
+                    yield found[1]
+                    return
+            sys.exit(f"the node did not start:\n{log}")
+        finally:
+            node.kill()
+
+
+def get(address: str, path: str) -> str:
+    with closing(HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
+        connection.request("GET", path, headers={"Accept": "application/json"})
+        response = connection.getresponse()
+        if response.status != 200:
+            sys.exit(f"GET {path} was answered with {response.status}")
+        return response.read().decode()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--check", action="store_true", help="write nothing, and fail if a page is out of date")
+    parser.add_argument("binary", type=Path, help="the program phalanx, built from this checkout")
+    arguments = parser.parse_args()
+    binary = arguments.binary.resolve()
+    if not binary.is_file():
+        parser.error(f"{binary} is not a file")
+    with running_node(binary) as address:
+        pages = [
+            ("settings", "config/node.toml", settings()),
+            ("commands", "the help texts in src/cli", commands(binary)),
+            ("metrics", "the doc comments of the metrics' names", metrics(get(address, "/metrics"))),
+            ("problems", "src/http/response/code.rs", problems(get(address, "/problems"))),
+        ]
+    differences: list[str] = []
+    for name, source, (title, *paragraphs) in pages:
+        path = ROOT / f"docs/reference/{name}.md"
+        notice = f"<!-- Generated: edit {source}, and run `make reference`. -->"
+        text = "\n\n".join([title, notice, *paragraphs]) + "\n"
+        if arguments.check:
+            committed = path.read_text("utf-8").splitlines(keepends=True)
+            differences += difflib.unified_diff(committed, text.splitlines(keepends=True), str(path), source)
+        else:
+            path.write_text(text, "utf-8")
+    if differences:
+        sys.exit("".join(differences) + "\ndocs/reference is out of date: run `make reference`")
+
+
+if __name__ == "__main__":
+    main()
