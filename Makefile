@@ -39,6 +39,8 @@ dist: PROFILE := dist
 dist: export ROCKSDB_COMPILE := 1
 dist: ## Pack a profile-guided, stripped node as a tarball and a .deb, in target/packages
 	@.ci/setup $(if $(filter no,$(PGO)),,training)
+	@# A missing tool shows here, before the long build.
+	.ci/docs --render-only $(TARGET)
 	PGO=$(PGO) PROFILE=$(PROFILE) config/build-dist .ci/train --bin phalanx
 	.ci/dist $(PHALANX) $(TARGET)/packages
 
@@ -53,6 +55,14 @@ sdk: ## Pack the SDK alone, for phalanx new --typescript, in target/packages
 .PHONY: clients
 clients: ## Pack the TypeScript and Python client libraries, in target/packages
 	.ci/clients pack $(TARGET)/packages
+
+.PHONY: docs
+docs: ## Render the manual as a site with search, in target/manual, and check its links
+	.ci/docs $(TARGET)
+
+.PHONY: reference
+reference: $(if $(BINARY),,build) ## Write docs/reference from the code, with the node of make build or BINARY=FILE
+	python3 docs/site/reference.py $(or $(BINARY),$(PHALANX))
 
 .PHONY: run
 run: build ## Start one node from config/node.toml
@@ -116,6 +126,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	.ci/clients check
 	@if command -v gofmt >/dev/null; then ! gofmt -d tests/clients/collector 2>&1 | grep .; else echo "SKIPPED: gofmt: no Go"; fi
 	.ci/lint-scripts
+	.ci/docs $(TARGET)
 	.ci/public-api
 	.ci/pekko
 	.ci/restate check
