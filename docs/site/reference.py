@@ -75,6 +75,8 @@ def settings() -> Iterator[str]:
         elif found := re.search(r"(?m)^# {2,}\[(\w+)(\.)?", block):
             yield f"## `[{found[1]}{'.NAME' if found[2] else ''}]`"
         yield from comment(block.splitlines())
+        # With this line, the site's search also finds a key without its section.
+        yield from (f"`{line}`" for line in re.findall(r"(?m)^\w+ = .*", block))
 
 
 def command(binary: Path, words: list[str]) -> Iterator[str]:

@@ -26,7 +26,7 @@ pub(crate) const REBUILD_RATE: &str = "phalanx_projection_rebuild_events_per_sec
 /// The estimated time left of a rebuild; 0 without one, infinite before there is a rate. Labels:
 /// `projection`.
 pub(crate) const REBUILD_SECONDS: &str = "phalanx_projection_rebuild_seconds_left";
-/// 1 once the view has caught up on this node. See `docs/projections.md`. Labels: `projection`.
+/// 1 once the view has caught up on this node. See `docs/projections/operating.md`. Labels: `projection`.
 const WHOLE: &str = "phalanx_projection_whole";
 /// 1 while a read-model store can be read; the default store has no label. Labels: `store`.
 const STORE_UP: &str = "phalanx_projection_store_up";

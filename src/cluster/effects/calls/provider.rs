@@ -24,7 +24,7 @@ use super::runner::{RunError, Runner};
 use super::status::{Breaker, CallStatus};
 use super::waiters::Waiters;
 
-/// Runs of a call's handler: `done`, `rejected`, `failed`, `timeout` or `panic`. See `docs/effects.md`.
+/// Runs of a call's handler: `done`, `rejected`, `failed`, `timeout` or `panic`. See `docs/modules/calls.md`.
 /// Labels: `call`, `result`.
 const ATTEMPTS: &str = "phalanx_call_attempts_total";
 /// Time of one run of a call's handler. Labels: `call`.
