@@ -22,7 +22,7 @@ const LAG_EVENTS: &str = "phalanx_backup_lag_events";
 /// Age of the oldest event of the shards led here that is not in the backup.
 const LAG_SECONDS: &str = "phalanx_backup_lag_seconds";
 /// Shards of the whole cluster whose backup is failing; other leaders are asked every `backup.interval_s`, at
-/// least once a minute. See `docs/backup.md`.
+/// least once a minute. See `docs/runbook.md#backup`.
 const FAILING_SHARDS: &str = "phalanx_backup_failing_shards";
 
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);

@@ -41,7 +41,7 @@ const DAMAGE_TOTAL: &str = "phalanx_projection_damage_total";
 /// Periodic scrubs: `whole`, `damaged`, `put-off`, `failed`. Labels: `result`.
 const CHECKS_TOTAL: &str = "phalanx_projection_checks_total";
 
-/// Times that a new build changed a view under the same version. See `docs/projections.md`. Labels:
+/// Times that a new build changed a view under the same version. See `docs/rust/views.md`. Labels:
 /// `projection`.
 const DIFFERENCES_TOTAL: &str = "phalanx_projection_differences_total";
 
