@@ -25,9 +25,6 @@ const PAGES: [&str; 7] = [
 const README: &str = include_str!("../../../README.md");
 const TEST: &str = "the page about modules";
 
-/// The acceptance test in `tests/cluster` installs the packages, and `cli::modules` runs `phalanx dev`.
-const NOT_RUN: [&str; 2] = ["npm install --global", "npm run dev"];
-
 /// A terminal, whose directory and variables outlast a block.
 struct Terminal {
     home: PathBuf,
@@ -41,7 +38,6 @@ impl Terminal {
     fn run(&mut self, block: &str) -> (bool, String) {
         let lines = block.lines();
         let lines: Vec<_> = lines
-            .filter(|line| !NOT_RUN.iter().any(|start| line.starts_with(start)))
             .map(|line| line.replace("127.0.0.1:8080", &self.address))
             .collect();
         let script = format!(
