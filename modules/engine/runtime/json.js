@@ -6,6 +6,18 @@ const MAX_DEPTH = 100;
 /** What is frozen and checked already. A state shares most of its objects with the one before. */
 const sealed = new WeakSet();
 
+/**
+ * An engine puts faster equivalents here (`src/values.rs`). They return `undefined` for what they leave to JavaScript.
+ * @type {{
+ *   seal?: (value: unknown) => unknown,
+ *   read?: (request: string) => any,
+ *   write?: (reply: object) => string | undefined,
+ *   copyRow?: (row: object, columns: string[] | null, sorts: boolean) => Record<string, any> | undefined,
+ *   largestBytes?: () => number,
+ * }}
+ */
+export const native = {};
+
 /** A module broke its contract. */
 export class ContractError extends Error {
   /** @override */
@@ -30,7 +42,7 @@ class NotJson {
  */
 export function seal(value, subject) {
   try {
-    return visit(value, 0);
+    return native.seal ? native.seal(value) : visit(value, 0);
   } catch (error) {
     if (!(error instanceof NotJson)) throw error;
     const place = error.path ? `has, at ${error.path.slice(0, 200)},` : "is";
@@ -43,7 +55,7 @@ export function seal(value, subject) {
  * @param {number} depth
  * @returns {unknown}
  */
-function visit(value, depth) {
+export function visit(value, depth) {
   switch (typeof value) {
     case "string":
       if (value.isWellFormed()) return value;
@@ -67,32 +79,54 @@ function visit(value, depth) {
  * @returns {object}
  */
 function visitObject(object, depth) {
-  if (depth > MAX_DEPTH) throw new NotJson(`a cycle, or more than ${MAX_DEPTH} levels`);
-  const isArray = Array.isArray(object);
-  if (!isArray && !isPlain(object)) throw new NotJson(`${kindOf(object)}, which is not JSON`);
-  // The module may go on using what it has passed, so it gets frozen as a copy.
-  /** @type {any} */
-  const copy = isArray ? [...object] : { ...object };
+  const copy = shallowCopy(object, depth);
   /** @type {string | number} */
   let key = 0;
   try {
-    if (isArray) {
+    if (Array.isArray(copy)) {
       for (let index = 0; index < copy.length; index++) copy[(key = index)] = visit(copy[index], depth);
     } else {
       for (key in copy) {
-        if (!key.isWellFormed()) throw new NotJson("a key with half of a surrogate pair");
+        checkKey(key);
         const item = copy[key];
         if (item === undefined) delete copy[key];
         else copy[key] = visit(item, depth);
       }
     }
   } catch (error) {
-    if (error instanceof NotJson) error.path = `/${key}${error.path}`;
-    throw error;
+    throw within(error, key);
   }
   // The outermost object is rarely seen again, and caching it costs more than copying it.
   if (depth > 1) sealed.add(copy);
   return Object.freeze(copy);
+}
+
+/**
+ * The module may go on using what it has passed, so it gets frozen as a copy.
+ * @param {any} object
+ * @param {number} depth
+ * @returns {any}
+ */
+export function shallowCopy(object, depth) {
+  if (depth > MAX_DEPTH) throw new NotJson(`a cycle, or more than ${MAX_DEPTH} levels`);
+  if (Array.isArray(object)) return [...object];
+  if (!isPlain(object)) throw new NotJson(`${kindOf(object)}, which is not JSON`);
+  return { ...object };
+}
+
+/** @param {string} key */
+export function checkKey(key) {
+  if (!key.isWellFormed()) throw new NotJson("a key with half of a surrogate pair");
+}
+
+/**
+ * Adds a key to the path of an error.
+ * @param {unknown} error
+ * @param {string | number} key
+ */
+export function within(error, key) {
+  if (error instanceof NotJson) error.path = `/${key}${error.path}`;
+  return error;
 }
 
 /**
@@ -139,7 +173,7 @@ export function fields(value, subject, keys) {
  */
 export function text(value, subject) {
   if (typeof value !== "string") throw new ContractError(`${subject} must be a string, but is ${kindOf(value)}`);
-  return seal(value, subject);
+  return value.isWellFormed() ? value : seal(value, subject);
 }
 
 /**

@@ -3,14 +3,11 @@
 import { buildRequest, readResponse } from "./calls.js";
 import { withClock } from "./clock.js";
 import { receive } from "./inboxes.js";
-import { seal } from "./json.js";
+import { native, seal } from "./json.js";
 import { describe } from "./manifest.js";
 import { Runner } from "./runner.js";
 import { certainMismatch } from "./schema.js";
 import { participants, transact } from "./transactions.js";
-
-/** The bytes of heap that a byte of a state's JSON takes. */
-const HEAP_PER_JSON_BYTE = 6;
 
 /** Large states by their tokens, oldest first, which spares each command their JSON. */
 class StateCache {
@@ -35,11 +32,12 @@ class StateCache {
   }
 
   /**
-   * @param {{token: number, bytes: number}} keep
+   * @param {{token: number}} keep
    * @param {unknown} state
    */
   set(keep, state) {
-    const bytes = keep.bytes * HEAP_PER_JSON_BYTE;
+    // The state is among the values that this call has sealed. One that exceeds the cache has it to itself.
+    const bytes = Math.min(native.largestBytes?.() ?? 0, this.capacity);
     this.#entries.set(keep.token, { state, bytes });
     this.#bytes += bytes;
     if (this.#bytes <= this.capacity) return;
@@ -51,6 +49,23 @@ class StateCache {
 }
 
 const NOT_CACHED = { notCached: true };
+
+// A module may replace these, and its history then depends on that.
+const { parse, stringify } = JSON;
+
+/** @param {string} input */
+function read(input) {
+  const sealed = JSON.parse === parse && native.read?.(input);
+  if (sealed) return sealed;
+  const request = JSON.parse(input);
+  if (request.state !== undefined && request.op !== "publish") request.state = seal(request.state, "the state");
+  return request;
+}
+
+/** @param {object} reply */
+function write(reply) {
+  return (JSON.stringify === stringify && native.write?.(reply)) || JSON.stringify(reply);
+}
 
 /**
  * @param {any} module The default export.
@@ -109,11 +124,10 @@ export function start(module, cacheBytes, nextEvent) {
     /** @param {string} input */
     call(input) {
       runner.step = 0;
-      const request = JSON.parse(input);
-      if (request.state !== undefined && request.op !== "publish") request.state = seal(request.state, "the state");
+      const request = read(input);
       nextEvent();
       const operation = /** @type {(request: any) => object} */ (operations[request.op]);
-      return JSON.stringify(withClock(null, () => operation(request)));
+      return write(withClock(null, () => operation(request)));
     },
     place: () => runner.place,
     step: () => runner.step,

@@ -3,7 +3,7 @@
 // A row that was put reads back as it would from the store, so that no result depends on how events are batched.
 // A row's *address* is its key, or `[table, key]` in a private table.
 
-import { ContractError, kindOf, seal, sealObject } from "./json.js";
+import { ContractError, kindOf, native, seal, sealObject } from "./json.js";
 
 /** @typedef {Record<string, any>} Row */
 /** @typedef {{put?: Row, putIn?: [string, Row], delete?: unknown}} Change It has one of them. `delete` is an address. */
@@ -29,12 +29,19 @@ export function nullableColumns(view) {
  * @returns {Row}
  */
 export function storedRow(given, nullable, api) {
-  const row = { ...sealObject(given, "a row") };
-  for (const column in row) {
-    if (typeof row[column] === "object") row[column] = storedCopy(row[column], api);
-  }
+  const row = copyRow(sealObject(given, "a row"), null, api);
   for (let at = 0; at < nullable.length; at++) row[/** @type {string} */ (nullable[at])] ??= null;
   return row;
+}
+
+/**
+ * @param {Row} row
+ * @param {string[] | null} columns `null` for those that it has.
+ * @param {number} api
+ * @returns {Row}
+ */
+function copyRow(row, columns, api) {
+  return native.copyRow?.(row, columns, api === 1) ?? copyKeys(row, columns ?? Object.keys(row), api);
 }
 
 /**
@@ -46,8 +53,16 @@ function storedCopy(value, api) {
   if (typeof value !== "object" || value === null) return value;
   if (Array.isArray(value)) return value.map((item) => storedCopy(item, api));
   const keys = Object.keys(value);
-  if (api === 1) keys.sort();
-  return Object.fromEntries(keys.map((key) => [key, storedCopy(value[key], api)]));
+  return copyKeys(value, api === 1 ? keys.sort() : keys, api);
+}
+
+/**
+ * @param {Row} object
+ * @param {string[]} keys
+ * @param {number} api
+ */
+function copyKeys(object, keys, api) {
+  return Object.fromEntries(keys.map((key) => [key, storedCopy(object[key], api)]));
 }
 
 /**
@@ -125,14 +140,7 @@ export class Tables {
           throw ROW_NEEDED;
         }
         // The handler may change it.
-        /** @type {Row} */
-        const copy = {};
-        for (let at = 0; at < columns.length; at++) {
-          const column = /** @type {string} */ (columns[at]);
-          const value = row[column];
-          copy[column] = typeof value === "object" ? storedCopy(value, this.#api) : value;
-        }
-        return copy;
+        return copyRow(row, columns, this.#api);
       },
       /** @param {unknown} given */
       put: (given) => {
@@ -188,6 +196,6 @@ export class Tables {
     if (this.#isScoped && key !== id && !(typeof key === "string" && key.startsWith(`${id}/`))) {
       throw new ContractError(`the key \`${String(key)}\` is outside the scope: use \`${id}\`, or a key that starts with \`${id}/\``);
     }
-    return seal(key, "the key of a row");
+    return typeof key === "string" && key.isWellFormed() ? key : seal(key, "the key of a row");
   }
 }

@@ -14,6 +14,7 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::console::Console;
 use crate::location::SourceFile;
 use crate::protocol::{Limits, Loaded, MAX_MESSAGE_CHARS, Printed, ScriptFailure};
+use crate::values;
 use crate::zones::{self, Zones};
 
 /// The files of `runtime/`, each after those that it imports.
@@ -26,8 +27,8 @@ const GLOBALS: &[(&str, &str)] = runtime_files!("clock.js", "globals.js");
 /// What `api: 2` adds to them.
 const GLOBALS_2: &[(&str, &str)] =
     runtime_files!("intl.js", "search-params.js", "sort.js", "globals2.js");
+const NATIVE: &[(&str, &str)] = runtime_files!("json.js", "native.js");
 const RUNTIME: &[(&str, &str)] = runtime_files!(
-    "json.js",
     "schema.js",
     "manifest.js",
     "calls.js",
@@ -260,6 +261,7 @@ fn start<'js>(
     }
     let install: Function<'_> = globals.get("install")?;
     install.call::<_, ()>((host,))?;
+    let values = values::install(ctx, &evaluate(ctx, NATIVE)?)?;
     let start: Function<'_> = evaluate(ctx, RUNTIME)?.get("start")?;
     let module: Value<'_> = evaluate(ctx, &[(file, source)])?.get("default")?;
     let stated = module.as_object().map(|it| it.get::<_, Value<'_>>("api"));
@@ -270,7 +272,8 @@ fn start<'js>(
     }
     let budget = Rc::clone(&reporter.budget);
     let next_event = Function::new(ctx.clone(), move || budget.next_event())?;
-    let exports = start.call((module, limits.heap_bytes / CACHE_SHARE, next_event))?;
+    let exports: Object<'_> = start.call((module, limits.heap_bytes / CACHE_SHARE, next_event))?;
+    exports.prop("values", values)?;
     // Only now, because libraries keep their registries there.
     ctx.eval::<(), _>("Object.freeze(globalThis), undefined")?;
     Ok(exports)

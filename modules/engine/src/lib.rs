@@ -13,6 +13,7 @@ mod location;
 mod pool;
 mod protocol;
 mod server;
+mod values;
 mod zones;
 
 pub use self::pool::{Call, EngineError, Engines, Host, Output, Program};

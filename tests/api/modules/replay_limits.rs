@@ -60,9 +60,9 @@ fn events_that_exceed_the_heap_only_together_replay() {
 #[test]
 fn the_cached_states_of_other_aggregates_fail_no_command() {
     let site = limited("MODULES__HEAP_BYTES", 8 << 20);
-    // Empty objects take far more heap than their JSON suggests.
+    // A command fits into the heap beside its own state, but not beside a full cache.
     let sparse = "t.initial = {total: 0, slots: Array(4000).fill({})};
-        t.events.Added.evolve = (state) => ({...state, total: state.total + 1});";
+        t.events.Added.evolve = (state) => (new ArrayBuffer(6 << 20), {...state, total: state.total + 1});";
     site.deploy("tally", &tally("tally", sparse));
     for id in (0..40).chain(0..40) {
         site.add(&format!("tally/{id}"), 1);

@@ -1,0 +1,122 @@
+//! Reads, seals, copies and writes JSON values in Rust, which takes most of a call's time in JavaScript.
+//!
+//! Invariant: each result equals that of the JavaScript which it stands in for, and which the SDK runs. Unusual
+//! values and all errors are left to that JavaScript.
+
+mod copy;
+mod descriptor;
+mod keys;
+mod read;
+mod seal;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use rquickjs::{Array, Atom, Ctx, Error, Filter, Function, Object, Result, Value};
+
+use self::keys::Keys;
+
+/// `Number.MAX_SAFE_INTEGER`.
+const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
+/// That of `runtime/json.js`. It also bounds the recursion here.
+const MAX_DEPTH: usize = 100;
+
+/// The heap that a sealed object takes without its entries.
+const OBJECT_BYTES: usize = 128;
+/// A property or an element.
+const ENTRY_BYTES: usize = 32;
+
+/// The heap that a string takes at most.
+fn string_bytes(length: usize) -> usize {
+    32 + 2 * length
+}
+
+/// A value, and about the heap that it takes.
+type Weighed<'js> = (Value<'js>, usize);
+
+/// The value is left to JavaScript, which also meets any error again.
+struct Unusual;
+
+impl From<Error> for Unusual {
+    fn from(_: Error) -> Self {
+        Self
+    }
+}
+
+type Attempt<T> = std::result::Result<T, Unusual>;
+
+/// The functions are the exports of `runtime/native.js`.
+struct Values<'js> {
+    ctx: Ctx<'js>,
+    keys: Keys<'js>,
+    object_prototype: Option<Object<'js>>,
+    array_prototype: Option<Object<'js>>,
+    checked_length: Function<'js>,
+    check_key: Function<'js>,
+    visit: Function<'js>,
+    shallow_copy: Function<'js>,
+    within: Function<'js>,
+    prevent_extensions: Function<'js>,
+    /// The name of a private field, which no JavaScript can see. A sealed object has it, with the heap that it takes.
+    mark: Atom<'js>,
+    /// The heap of the largest value that the running call has sealed.
+    largest_bytes: Cell<usize>,
+}
+
+impl<'js> Values<'js> {
+    /// Whether it is like the literal of an object or an array. Asking a proxy would run its trap.
+    fn is_ordinary(&self, object: &Object<'js>) -> bool {
+        let prototype = match object.is_array() {
+            true => &self.array_prototype,
+            false => &self.object_prototype,
+        };
+        !object.is_proxy() && object.get_prototype() == *prototype
+    }
+
+    /// Clears the exception that a failed attempt may have left.
+    fn settle<T>(&self, attempt: Attempt<T>) -> Option<T> {
+        attempt.map_err(|Unusual| self.ctx.catch()).ok()
+    }
+}
+
+/// Gives the functions to `runtime/native.js`. They work as long as the returned value lives.
+///
+/// The collector cannot see what a Rust closure holds. So JavaScript must not reach that value, or the context
+/// could never be freed.
+pub(crate) fn install<'js>(ctx: &Ctx<'js>, exports: &Object<'js>) -> Result<Function<'js>> {
+    let marked: Object<'js> = ctx.eval("new class { #sealed }")?;
+    let values = Rc::new(Values {
+        ctx: ctx.clone(),
+        keys: Keys::new(),
+        object_prototype: Object::new(ctx.clone())?.get_prototype(),
+        array_prototype: Array::new(ctx.clone())?.get_prototype(),
+        checked_length: exports.get("checkedLength")?,
+        check_key: exports.get("checkKey")?,
+        visit: exports.get("visit")?,
+        shallow_copy: exports.get("shallowCopy")?,
+        within: exports.get("within")?,
+        prevent_extensions: exports.get("preventExtensions")?,
+        mark: marked
+            .own_keys(Filter::new().private())
+            .next()
+            .ok_or(Error::Unknown)??,
+        largest_bytes: Cell::new(0),
+    });
+    let native: Object<'js> = exports.get("native")?;
+    macro_rules! export {
+        ($name:literal, $method:ident($($argument:ident),*)) => {
+            let values = Rc::downgrade(&values);
+            let call = move |$($argument),*| values.upgrade().map(|it| it.$method($($argument),*));
+            native.set($name, Function::new(ctx.clone(), call)?)?;
+        };
+    }
+    export!("read", read(input));
+    export!("seal", seal(value));
+    export!("largestBytes", largest_bytes());
+    export!("copyRow", copy_row(row, columns, sorts));
+    export!("write", write(reply));
+    Function::new(ctx.clone(), move || drop(Rc::clone(&values)))
+}

@@ -1,0 +1,37 @@
+//! Property descriptors. Those of rquickjs are not inlined, and cost more than defining the property does.
+
+use rquickjs::object::{AsProperty, PropertyFlags};
+use rquickjs::{Ctx, Result, Value, qjs};
+
+/// It states the value and all three attributes.
+const COMPLETE: u32 = qjs::JS_PROP_HAS_VALUE
+    | qjs::JS_PROP_HAS_CONFIGURABLE
+    | qjs::JS_PROP_HAS_WRITABLE
+    | qjs::JS_PROP_HAS_ENUMERABLE;
+
+pub(super) struct Descriptor<'js>(u32, Value<'js>);
+
+impl<'js> Descriptor<'js> {
+    /// As in a literal. An assignment would run the setter of `__proto__`.
+    pub(super) fn writable(value: Value<'js>) -> Self {
+        Self(COMPLETE | qjs::JS_PROP_C_W_E, value)
+    }
+
+    /// As in a frozen object.
+    pub(super) fn frozen(value: Value<'js>) -> Self {
+        Self(COMPLETE | qjs::JS_PROP_ENUMERABLE, value)
+    }
+
+    /// Makes an existing property read-only.
+    pub(super) fn read_only(ctx: Ctx<'js>) -> Self {
+        Self(qjs::JS_PROP_HAS_WRITABLE, Value::new_undefined(ctx))
+    }
+}
+
+impl<'js> AsProperty<'js, ()> for Descriptor<'js> {
+    #[inline(always)]
+    fn config(self, ctx: &Ctx<'js>) -> Result<(PropertyFlags, Value<'js>, Value<'js>, Value<'js>)> {
+        let none = || Value::new_undefined(ctx.clone());
+        Ok((self.0.cast_signed(), self.1, none(), none()))
+    }
+}

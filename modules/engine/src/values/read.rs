@@ -1,0 +1,166 @@
+//! Parses a request as `JSON.parse` does, and builds its states sealed. The node has checked that it is JSON.
+
+use rquickjs::{Array, Atom, Object, Value};
+
+use super::descriptor::Descriptor;
+use super::seal::add_entry;
+use super::{Attempt, MAX_DEPTH, MAX_SAFE_INTEGER, Unusual, Values, Weighed, string_bytes};
+
+/// A publication may change the state that it gets.
+const PUBLISH: &str = r#"{"op":"publish""#;
+
+impl<'js> Values<'js> {
+    pub(super) fn read(&self, input: rquickjs::String<'js>) -> Option<Value<'js>> {
+        self.largest_bytes.set(0);
+        let read = || {
+            let text = input.to_cstring()?.validate()?;
+            let mut reader = Reader {
+                values: self,
+                text: &text,
+                at: 0,
+            };
+            Ok(reader.value(0, false)?.0)
+        };
+        self.settle(read())
+    }
+}
+
+struct Reader<'a, 'js> {
+    values: &'a Values<'js>,
+    text: &'a str,
+    at: usize,
+}
+
+impl<'a, 'js> Reader<'a, 'js> {
+    /// The first byte of the next token. Separators carry no meaning in valid JSON.
+    fn peek(&mut self) -> Attempt<u8> {
+        loop {
+            match *self.text.as_bytes().get(self.at).ok_or(Unusual)? {
+                0..=b' ' | b',' | b':' => self.at += 1,
+                byte => return Ok(byte),
+            }
+        }
+    }
+
+    fn value(&mut self, depth: usize, seals: bool) -> Attempt<Weighed<'js>> {
+        match self.peek()? {
+            b'{' | b'[' if depth > MAX_DEPTH => Err(Unusual),
+            b'{' => self.object(depth, seals),
+            b'[' => self.array(depth, seals),
+            b'"' => self.string(),
+            _ => Ok((self.literal(seals)?, 0)),
+        }
+    }
+
+    fn object(&mut self, depth: usize, seals: bool) -> Attempt<Weighed<'js>> {
+        let (object, mut bytes) = (Object::new(self.values.ctx.clone())?, 0);
+        self.at += 1;
+        while self.peek()? != b'}' {
+            let start = self.at;
+            let key = self.key()?;
+            if seals {
+                bytes += self.values.key_bytes(&key)?.unwrap_or(0);
+                // It fails for a repeated key.
+                add_entry(&object, key, self.value(depth + 1, true)?, &mut bytes)?;
+                continue;
+            }
+            let (item, item_bytes) = match (depth, &self.text[start..self.at]) {
+                (0, r#""state""#) => self.value(1, !self.text.starts_with(PUBLISH))?,
+                (0, r#""states""#) => self.value(0, true)?,
+                _ => self.value(depth + 1, false)?,
+            };
+            self.values.largest_bytes.update(|it| it.max(item_bytes));
+            object.prop(key, Descriptor::writable(item))?;
+        }
+        self.close(object, bytes, depth, seals)
+    }
+
+    fn array(&mut self, depth: usize, seals: bool) -> Attempt<Weighed<'js>> {
+        let ctx = &self.values.ctx;
+        let (array, mut bytes, mut index) = (Array::new(ctx.clone())?, 0, 0);
+        self.at += 1;
+        while self.peek()? != b']' {
+            let item = self.value(depth + 1, seals)?;
+            match seals {
+                true => add_entry(
+                    &array,
+                    Atom::from_u32(ctx.clone(), index)?,
+                    item,
+                    &mut bytes,
+                )?,
+                false => array.set(index as usize, item.0)?,
+            }
+            index += 1;
+        }
+        self.close(array.into_object(), bytes, depth, seals)
+    }
+
+    fn close(
+        &mut self,
+        object: Object<'js>,
+        bytes: usize,
+        depth: usize,
+        seals: bool,
+    ) -> Attempt<Weighed<'js>> {
+        self.at += 1;
+        match seals {
+            true => Ok(self.values.finish(object, bytes, depth)?),
+            false => Ok((object.into_value(), 0)),
+        }
+    }
+
+    /// The text between the next quotes, and whether it has escapes.
+    fn quoted(&mut self) -> Attempt<(&'a str, bool)> {
+        let start = self.at + 1;
+        let (mut end, mut has_escapes) = (start, false);
+        loop {
+            match self.text.as_bytes().get(end).ok_or(Unusual)? {
+                b'"' => break,
+                b'\\' => (end, has_escapes) = (end + 2, true),
+                _ => end += 1,
+            }
+        }
+        self.at = end + 1;
+        Ok((self.text.get(start..end).ok_or(Unusual)?, has_escapes))
+    }
+
+    fn key(&mut self) -> Attempt<Atom<'js>> {
+        let (ctx, start) = (self.values.ctx.clone(), self.at);
+        // QuickJS would look other bytes up as Latin-1, and take "é" for "Ã©".
+        if let (text, false) = self.quoted()?
+            && text.is_ascii()
+        {
+            return Ok(Atom::from_str(ctx, text)?);
+        }
+        self.at = start;
+        Ok(Atom::from_value(ctx, &self.string()?.0)?)
+    }
+
+    fn string(&mut self) -> Attempt<Weighed<'js>> {
+        let (ctx, start) = (&self.values.ctx, self.at);
+        if let (text, false) = self.quoted()? {
+            let string = rquickjs::String::from_str(ctx.clone(), text)?;
+            return Ok((string.into_value(), string_bytes(text.chars().count())));
+        }
+        let string = ctx.json_parse(&self.text[start..self.at])?;
+        let length = self.values.checked_length.call((&string,))?;
+        Ok((string, string_bytes(length)))
+    }
+
+    fn literal(&mut self, seals: bool) -> Attempt<Value<'js>> {
+        let (ctx, rest) = (self.values.ctx.clone(), &self.text[self.at..]);
+        let is_end = |byte| matches!(byte, 0..=b' ' | b',' | b']' | b'}');
+        let token = &rest[..rest.bytes().position(is_end).ok_or(Unusual)?];
+        self.at += token.len();
+        let number = match token {
+            "null" => return Ok(Value::new_null(ctx)),
+            "true" | "false" => return Ok(Value::new_bool(ctx, token == "true")),
+            _ => token.parse::<f64>().map_err(|_| Unusual)?,
+        };
+        match seals {
+            true if number.abs() > MAX_SAFE_INTEGER => Err(Unusual),
+            true => Ok(Value::new_number(ctx, number + 0.0)),
+            false => Ok(Value::new_number(ctx, number)),
+        }
+    }
+}

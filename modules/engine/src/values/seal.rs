@@ -1,0 +1,153 @@
+//! Does what `visit` of `runtime/json.js` does, and weighs the result.
+//!
+//! Properties are read-only from the start. `Object.freeze` would give each object a shape of its own, which takes
+//! time and heap.
+
+use rquickjs::atom::PredefinedAtom;
+use rquickjs::{Array, Atom, Error, Filter, Object, Result, Value};
+
+use super::descriptor::Descriptor;
+use super::{ENTRY_BYTES, MAX_SAFE_INTEGER, OBJECT_BYTES, Values, Weighed, string_bytes};
+
+/// Deeper objects are first copied by JavaScript, which checks the depth. The copies count against the heap's limit,
+/// and so bound the entries that a cycle piles up here.
+const MAX_DIRECT_DEPTH: usize = 6;
+
+impl<'js> Values<'js> {
+    pub(super) fn seal(&self, value: Value<'js>) -> Result<Value<'js>> {
+        let (sealed, bytes) = self.seal_value(value, 1)?;
+        self.largest_bytes.update(|largest| largest.max(bytes));
+        Ok(sealed)
+    }
+
+    pub(super) fn largest_bytes(&self) -> usize {
+        self.largest_bytes.get()
+    }
+
+    fn seal_value(&self, value: Value<'js>, depth: usize) -> Result<Weighed<'js>> {
+        if value.is_int() || value.is_bool() || value.is_null() {
+            return Ok((value, 0));
+        }
+        if value.is_string() {
+            let length: u32 = self.checked_length.call((&value,))?;
+            return Ok((value, string_bytes(length as usize)));
+        }
+        if let Some(number) = value.as_float().filter(|it| it.abs() <= MAX_SAFE_INTEGER) {
+            return Ok((Value::new_number(self.ctx.clone(), number + 0.0), 0));
+        }
+        if !value.is_object() || value.is_function() {
+            return Ok((self.visit.call((value, depth))?, 0));
+        }
+        let mut source = Object::from_value(value)?;
+        let is_ordinary = self.is_ordinary(&source);
+        // Any other object could inherit the mark, or show it to a trap.
+        if is_ordinary
+            && let Some(bytes) = source.get::<_, Value<'js>>(self.mark.clone())?.as_number()
+        {
+            return Ok((source.into_value(), bytes as usize));
+        }
+        if depth > MAX_DIRECT_DEPTH || source.is_array() || !is_ordinary {
+            source = self.shallow_copy.call((source, depth))?;
+        }
+        match source.is_array() {
+            true => self.seal_array(&source.into_value().get()?, depth),
+            false => self.seal_object(&source, depth),
+        }
+    }
+
+    fn seal_array(&self, source: &Array<'js>, depth: usize) -> Result<Weighed<'js>> {
+        let (copy, mut bytes) = (Array::new(self.ctx.clone())?.into_object(), 0);
+        for (index, item) in (0..).zip(source.iter()) {
+            let key = Atom::from_u32(self.ctx.clone(), index)?;
+            let sealed = self.seal_value(item?, depth + 1);
+            let sealed = sealed.map_err(|error| self.locate(error, &key))?;
+            add_entry(&copy, key, sealed, &mut bytes)?;
+        }
+        self.finish(copy, bytes, depth)
+    }
+
+    fn seal_object(&self, source: &Object<'js>, depth: usize) -> Result<Weighed<'js>> {
+        // As in a spread, all getters run before any value is checked.
+        let properties = source.own_props::<Atom<'js>, Value<'js>>(Filter::default().symbol());
+        let mut entries = Vec::with_capacity(properties.len());
+        for entry in properties {
+            entries.push(entry?);
+        }
+        let (copy, mut bytes) = (Object::new(self.ctx.clone())?, 0);
+        for (key, item) in entries {
+            let locate = |error| self.locate(error, &key);
+            let (item, item_bytes, key_bytes) = match self.key_bytes(&key).map_err(locate)? {
+                None => (item, 0, 0),
+                Some(_) if item.is_undefined() => continue,
+                Some(key_bytes) => {
+                    let (item, item_bytes) = self.seal_value(item, depth + 1).map_err(locate)?;
+                    (item, item_bytes, key_bytes)
+                }
+            };
+            let sealed = (item, item_bytes.saturating_add(key_bytes));
+            add_entry(&copy, key, sealed, &mut bytes)?;
+        }
+        self.finish(copy, bytes, depth)
+    }
+
+    /// Checks a key, which takes no heap if other objects share it. `None` for a symbol, whose value is not checked.
+    pub(super) fn key_bytes(&self, key: &Atom<'js>) -> Result<Option<usize>> {
+        if self.keys.contains(key) {
+            return Ok(Some(0));
+        }
+        if let Some(key) = self.settle(self.keys.get(key)) {
+            return Ok(Some(ENTRY_BYTES + string_bytes(key.text.len())));
+        }
+        let Some(text) = key.to_value()?.into_string() else {
+            return Ok(None);
+        };
+        self.check_key.call::<_, ()>((text.clone(),))?;
+        Ok(Some(string_bytes(self.checked_length.call((text,))?)))
+    }
+
+    /// Closes an object whose entries are read-only and take `bytes`.
+    pub(super) fn finish(
+        &self,
+        object: Object<'js>,
+        bytes: usize,
+        depth: usize,
+    ) -> Result<Weighed<'js>> {
+        if object.is_array() {
+            object.prop(
+                PredefinedAtom::Length,
+                Descriptor::read_only(self.ctx.clone()),
+            )?;
+        }
+        let bytes = bytes.saturating_add(OBJECT_BYTES);
+        // A module can tell by `===` that `json.js` copies the outermost object again.
+        if depth > 1 {
+            let bytes = Value::new_number(self.ctx.clone(), bytes as f64);
+            object.prop(self.mark.clone(), Descriptor::frozen(bytes))?;
+        }
+        Ok((self.prevent_extensions.call((object,))?, bytes))
+    }
+
+    /// Adds a key to the path of the pending exception.
+    #[cold]
+    fn locate(&self, error: Error, key: &Atom<'js>) -> Error {
+        if !error.is_exception() {
+            return error;
+        }
+        match self.within.call((self.ctx.catch(), key.to_value())) {
+            Ok(thrown) => self.ctx.throw(thrown),
+            Err(error) => error,
+        }
+    }
+}
+
+#[inline(always)]
+pub(super) fn add_entry<'js>(
+    object: &Object<'js>,
+    key: Atom<'js>,
+    (item, bytes): Weighed<'js>,
+    sum: &mut usize,
+) -> Result<()> {
+    // A subtree counts each time that it occurs, so the sum can double with each event.
+    *sum = sum.saturating_add(bytes).saturating_add(ENTRY_BYTES);
+    object.prop(key, Descriptor::frozen(item))
+}

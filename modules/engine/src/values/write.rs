@@ -1,0 +1,91 @@
+//! Writes a reply as `JSON.stringify` does.
+
+use std::fmt::Write as _;
+
+use rquickjs::atom::PredefinedAtom;
+use rquickjs::{Array, Atom, Object, Value};
+
+use super::keys::needs_escapes;
+use super::{Attempt, MAX_DEPTH, Unusual, Values};
+
+/// A longer text is left to QuickJS, where it counts against the heap's limit.
+const MAX_BYTES: usize = 2 << 20;
+
+impl<'js> Values<'js> {
+    pub(super) fn write(&self, reply: Value<'js>) -> Option<String> {
+        let mut out = String::with_capacity(1024);
+        self.settle(self.write_value(reply, 0, &mut out))?;
+        Some(out)
+    }
+
+    fn write_value(&self, value: Value<'js>, depth: usize, out: &mut String) -> Attempt<()> {
+        if depth > MAX_DEPTH || out.len() > MAX_BYTES {
+            return Err(Unusual);
+        }
+        if let Some(number) = value.as_int() {
+            write!(out, "{number}").map_err(|_| Unusual)?;
+        } else if let Some(truth) = value.as_bool() {
+            out.push_str(if truth { "true" } else { "false" });
+        } else if value.is_null() {
+            out.push_str("null");
+        } else if value.is_object() {
+            let object = Object::from_value(value)?;
+            if !self.is_ordinary(&object) || object.contains_key(PredefinedAtom::ToJSON)? {
+                return Err(Unusual);
+            }
+            match object.is_array() {
+                true => self.write_array(object.as_array().ok_or(Unusual)?, depth, out)?,
+                false => self.write_object(&object, depth, out)?,
+            }
+        } else if let Some(string) = value.as_string()
+            && let text = string.clone().to_cstring()?.validate()?
+            && !needs_escapes(&text)
+        {
+            write_quoted(&text, out);
+        } else {
+            let json = self.ctx.json_stringify(value)?.ok_or(Unusual)?;
+            out.push_str(&json.to_cstring()?.validate()?);
+        }
+        Ok(())
+    }
+
+    fn write_array(&self, array: &Array<'js>, depth: usize, out: &mut String) -> Attempt<()> {
+        out.push('[');
+        for (index, item) in array.iter().enumerate() {
+            if index > 0 {
+                out.push(',');
+            }
+            self.write_value(item?, depth + 1, out)?;
+        }
+        out.push(']');
+        Ok(())
+    }
+
+    fn write_object(&self, object: &Object<'js>, depth: usize, out: &mut String) -> Attempt<()> {
+        out.push('{');
+        let start = out.len();
+        for entry in object.props::<Atom<'js>, Value<'js>>() {
+            let (atom, item) = entry?;
+            if item.is_undefined() {
+                continue;
+            }
+            if out.len() > start {
+                out.push(',');
+            }
+            match self.keys.get(&atom) {
+                Ok(key) if !key.needs_escapes => write_quoted(&key.text, out),
+                _ => self.write_value(atom.to_value()?, depth, out)?,
+            }
+            out.push(':');
+            self.write_value(item, depth + 1, out)?;
+        }
+        out.push('}');
+        Ok(())
+    }
+}
+
+fn write_quoted(text: &str, out: &mut String) {
+    out.push('"');
+    out.push_str(text);
+    out.push('"');
+}
