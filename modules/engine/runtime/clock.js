@@ -23,9 +23,10 @@ let refusal;
 export function withClock(at, action, allowsZones = at !== null) {
   const outerTime = time;
   const outerHasZones = hasZones;
+  const outerRefusal = refusal;
   time = at;
   hasZones = allowsZones;
-  const outerRefusal = takeRefusal();
+  refusal = /** @type {Error | undefined} */ (undefined);
   try {
     const result = action();
     if (refusal) throw refusal;
@@ -37,12 +38,6 @@ export function withClock(at, action, allowsZones = at !== null) {
     hasZones = outerHasZones;
     refusal = outerRefusal;
   }
-}
-
-function takeRefusal() {
-  const taken = refusal;
-  refusal = undefined;
-  return taken;
 }
 
 /**

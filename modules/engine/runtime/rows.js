@@ -73,6 +73,16 @@ export function splitAddress(address) {
   return Array.isArray(address) ? [address[0], address[1]] : [undefined, address];
 }
 
+/** @type {WeakMap<object, {columns: string[], nullable: string[]}>} */
+const layouts = new WeakMap();
+
+/** @param {Record<string, any>} table */
+function layoutOf(table) {
+  let layout = layouts.get(table);
+  if (!layout) layouts.set(table, (layout = { columns: Object.keys(table.columns).sort(), nullable: nullableColumns(table) }));
+  return layout;
+}
+
 export class Tables {
   /**
    * Those of the running event.
@@ -97,20 +107,29 @@ export class Tables {
 
   /**
    * @param {Record<string, any>} view
-   * @param {[unknown, unknown][]} known Addresses with their rows, or with `null`.
    * @param {number} api
    */
-  constructor(view, known, api) {
+  constructor(view, api) {
     this.#isScoped = view.scope !== undefined || view.onDemand === true;
     this.#api = api;
-    const tables = new Map(Object.entries(view.tables ?? {}).map(([name, it]) => [name, Object.freeze(this.#open(name, it, known))]));
+  }
+
+  /**
+   * What handlers get. They may take it apart. As a field it would form a cycle, which keeps all rows until the next
+   * garbage collection.
+   * @param {Record<string, any>} view
+   * @param {[unknown, unknown][]} known Addresses with their rows, or with `null`.
+   */
+  open(view, known) {
+    /** @type {Map<string, object>} */
+    const tables = new Map();
+    for (const name in view.tables) tables.set(name, Object.freeze(this.#open(name, view.tables[name], known)));
     /** @param {string} name */
     const table = (name) => {
       if (!tables.has(name)) throw new ContractError(`\`${name}\` is not declared in \`tables\``);
       return tables.get(name);
     };
-    /** What handlers get. They may take it apart. */
-    this.rows = Object.freeze({ ...this.#open(undefined, view, known), table });
+    return Object.freeze({ ...this.#open(undefined, view, known), table });
   }
 
   /**
@@ -121,11 +140,12 @@ export class Tables {
   #open(name, table, known) {
     /** @type {Map<unknown, any>} */
     const cache = new Map();
-    for (const entry of known) {
-      const place = splitAddress(entry[0]);
-      if (place[0] === name) cache.set(place[1], entry[1]);
+    for (const { 0: address, 1: row } of known) {
+      if (Array.isArray(address)) {
+        if (address[0] === name) cache.set(address[1], row);
+      } else if (name === undefined) cache.set(address, row);
     }
-    const [columns, nullable] = [Object.keys(table.columns).sort(), nullableColumns(table)];
+    const { columns, nullable } = layoutOf(table);
     const addressOf = (/** @type {unknown} */ key) => (name === undefined ? key : [name, key]);
     return {
       /** @param {unknown} key */

@@ -222,7 +222,9 @@ export class Runner {
    */
   fold(type, state, events, reconsiders, nextEvent = () => true) {
     for (this.step = 0; this.step < events.length && (this.step === 0 || nextEvent()); this.step++) {
-      for (const { type: name, data: recorded } of this.upcast(type, /** @type {Event} */ (events[this.step]))) {
+      const parts = this.upcast(type, /** @type {Event} */ (events[this.step]));
+      for (let at = 0; at < parts.length; at++) {
+        const { type: name, data: recorded } = /** @type {Event} */ (parts[at]);
         let data = recorded;
         const definition = this.module.aggregates[type].events[name];
         if (reconsiders && definition.reconsider !== undefined) {
@@ -261,7 +263,8 @@ export class Runner {
    */
   project(name, events, known, nextEvent) {
     const view = this.module.views[name];
-    const tables = new Tables(view, known, this.module.api);
+    const tables = new Tables(view, this.module.api);
+    const rows = tables.open(view, known);
     const owner = `the view ${name}`;
     /** @type {Change[][]} */
     const done = [];
@@ -274,7 +277,7 @@ export class Runner {
         for (let at = 0; at === 0 || at < parts.length; at++) {
           const part = parts[at];
           if (events.length === 1) this.enter(owner, "", part ? `on.${type}.${part.type}` : `onErased.${type}`);
-          const handle = () => (part ? view.on[type][part.type](part.data, meta, tables.rows) : view.onErased[type](meta, tables.rows));
+          const handle = () => (part ? view.on[type][part.type](part.data, meta, rows) : view.onErased[type](meta, rows));
           const result = withClock(meta.time, handle);
           if (result instanceof Promise) throw new ContractError("it returned a promise, but a module does no I/O");
           tables.endHandler();
