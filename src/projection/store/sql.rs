@@ -19,14 +19,11 @@ use super::fields::number;
 use super::postgres;
 use super::postgres::indexes::Indexes;
 use super::sqlite::checksums::{RowChecksums, TableDigest, stored};
-use super::sqlite::update::{Texts, Updates};
+use super::sqlite::update::{MAX_VARIABLES, Texts, Updates};
 use crate::state::error::StoreError;
 
 /// Rows that are written with one statement of SQLite, at most.
 const CHUNKS: [usize; 4] = [128, 16, 4, 1];
-
-/// Values that one statement of SQLite binds, at most (`SQLITE_MAX_VARIABLE_NUMBER`).
-const MAX_VARIABLES: usize = 32_766;
 
 /// Rows that are read with one statement of SQLite. The next size that is large enough serves, the last
 /// key filling it up: a statement more costs more than keys that are there already.

@@ -26,13 +26,14 @@ impl<const COLUMNS: usize, const XMIN: bool> Wide<COLUMNS, XMIN> {
             .take(COLUMNS - 1)
     }
 
-    fn handle(_: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
-        // So many that they are inserted with the largest statement.
+    fn handle(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        let is_new = matches!(event, AccountEvent::AccountOpened { .. });
+        // So many that they are written with the largest statement.
         for n in 0..130 {
             let row = Row::default().with("id", format!("{}{n}", meta.aggregate_id));
             rows.put(
                 "wide",
-                Self::names().fold(row, |row, name| row.with(name, true)),
+                Self::names().fold(row, |row, name| row.with(name, is_new)),
             )?;
         }
         Ok(())
@@ -65,6 +66,10 @@ async fn holds<const COLUMNS: usize, const XMIN: bool>(world: &mut World) {
     let rows = all(projections.views(), "wide", world).await;
     assert_eq!(rows.len(), 130);
     assert_eq!(rows[0].as_object().unwrap().len(), COLUMNS);
+    world.deposit("a", 1);
+    for row in all(projections.views(), "wide", world).await {
+        assert!(Wide::<COLUMNS, XMIN>::names().all(|name| row[name] == false));
+    }
     projections.stop().await;
 }
 

@@ -9,9 +9,12 @@ use std::sync::Arc;
 
 use phalanx_actors::projection::{Columns, SUM_COLUMN, Table, quoted};
 
-/// Rows that are changed with one text, at most. A text is that many statements, which is less work
-/// for SQLite than one statement over many rows, and crosses to its thread once.
-const CHUNKS: [usize; 3] = [32, 8, 1];
+/// Rows that one statement changes. The end of each statement wakes the writer from SQLite's thread, which costs
+/// more than changing a row.
+const CHUNKS: [usize; 5] = [256, 64, 16, 4, 1];
+
+/// Values that one statement binds, at most (`SQLITE_MAX_VARIABLE_NUMBER`).
+pub(crate) const MAX_VARIABLES: usize = 32_766;
 
 /// Sets of columns that have texts of their own. Projections change rows in a few ways.
 const MAX_COLUMN_SETS: usize = 16;
@@ -66,11 +69,56 @@ impl Updates {
             let names = places.iter().filter_map(|at| columns.get(*at));
             let sum = quoted(SUM_COLUMN);
             let names = names.chain(std::iter::once(&sum));
-            let sets: Vec<String> = names.map(|name| format!("{name} = ?")).collect();
-            let (name, key) = (&self.name, &self.key);
-            let one = format!("UPDATE {name} SET {} WHERE {key} = ?", sets.join(", "));
-            let of = |rows: &usize| (*rows, Arc::from(vec![&*one; *rows].join("; ")));
-            CHUNKS.iter().map(of).collect()
+            let names: Vec<&str> = names.map(String::as_str).collect();
+            let fits = |rows: &usize| rows * (names.len() + 1) <= MAX_VARIABLES;
+            let of = |rows| (rows, statement(&self.name, &self.key, &names, rows).into());
+            CHUNKS.into_iter().filter(fits).map(of).collect()
         })
+    }
+}
+
+/// Binds the columns and then the key of each row. `OR FAIL` spares SQLite a copy of each page for undoing the
+/// statement alone: after an error the writer rolls back the whole transaction.
+fn statement(table: &str, key: &str, columns: &[&str], rows: usize) -> String {
+    let set = |(number, name): (usize, &&str)| match rows {
+        1 => format!("{name} = ?"),
+        _ => format!("{name} = changed.column{number}"),
+    };
+    let sets: Vec<String> = (1..).zip(columns).map(set).collect();
+    let update = format!("UPDATE OR FAIL {table} SET {}", sets.join(", "));
+    if rows == 1 {
+        return format!("{update} WHERE {key} = ?");
+    }
+    let width = columns.len() + 1;
+    let row = format!("({})", vec!["?"; width].join(", "));
+    let values = vec![&*row; rows].join(", ");
+    format!(
+        "{update} FROM (VALUES {values}) AS changed WHERE {table}.{key} = changed.column{width}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_actors::projection::{Dialect, create_table};
+    use sqlx::{Connection as _, Row as _, SqliteConnection};
+
+    use super::*;
+    use crate::store::database::query;
+
+    #[tokio::test]
+    async fn every_statement_finds_its_rows_by_key() {
+        // SQLite gives these names to the columns of `VALUES`.
+        let table = Table::new("t", "column1").text("column1").text("column2");
+        let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
+        for text in create_table(&table, Dialect::Sqlite, "b1_t") {
+            query(text).execute(&mut connection).await.unwrap();
+        }
+        for (rows, text) in Updates::new(&table, "b1_t").texts(Columns::ALL) {
+            let plan = query(format!("EXPLAIN QUERY PLAN {text}"));
+            let plan = plan.fetch_all(&mut connection).await.unwrap();
+            let steps: Vec<&str> = plan.iter().map(|step| step.get("detail")).collect();
+            let is_by_key = |step: &&str| step.starts_with("SEARCH b1_t USING PRIMARY KEY");
+            assert!(steps.iter().any(is_by_key), "{rows} rows: {steps:?}");
+        }
     }
 }
