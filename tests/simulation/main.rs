@@ -17,6 +17,7 @@ mod connection;
 mod effects;
 mod erasure;
 mod faults;
+mod key_filters;
 mod model;
 mod network;
 mod node;
@@ -72,6 +73,7 @@ fn simulate(seed: u64, prints: bool) -> Report {
             .init();
     }
     let run = move || {
+        let _counting = metrics::set_default_local_recorder(&key_filters::FilterRecorder);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -112,7 +114,7 @@ fn one_seed() {
          pauses={} slow_disks={} full_disks={} damages={} refusals={} repairs={} moves={} changes={} \
          plots={} effects={} receipts={} transfers={} refunds={} timers={} dropped_timers={} \
          taken_values={} transactions={} in_doubt={} rolled_back={} transaction_replays={} \
-         erased={} purges={} confirmed_purges={} outage_ms={} simulated_ms={} real_ms={}",
+         erased={} purges={} confirmed_purges={} filtered_keys={} outage_ms={} simulated_ms={} real_ms={}",
         report.hash,
         report.steps,
         report.acknowledged,
@@ -143,6 +145,7 @@ fn one_seed() {
         report.erasures.erased,
         report.erasures.purges,
         report.erasures.confirmed,
+        key_filters::ruled_out(),
         report.outage.as_millis(),
         report.simulated.as_millis(),
         began.elapsed().as_millis(),
@@ -324,6 +327,7 @@ fn no_seed_breaks_a_promise() {
         "transaction_replays",
         "erased",
         "purges",
+        "filtered_keys",
     ] {
         assert!(sum(name) >= count / 4, "too few {name} to say anything");
     }

@@ -142,6 +142,20 @@ pub trait Journal: Debug + Send + Sync + 'static {
         Box::pin(async move { self.find_key(shard, stream, key_hash, now) })
     }
 
+    /// The first `limit` hashes from `least` on, in order, under which [`Journal::find_key`] may find something.
+    /// Expired keys count, because a clock can be set back. `None` if they cannot be listed: each key is then
+    /// looked up.
+    #[doc(hidden)]
+    fn fetch_key_hashes<'a>(
+        &'a self,
+        _shard: ShardId,
+        _stream: &'a StreamName,
+        _least: u128,
+        _limit: usize,
+    ) -> BoxFuture<'a, Option<Vec<u128>>> {
+        Box::pin(async { None })
+    }
+
     /// [`Journal::current_timer`] without blocking the thread.
     fn fetch_timer<'a>(
         &'a self,

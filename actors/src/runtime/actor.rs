@@ -22,6 +22,7 @@ mod size;
 mod timers;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -146,6 +147,14 @@ impl Actor for AggregateActor {
             // Not loaded, for a reason that may pass: the next message tries again.
             message.fail(failure);
             return Ok(());
+        }
+        if let Phase::Live(live) = &mut state.phase
+            && message
+                .key()
+                .is_some_and(|key| live.keys.is_filter_due(key))
+        {
+            Box::pin(live.keys.extend_filter(&state.shard_term, &state.stream)).await;
+            state.report_size();
         }
         let lookup = state.lookup(&message);
         let stored = match lookup {
@@ -460,9 +469,13 @@ impl AggregateState {
 
     fn report_size(&self) {
         let bytes = match &self.phase {
-            Phase::Live(live) => live.large_bytes(),
-            Phase::Cold | Phase::Quarantined(..) | Phase::Erased(_) => 0,
+            Phase::Live(live) => live.large_bytes() + live.keys.filter_bytes(),
+            Phase::Quarantined(_, keys, _) => keys.filter_bytes(),
+            Phase::Erased(erased) => erased.keys.filter_bytes(),
+            Phase::Cold => 0,
         };
+        let is_large = matches!(&self.phase, Phase::Live(live) if live.large_bytes() > 0);
+        (self.occupancy.has_large_state).store(is_large, Ordering::Relaxed);
         self.shard_term.services().resize(&self.occupancy, bytes);
     }
 }

@@ -243,8 +243,10 @@ pub struct Occupancy {
     unwanted: AtomicBool,
     /// Counts when a command begins to be decided and when that ends: odd in the midst of it.
     decisions: AtomicU64,
-    /// The encoded size of its state if that is large, else 0. Only its actor writes it.
+    /// The encoded size of its state if that is large, plus its filter of keys. Only its actor writes it.
     pub(crate) large_bytes: AtomicUsize,
+    /// Whether those are more than its filter of keys.
+    pub(crate) has_large_state: AtomicBool,
     /// The answer to the last read, if that state is committed and no command has come since.
     rendered: Mutex<Option<Box<StateView>>>,
 }

@@ -42,8 +42,12 @@ const CACHE_ENTRIES: &str = "phalanx_state_cache_entries";
 const CACHE_HITS_TOTAL: &str = "phalanx_state_cache_hits_total";
 /// States evicted because the cache is full.
 const CACHE_EVICTIONS_TOTAL: &str = "phalanx_state_cache_evictions_total";
-/// Encoded size of the resident states, counting those of 4 KiB or more.
+/// Encoded size of the resident states, counting those of 4 KiB or more, plus the filters of idempotency keys.
 const RESIDENT_BYTES: &str = "phalanx_actors_resident_bytes";
+/// Idempotency keys that were looked up in the index.
+const KEY_LOOKUPS_TOTAL: &str = "phalanx_key_lookups_total";
+/// Idempotency keys that their aggregate's filter knew to be new.
+const KEY_LOOKUPS_SAVED_TOTAL: &str = "phalanx_key_lookups_saved_total";
 /// Transactions: `accepted`, `rejected` or `replayed`. The commands of an accepted one, and a command that
 /// rejects one, also count in `phalanx_commands_total`. Labels: `outcome`.
 const TRANSACTIONS_TOTAL: &str = "phalanx_transactions_total";
@@ -68,7 +72,7 @@ impl Default for TransactionMetrics {
     }
 }
 
-/// Handles of the state cache, and of the size of resident states.
+/// Handles of the state cache, the filters of keys, and the size of resident states.
 #[derive(Debug)]
 pub(crate) struct MemoryMetrics {
     pub(crate) cache_bytes: Gauge,
@@ -76,6 +80,8 @@ pub(crate) struct MemoryMetrics {
     pub(crate) cache_hits: Counter,
     pub(crate) cache_evictions: Counter,
     pub(crate) resident_bytes: Gauge,
+    pub(crate) key_lookups: Counter,
+    pub(crate) key_lookups_saved: Counter,
 }
 
 impl Default for MemoryMetrics {
@@ -84,13 +90,20 @@ impl Default for MemoryMetrics {
         describe_gauge!(CACHE_ENTRIES, "Passivated aggregates in the state cache");
         describe_counter!(CACHE_HITS_TOTAL, "Aggregates started from the state cache");
         describe_counter!(CACHE_EVICTIONS_TOTAL, "States evicted from the full cache");
-        describe_gauge!(RESIDENT_BYTES, "Encoded bytes of large resident states");
+        describe_gauge!(
+            RESIDENT_BYTES,
+            "Bytes of large resident states and key filters"
+        );
+        describe_counter!(KEY_LOOKUPS_TOTAL, "Idempotency keys looked up in the index");
+        describe_counter!(KEY_LOOKUPS_SAVED_TOTAL, "Keys that a filter knew to be new");
         Self {
             cache_bytes: gauge!(CACHE_BYTES),
             cache_entries: gauge!(CACHE_ENTRIES),
             cache_hits: counter!(CACHE_HITS_TOTAL),
             cache_evictions: counter!(CACHE_EVICTIONS_TOTAL),
             resident_bytes: gauge!(RESIDENT_BYTES),
+            key_lookups: counter!(KEY_LOOKUPS_TOTAL),
+            key_lookups_saved: counter!(KEY_LOOKUPS_SAVED_TOTAL),
         }
     }
 }

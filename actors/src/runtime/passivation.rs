@@ -94,8 +94,8 @@ fn round(services: &Services, terms: &[Arc<ShardTerm>], excess: usize) {
     }
 }
 
-/// Passivates large states, least recently used first, until they fit. The most recently used one stays,
-/// or a state above the limit would be loaded again for every command.
+/// Passivates aggregates with large states or filters of keys, least recently used first, until they fit. The most
+/// recently used large state stays, or one above the limit would be loaded again for every command.
 fn shed_bytes(services: &Services, terms: &[Arc<ShardTerm>]) {
     let mut large = Vec::new();
     for term in terms {
@@ -103,7 +103,9 @@ fn shed_bytes(services: &Services, terms: &[Arc<ShardTerm>]) {
             let occupancy = &entry.value().occupancy;
             let bytes = occupancy.large_bytes.load(Ordering::Relaxed);
             if bytes > 0 {
-                large.push((occupancy.last_used_ns(), bytes, term, entry.key().clone()));
+                let is_state = occupancy.has_large_state.load(Ordering::Relaxed);
+                let stream = entry.key().clone();
+                large.push((occupancy.last_used_ns(), bytes, term, stream, is_state));
             }
         }
     }
@@ -114,8 +116,10 @@ fn shed_bytes(services: &Services, terms: &[Arc<ShardTerm>]) {
         return;
     }
     large.sort_unstable_by_key(|(used, ..)| *used);
-    large.pop();
-    for (_, bytes, term, stream) in large {
+    if let Some(newest) = large.iter().rposition(|(.., is_state)| *is_state) {
+        large.remove(newest);
+    }
+    for (_, bytes, term, stream, _) in large {
         if total > max - max / 32 && term.passivate(&stream) {
             total -= bytes;
         }

@@ -141,7 +141,12 @@ impl Services {
         self.resident_bytes.load(Ordering::Relaxed) > self.max_resident_bytes
     }
 
-    /// Notes what an actor's state counts for now.
+    /// The most that a new filter of keys may take. Filters leave half of the limit to states.
+    pub(crate) fn key_filter_room_bytes(&self) -> usize {
+        (self.max_resident_bytes / 2).saturating_sub(self.resident_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Notes what an actor's state and filter of keys count for now.
     pub(crate) fn resize(&self, occupancy: &Occupancy, bytes: usize) {
         let before = occupancy.large_bytes.load(Ordering::Relaxed);
         if before == bytes {

@@ -506,3 +506,17 @@ async fn a_purge_record_waits_for_the_gate() {
         [stream("a")]
     );
 }
+
+#[tokio::test]
+async fn a_filter_of_keys_knows_the_outcomes_from_before_and_after_the_tombstone() {
+    let world = holding(1).await;
+    assert!(crate::key_filter::gets_filter(&world, "a").await);
+    let deliver = |key: &str| soon(start(&world, "a", caused(key, add(1))));
+    accepted(deliver("before").await);
+    accepted(erase(&world, "a", plain()).await);
+    accepted(deliver("after").await);
+    world.journal.purge();
+    for key in ["before", "after"] {
+        assert!(accepted(deliver(key).await).replayed, "{key}");
+    }
+}

@@ -15,6 +15,7 @@ mod effects;
 mod erasure;
 mod evolution;
 mod idempotency;
+mod key_filter;
 mod model;
 mod origin;
 mod quarantine;

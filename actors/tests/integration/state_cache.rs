@@ -220,6 +220,29 @@ async fn large_resident_states_are_passivated_by_their_bytes() {
     task.abort();
 }
 
+#[tokio::test]
+async fn a_filter_of_keys_does_not_displace_the_only_large_state() {
+    let options = Options {
+        max_resident_bytes: 35_000,
+        ..Options::default()
+    };
+    let world = world_of::<Notes>(options).await;
+    for key in 0..5 {
+        accepted(
+            world
+                .ask("small", with_key(&key.to_string(), write("x")))
+                .await,
+        );
+    }
+    accepted(world.ask("large", write(&"x".repeat(50_000))).await);
+    world.clock.set_monotonic_ns(1);
+    accepted(world.ask("small", write("x")).await);
+    let task = world.start_passivation();
+    eventually(|| world.services.resident() == 1).await;
+    assert_eq!(read(&world, "large").await, (1, false));
+    task.abort();
+}
+
 /// Passivation races with the next activation here, and actors are reused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_command_is_lost_or_repeated_under_constant_passivation() {

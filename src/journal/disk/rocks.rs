@@ -33,6 +33,8 @@ use crate::format::types::{JournalOptions, OpenError};
 use crate::open::quarantine;
 
 const BAD_CHECKSUM: &str = "checksum mismatch";
+/// See [`Disk::scan_dense`].
+const MAX_DELETED_RUN: u64 = 512;
 
 /// The RocksDB database and the mark file of a data directory.
 pub(crate) struct RocksDisk {
@@ -178,13 +180,37 @@ impl RocksDisk {
         self.db.cf_handle(table.name()).ok_or_else(missing)
     }
 
-    fn iterator(&self, scan: Scan<'_>) -> Result<DBRawIterator<'_>, DiskError> {
+    fn scan_with(
+        &self,
+        scan: Scan<'_>,
+        tune: fn(&mut ReadOptions),
+        visit: Visit<'_>,
+    ) -> Result<(), DiskError> {
+        let mut iterator = self.iterator(scan, tune)?;
+        iterator.seek(scan.from);
+        while let Some((key, value)) = iterator.item() {
+            if visit(key, value).is_break() {
+                return Ok(());
+            }
+            iterator.next();
+        }
+        iterator
+            .status()
+            .map_err(|error| self.read_error(scan.table, error))
+    }
+
+    fn iterator(
+        &self,
+        scan: Scan<'_>,
+        tune: fn(&mut ReadOptions),
+    ) -> Result<DBRawIterator<'_>, DiskError> {
         let mut options = if blocking::is_memory_only() {
             memory_only()
         } else {
             blocking::note_device_read();
             ReadOptions::default()
         };
+        tune(&mut options);
         options.set_iterate_lower_bound(scan.from);
         options.set_iterate_upper_bound(scan.to);
         if scan.within_stream {
@@ -273,21 +299,17 @@ impl Disk for RocksDisk {
     }
 
     fn scan(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), DiskError> {
-        let mut iterator = self.iterator(scan)?;
-        iterator.seek(scan.from);
-        while let Some((key, value)) = iterator.item() {
-            if visit(key, value).is_break() {
-                return Ok(());
-            }
-            iterator.next();
-        }
-        iterator
-            .status()
-            .map_err(|error| self.read_error(scan.table, error))
+        self.scan_with(scan, |_| {}, visit)
+    }
+
+    fn scan_dense(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), DiskError> {
+        let bound =
+            |options: &mut ReadOptions| options.set_max_skippable_internal_keys(MAX_DELETED_RUN);
+        self.scan_with(scan, bound, visit)
     }
 
     fn last(&self, scan: Scan<'_>) -> Result<Option<Row>, DiskError> {
-        let mut iterator = self.iterator(scan)?;
+        let mut iterator = self.iterator(scan, |_| {})?;
         // The bound is exclusive, so the row sought is the first one below it.
         iterator.seek_for_prev(scan.to);
         if let Some((key, value)) = iterator.item() {

@@ -311,6 +311,11 @@ pub(crate) trait Disk: Debug + Send + Sync {
     /// Visits rows in order until told to stop.
     fn scan(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), DiskError>;
 
+    /// The same, but fails rather than step over a long run of deleted rows.
+    fn scan_dense(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), DiskError> {
+        self.scan(scan, visit)
+    }
+
     /// The last row of a range.
     fn last(&self, scan: Scan<'_>) -> Result<Option<Row>, DiskError>;
 

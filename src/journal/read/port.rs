@@ -103,6 +103,19 @@ impl ports::Journal for Journal {
         Box::pin(self.read(move |journal| journal.find_key(shard, &stream, key_hash, now)))
     }
 
+    fn fetch_key_hashes<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        least: u128,
+        limit: usize,
+    ) -> BoxFuture<'a, Option<Vec<u128>>> {
+        let stream = stream.clone();
+        Box::pin(
+            self.read(move |journal| journal.0.shared.key_hashes(shard, &stream, least, limit)),
+        )
+    }
+
     fn fetch_timer<'a>(
         &'a self,
         shard: ShardId,

@@ -1,16 +1,17 @@
 //! The index rows of idempotency keys in RocksDB's table files.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jiff::Timestamp;
 use phalanx_actors::format::record::hash_key;
-use phalanx_actors::replay::ports::Clock;
+use phalanx_actors::replay::ports::{Clock, Journal as _};
 
-use super::kit::{self, stream};
+use super::kit::{self, Bench, stream};
 use crate::disk::rocks::RocksDisk;
-use crate::format::disk::{Batch, Disk as _, Durability, Table};
+use crate::format::disk::{Batch, Disk as _, Durability, Scan, Table};
 use crate::format::rows::{self, DedupRow};
 
 const NOW_US: i64 = 1_000_000;
@@ -90,4 +91,68 @@ fn a_compaction_removes_only_expired_keys_and_reads_the_clock_once() {
         assert_eq!(disk.get(Table::Index, &key).unwrap().unwrap(), value);
     }
     assert_eq!(clock.0.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn the_hashes_of_one_stream_are_listed_in_pages_even_if_expired() {
+    for bench in Bench::all() {
+        let journal = bench.open();
+        let disk = &journal.0.shared.disk;
+        let (mut batch, mut key) = (Batch::default(), Vec::new());
+        for (shard, id, hash) in [
+            (0, "a", 0),
+            (0, "a", 7),
+            (0, "a", u128::MAX),
+            (0, "ab", 1),
+            (1, "a", 2),
+        ] {
+            rows::dedup_key(&mut key, shard, &stream(id), hash);
+            batch.put(Table::Index, &key, [&row(0)[..]]);
+        }
+        disk.write(&batch, Durability::Lazy).unwrap();
+        // A read from memory alone finds none of them.
+        disk.flush().unwrap();
+        let a = stream("a");
+        let page = |least: u128| journal.fetch_key_hashes(0, &a, least, 2);
+        assert_eq!(page(0).await, Some(vec![0, 7]));
+        assert_eq!(page(7).await, Some(vec![7, u128::MAX]));
+        assert_eq!(page(8).await, Some(vec![u128::MAX]));
+    }
+}
+
+fn delete_keys(disk: &RocksDisk, numbers: std::ops::Range<usize>) {
+    let mut batch = Batch::default();
+    for number in numbers {
+        batch.delete(Table::Index, &key(number));
+    }
+    disk.write(&batch, Durability::Lazy).unwrap();
+    disk.flush().unwrap();
+}
+
+/// `None` if many deleted rows are in the way.
+fn count_rows(disk: &RocksDisk) -> Option<usize> {
+    let (from, to) = rows::shard_range(0);
+    let scan = Scan {
+        table: Table::Index,
+        from: &from,
+        to: &to,
+        within_stream: false,
+    };
+    let mut count = 0;
+    let scanned = disk.scan_dense(scan, &mut |_, _| {
+        count += 1;
+        ControlFlow::Continue(())
+    });
+    scanned.ok().map(|()| count)
+}
+
+#[test]
+fn a_dense_scan_fails_at_a_long_run_of_deleted_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = open(dir.path(), Arc::<CountingClock>::default());
+    write_file(&disk, (0..2000).map(|number| (key(number), row(i64::MAX))));
+    delete_keys(&disk, 0..1000);
+    assert_eq!(count_rows(&disk), Some(1000));
+    delete_keys(&disk, 1000..1999);
+    assert_eq!(count_rows(&disk), None);
 }

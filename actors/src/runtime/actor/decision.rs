@@ -210,6 +210,7 @@ impl<'a> Decision<'a> {
         }
         self.loans[0].keys().push(PendingKey {
             hash: self.request.key.hash,
+            remembered: self.request.key.remembered,
             fingerprint: self.request.fingerprint,
             principal: principal_hash(self.request.circumstances.principal),
             request_id: self.request.key.request_id,

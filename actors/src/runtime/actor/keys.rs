@@ -1,16 +1,18 @@
 //! Deduplicates one aggregate's commands by idempotency key.
 //!
 //! The newest keys are kept in memory until the journal has indexed them; older keys are looked up
-//! in the journal.
+//! in the journal, unless a filter rules them out.
 //!
 //! Invariant: results depend only on records, never on the state, so a retry is answered even when
 //! the state is unreliable.
 
+mod filter;
 mod transaction;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use self::filter::KeyFilter;
 pub(super) use self::transaction::Earlier;
 use super::erased::tombstone_event;
 use super::message::{CommandMessage, Key};
@@ -30,11 +32,14 @@ use crate::runtime::types::decider::Decider;
 pub(crate) struct Keys {
     /// Keys whose index rows may not be visible yet, oldest first.
     pending: VecDeque<PendingKey>,
+    filter: KeyFilter,
 }
 
 /// A command whose record was handed to the sequencer.
 pub(crate) struct PendingKey {
     pub(crate) hash: u128,
+    /// Whether it gets an index row.
+    pub(crate) remembered: bool,
     pub(crate) fingerprint: Fingerprint,
     /// See [`principal_hash`].
     pub(crate) principal: u128,
@@ -46,9 +51,29 @@ pub(crate) struct PendingKey {
 }
 
 impl Keys {
-    /// Remembers the key of a command until the journal knows it.
+    /// Remembers the key of a command until the journal knows it. Every record with a key must pass here,
+    /// or the filter takes its retry for new.
     pub(crate) fn push(&mut self, key: PendingKey) {
+        if key.remembered {
+            self.filter.insert(key.hash);
+        }
         self.pending.push_back(key);
+    }
+
+    /// Counts a request, and says whether it is to call [`Keys::extend_filter`].
+    pub(super) fn is_filter_due(&mut self, key: &Key) -> bool {
+        !key.is_new && self.filter.is_page_due()
+    }
+
+    /// Reads the next page of the index's keys into the filter.
+    pub(super) async fn extend_filter(&mut self, term: &ShardTerm, stream: &StreamName) {
+        let remembered = self.pending.iter().filter(|key| key.remembered);
+        let pending: Vec<u128> = remembered.map(|key| key.hash).collect();
+        self.filter.read_page(term, stream, &pending).await;
+    }
+
+    pub(super) fn filter_bytes(&self) -> usize {
+        self.filter.bytes()
     }
 
     /// The position of the newest record that the journal may not have indexed yet; 0 if there is none.
@@ -68,7 +93,14 @@ impl Keys {
         if key.is_new || self.pending.iter().any(|pending| pending.hash == key.hash) {
             return [None; 2];
         }
-        [Some(key.hash), key.other_spelling().map(|(_, hash)| hash)]
+        let spellings = [Some(key.hash), key.other_spelling().map(|(_, hash)| hash)];
+        let hashes = spellings.map(|hash| hash.filter(|hash| !self.filter.rules_out(*hash)));
+        let metrics = &shard_term.services().cache.metrics;
+        match hashes {
+            [None, None] => metrics.key_lookups_saved.increment(1),
+            _ => metrics.key_lookups.increment(1),
+        }
+        hashes
     }
 
     /// Whether anything was stored under a key. `stored` is what the journal has under it.

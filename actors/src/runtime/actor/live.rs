@@ -418,6 +418,7 @@ impl Live {
         self.ticket = ticket.number;
         self.keys.push(PendingKey {
             hash,
+            remembered: request.key.remembered,
             fingerprint: request.fingerprint,
             principal: principal_hash(request.circumstances.principal),
             request_id: request.key.request_id,

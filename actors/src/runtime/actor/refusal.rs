@@ -67,6 +67,7 @@ pub(super) fn store_receipt(
         *ticket = appended.number;
         keys.push(PendingKey {
             hash: request.key.hash,
+            remembered: request.key.remembered,
             fingerprint: request.fingerprint,
             principal: principal_hash(request.circumstances.principal),
             request_id: request.key.request_id,

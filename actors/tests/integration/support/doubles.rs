@@ -1,6 +1,6 @@
 //! The journal, the replicator and the clock that tests hold in their hands.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
@@ -38,6 +38,9 @@ pub struct MemoryJournal {
     pub has_older_member: AtomicBool,
     damaged: AtomicBool,
     pub reads: AtomicUsize,
+    pub lists_keys: AtomicBool,
+    pub key_lookups: AtomicUsize,
+    pub key_pages: AtomicUsize,
     pub records_read: AtomicUsize,
     pub past_snapshot_reads: AtomicUsize,
     pub snapshots_saved: AtomicUsize,
@@ -67,6 +70,9 @@ impl Default for MemoryJournal {
             has_older_member: AtomicBool::new(false),
             damaged: AtomicBool::new(false),
             reads: AtomicUsize::new(0),
+            lists_keys: AtomicBool::new(true),
+            key_lookups: AtomicUsize::new(0),
+            key_pages: AtomicUsize::new(0),
             records_read: AtomicUsize::new(0),
             past_snapshot_reads: AtomicUsize::new(0),
             snapshots_saved: AtomicUsize::new(0),
@@ -241,6 +247,7 @@ impl Journal for MemoryJournal {
         now: Timestamp,
     ) -> Result<Option<Record>, JournalError> {
         self.is_whole(shard)?;
+        self.key_lookups.fetch_add(1, Ordering::Relaxed);
         let alive = now.as_microsecond() - KEY_LIFETIME_US;
         let is_known = |r: &Record| r.time_us > alive || r.flags & FLAG_LASTING_KEY != 0;
         let is_home = |r: &Record| effects::home_stream(r).unwrap() == *stream;
@@ -251,6 +258,26 @@ impl Journal for MemoryJournal {
                 .find(|r| r.key_hash == key_hash && is_known(r) && is_home(r))
                 .map(|r| hide(log, r))
         }))
+    }
+
+    fn fetch_key_hashes<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        least: u128,
+        limit: usize,
+    ) -> BoxFuture<'a, Option<Vec<u128>>> {
+        self.key_pages.fetch_add(1, Ordering::Relaxed);
+        let hashes: BTreeSet<u128> = self.visible(|log| {
+            log.iter()
+                .filter(|r| r.flags & FLAG_GENERATED_KEY == 0)
+                .filter(|r| effects::home_stream(r).unwrap() == *stream)
+                .map(|r| r.key_hash)
+                .collect()
+        });
+        let lists = self.lists_keys.load(Ordering::Acquire) && self.is_whole(shard).is_ok();
+        let page = lists.then(|| hashes.range(least..).take(limit).copied().collect());
+        Box::pin(std::future::ready(page))
     }
 
     fn accepts_format_3(&self) -> bool {

@@ -1,0 +1,128 @@
+//! A Bloom filter of one aggregate's keys, which saves new keys their lookup in the journal.
+//!
+//! Commands fill it from the index, in pages and in the order of hashes. So none waits for a long scan, and
+//! scanning costs about as much as the lookups meanwhile. A full filter is built again, larger and without the
+//! keys that have left the index.
+//!
+//! Invariant: it rules out no key that has an index row or will get one in this term. Such a key was indexed before
+//! the first page, was pending then, or is inserted when its record is appended.
+
+use crate::api::names::StreamName;
+use crate::runtime::shard_term::ShardTerm;
+
+const PAGE_KEYS: usize = 512;
+/// Keyed commands before each page.
+const PAGE_INTERVAL: u32 = 4;
+/// The same after a page could not be read or the filter had no room.
+const RETRY_INTERVAL: u32 = 256;
+/// A new filter has room for so many times the keys that there are.
+const GROWTH: usize = 3;
+const MIN_CAPACITY: usize = 320;
+/// Each key sets five bits of one word. A full filter then takes 1 % of new hashes for known.
+const KEYS_PER_WORD: usize = 5;
+const BITS_PER_HASH: u32 = 5;
+
+pub(super) struct KeyFilter {
+    /// Empty before the first page.
+    words: Box<[u64]>,
+    inserted: usize,
+    /// The least hash of the next page; `None` after the last.
+    unscanned: Option<u128>,
+    commands_until_page: u32,
+}
+
+impl Default for KeyFilter {
+    fn default() -> Self {
+        Self {
+            words: Box::default(),
+            inserted: 0,
+            unscanned: Some(0),
+            commands_until_page: PAGE_INTERVAL,
+        }
+    }
+}
+
+impl KeyFilter {
+    pub(super) fn bytes(&self) -> usize {
+        size_of_val(&*self.words)
+    }
+
+    /// Whether the aggregate certainly has no key with this hash.
+    pub(super) fn rules_out(&self, hash: u128) -> bool {
+        let is_scanned = self.unscanned.is_none_or(|unscanned| hash < unscanned);
+        let lacks_bit = |(word, bits): (usize, u64)| self.words[word] & bits != bits;
+        is_scanned && self.locate(hash).is_some_and(lacks_bit)
+    }
+
+    pub(super) fn insert(&mut self, hash: u128) {
+        if let Some((word, bits)) = self.locate(hash) {
+            self.words[word] |= bits;
+            self.inserted += 1;
+        }
+    }
+
+    /// Counts a keyed command, and says whether it is to call [`KeyFilter::read_page`].
+    pub(super) fn is_page_due(&mut self) -> bool {
+        if self.inserted > self.words.len() * KEYS_PER_WORD {
+            *self = Self::default();
+        }
+        let has_waited = self.commands_until_page == 0;
+        self.commands_until_page = self.commands_until_page.saturating_sub(1);
+        has_waited && self.unscanned.is_some()
+    }
+
+    /// `pending` are the hashes of all keys that the index may lack.
+    pub(super) async fn read_page(
+        &mut self,
+        term: &ShardTerm,
+        stream: &StreamName,
+        pending: &[u128],
+    ) {
+        let Some(from) = self.unscanned else {
+            return;
+        };
+        let services = term.services();
+        self.commands_until_page = RETRY_INTERVAL;
+        let has_room = |words: usize| words <= services.key_filter_room_bytes() / size_of::<u64>();
+        if self.words.is_empty() && !has_room(words_for(0)) {
+            return;
+        }
+        let page = (services.journal).fetch_key_hashes(term.shard(), stream, from, PAGE_KEYS);
+        let Some(page) = page.await else {
+            return;
+        };
+        let last = page.last().filter(|_| page.len() >= PAGE_KEYS);
+        let unscanned = last.and_then(|last| last.checked_add(1));
+        if self.words.is_empty() {
+            // Hashes are uniform, so the first page's share of their range is its share of the keys.
+            let share = unscanned.map_or(1.0, |end| end as f64 / u128::MAX as f64);
+            let keys = page.len() as f64 / share + pending.len() as f64;
+            let words = words_for(keys as usize);
+            if !has_room(words) {
+                return;
+            }
+            self.words = vec![0; words].into();
+            for hash in pending {
+                self.insert(*hash);
+            }
+        }
+        for hash in page {
+            self.insert(hash);
+        }
+        self.unscanned = unscanned;
+        self.commands_until_page = PAGE_INTERVAL;
+    }
+
+    /// The index of a hash's word, and its bits there.
+    fn locate(&self, hash: u128) -> Option<(usize, u64)> {
+        let word = (hash as usize).checked_rem(self.words.len())?;
+        let high = (hash >> 64) as u64;
+        let bit = |nth: u32| 1_u64 << ((high >> (6 * nth)) % 64);
+        let bits = (0..BITS_PER_HASH).fold(0, |bits, nth| bits | bit(nth));
+        Some((word, bits))
+    }
+}
+
+fn words_for(keys: usize) -> usize {
+    keys.saturating_mul(GROWTH).max(MIN_CAPACITY) / KEYS_PER_WORD
+}
