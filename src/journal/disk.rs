@@ -5,6 +5,7 @@ pub(super) mod blocking;
 mod clean_up;
 pub(super) mod derived;
 mod expiry_filter;
+mod expiry_sweep;
 pub(super) mod memory;
 pub(super) mod overlay;
 mod reclaim;

@@ -3,6 +3,7 @@
 
 pub(super) mod ballast;
 pub(super) mod copied;
+pub(super) mod expired_keys;
 pub(super) mod lease;
 pub(super) mod purge;
 pub(super) mod reclaim;

@@ -45,6 +45,7 @@ fn the_tasks_of_a_single_node_stop_it() {
         "ballast",
         "damage-watch",
         "effects",
+        "expired-keys",
         "heartbeats",
         "http",
         "journal-stand-in",

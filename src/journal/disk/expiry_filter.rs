@@ -38,8 +38,7 @@ pub(super) struct ExpiryFilter {
 
 impl CompactionFilter for ExpiryFilter {
     fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> Decision {
-        let is_expired = |row: DedupRow| row.expires_us <= self.now_us;
-        if rows::is_dedup_key(key) && DedupRow::open(value).is_ok_and(is_expired) {
+        if is_expired(key, value, self.now_us) {
             Decision::Remove
         } else {
             Decision::Keep
@@ -49,4 +48,9 @@ impl CompactionFilter for ExpiryFilter {
     fn name(&self) -> &CStr {
         NAME
     }
+}
+
+/// Whether a row of the index is that of an expired key.
+pub(super) fn is_expired(key: &[u8], value: &[u8], now_us: i64) -> bool {
+    rows::is_dedup_key(key) && DedupRow::open(value).is_ok_and(|row| row.expires_us <= now_us)
 }

@@ -23,9 +23,10 @@ use rocksdb::{
 
 use super::clean_up::{self, CleanUp};
 use super::reclaim::Reclaimer;
-use super::{blocking, derived, rocks_options, wal};
+use super::{blocking, derived, expiry_sweep, rocks_options, wal};
 use crate::format::disk::{
-    Batch, Change, Disk, DiskError, Durability, PurgeStep, ReclaimStep, Row, Scan, Table, Visit,
+    Batch, Change, Disk, DiskError, Durability, PurgeStep, ReclaimStep, Row, Scan, Swept, Table,
+    Visit,
 };
 use crate::format::mark;
 use crate::format::rows::LogKey;
@@ -180,7 +181,7 @@ impl RocksDisk {
         self.db.cf_handle(table.name()).ok_or_else(missing)
     }
 
-    fn scan_with(
+    pub(super) fn scan_with(
         &self,
         scan: Scan<'_>,
         tune: fn(&mut ReadOptions),
@@ -380,6 +381,18 @@ impl Disk for RocksDisk {
             max_bytes,
         };
         clean_up::step(&mut self.clean_up.lock(), &context, settled_ends)
+    }
+
+    fn sweep_keys(
+        &self,
+        from: &[u8],
+        now_us: i64,
+        room_bytes: u64,
+    ) -> Result<Option<Swept>, DiskError> {
+        if self.reclaimer.has_damaged_table() {
+            return Ok(None);
+        }
+        expiry_sweep::step(self, &self.db, from, now_us, room_bytes)
     }
 
     fn stop_background_work(&self) {

@@ -269,6 +269,15 @@ pub enum ReclaimStep {
     NoRoom { missing_bytes: u64 },
 }
 
+/// What one step of the sweep for expired keys came to.
+#[derive(Debug)]
+pub struct Swept {
+    /// Where the next step begins.
+    pub next: Vec<u8>,
+    /// The keys that were removed before that.
+    pub keys: u64,
+}
+
 /// What one step of a purge came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PurgeStep {
@@ -355,6 +364,17 @@ pub(crate) trait Disk: Debug + Send + Sync {
         _settled_ends: &dyn Fn() -> Option<Vec<u64>>,
     ) -> Result<PurgeStep, DiskError> {
         self.flush().map(|()| PurgeStep::Idle)
+    }
+
+    /// Reads about one file's worth of the index from the key `from` on, and removes the expired keys if that is
+    /// worth a compaction and takes at most `room_bytes`. `None` ends the pass.
+    fn sweep_keys(
+        &self,
+        _from: &[u8],
+        _now_us: i64,
+        _room_bytes: u64,
+    ) -> Result<Option<Swept>, DiskError> {
+        Ok(None)
     }
 
     /// Aborts reclaiming and compaction for good. Nothing is written afterwards.

@@ -1,7 +1,8 @@
 //! The index rows of idempotency keys in RocksDB's table files.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -155,4 +156,59 @@ fn a_dense_scan_fails_at_a_long_run_of_deleted_rows() {
     assert_eq!(count_rows(&disk), Some(1000));
     delete_keys(&disk, 1000..1999);
     assert_eq!(count_rows(&disk), None);
+}
+
+/// Makes one pass, and returns the number of removed keys.
+fn sweep(disk: &RocksDisk, room_bytes: u64) -> u64 {
+    let (mut from, mut keys) = (Vec::new(), 0);
+    while let Some(swept) = disk.sweep_keys(&from, NOW_US, room_bytes).unwrap() {
+        (from, keys) = (swept.next, keys + swept.keys);
+    }
+    keys
+}
+
+fn table_files(dir: &Path) -> BTreeSet<PathBuf> {
+    let entries = dir.join("db").read_dir().unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    paths
+        .filter(|path| path.extension().is_some_and(|it| it == "sst"))
+        .collect()
+}
+
+/// Writes a file with 1,000 keys of one stream.
+fn write_keys(disk: &RocksDisk, id: &str, expired: u128) {
+    let of_hash = |hash: u128| {
+        let mut key = Vec::new();
+        rows::dedup_key(&mut key, 0, &stream(id), hash);
+        (key, row(NOW_US + i64::from(hash >= expired)))
+    };
+    write_file(disk, (0..1000).map(of_hash));
+}
+
+#[test]
+fn a_sweep_rewrites_only_files_with_many_expired_keys_once_and_if_there_is_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = open(dir.path(), Arc::<CountingClock>::default());
+    write_keys(&disk, "b", 99);
+    let untouched = table_files(dir.path());
+    write_keys(&disk, "a", 100);
+    write_keys(&disk, "c", 1000);
+    assert_eq!((sweep(&disk, 1000), count_rows(&disk)), (0, Some(3000)));
+    assert_eq!(sweep(&disk, u64::MAX), 1100);
+    assert_eq!(count_rows(&disk), Some(1900));
+    disk.wait_for_compactions();
+    let swept = table_files(dir.path());
+    assert!(swept.is_superset(&untouched));
+    assert_eq!(sweep(&disk, u64::MAX), 0);
+    assert!(table_files(dir.path()).is_subset(&swept));
+}
+
+#[test]
+fn a_sweep_removes_deletions() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = open(dir.path(), Arc::<CountingClock>::default());
+    write_file(&disk, (0..2000).map(|number| (key(number), row(i64::MAX))));
+    delete_keys(&disk, 0..1999);
+    sweep(&disk, u64::MAX);
+    assert_eq!(count_rows(&disk), Some(1));
 }

@@ -1,13 +1,13 @@
-//! The journal's calls for discarding a replica and freeing its space.
+//! The journal's calls for discarding a replica, and for freeing its space and that of expired keys.
 
 use phalanx_actors::names::ShardId;
-use phalanx_actors::replay::ports::JournalError;
+use phalanx_actors::replay::ports::{Clock as _, JournalError};
 
 use super::queue::{LogWork, LogWorkKind};
 use super::shard::Shard;
 use super::shared::Shared;
 use crate::Journal;
-use crate::format::disk::{DiskError, ReclaimStep};
+use crate::format::disk::{DiskError, ReclaimStep, Swept};
 use crate::format::types::{Done, RetainedState, StorageFailure};
 
 /// Reclaiming leaves one part in so many of the reserve free. A full node stops following at a quarter, and
@@ -73,6 +73,22 @@ impl Journal {
         let room = shared.room_bytes().map_err(failed)?;
         let ends = || shared.settled_ends();
         shared.disk.reclaim(room, &ends).map_err(failed)
+    }
+
+    /// Takes one step of a pass that removes expired idempotency keys, which blocks. A pass begins with an empty
+    /// `from` and ends with `None`, also early if something is damaged. An error refuses no shard.
+    #[doc(hidden)]
+    pub fn sweep_keys(&self, from: &[u8]) -> Result<Option<Swept>, JournalError> {
+        let shared = &self.0.shared;
+        // A purge and reclaiming count on the same room.
+        let _in_turn = self.0.purger.lock();
+        if shared.settled_ends().is_none() {
+            return Ok(None);
+        }
+        let now_us = shared.clock.now().as_microsecond();
+        let sweep = |room: u64| shared.disk.sweep_keys(from, now_us, room);
+        let swept = shared.room_bytes().and_then(sweep);
+        swept.map_err(|error| JournalError::Io(error.into_source()))
     }
 }
 

@@ -38,7 +38,7 @@ use super::application::RunningApplication;
 use crate::client::Client;
 use crate::node::access::Access;
 use crate::node::care::scrub::Scrubber;
-use crate::node::care::{ballast, lease, reclaim, restart};
+use crate::node::care::{ballast, expired_keys, lease, reclaim, restart};
 use crate::node::core::{Core, CoreDeps};
 use crate::node::members::other_clusters::{self, Outsiders};
 use crate::node::members::{Members, founding};
@@ -371,6 +371,11 @@ impl<'a> Launch<'a> {
         let (settings, journal) = (self.settings, self.journal.clone());
         self.spawn("metrics", metrics::upkeep(prometheus));
         self.spawn("scrub", Scrubber::new(settings, journal.clone()).run());
+        let retention = Duration::from_secs(settings.journal.idempotency_retention_s);
+        self.spawn(
+            "expired-keys",
+            expired_keys::run(journal.clone(), retention),
+        );
         if self.core.router.has_peers() {
             self.spawn("reclaim", reclaim::run(journal));
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use harness::audit::assert_same_reply;
 use harness::client;
 use harness::http::{Client, Request, Response};
+use harness::node::{Node, NodeSetup};
 use harness::wait;
 use serde_json::json;
 
@@ -222,4 +223,46 @@ fn a_retry_with_its_precondition_gets_the_stored_reply_although_the_aggregate_mo
     let created = fixture.send(&create);
     assert_eq!(created.status, 201, "{}", created.text());
     assert_replay(&created, &fixture.send(&create));
+}
+
+#[test]
+fn new_keys_need_no_lookup_and_those_from_before_a_crash_are_known() {
+    let directory = harness::temp_dir();
+    let setup = NodeSetup::new(directory.path());
+    let mut node = setup.start();
+    let deposits = |node: &Node, count: usize| -> Vec<Response> {
+        let mut http = node.client();
+        let send =
+            |number: usize| client::expect_success(&mut http, &deposit(1, &format!("k{number}")));
+        (0..count).map(send).collect()
+    };
+    client::expect_success(&mut node.client(), &client::open("i-1"));
+    let before = deposits(&node, 20);
+    node.kill();
+    let node = setup.start();
+    for (first, again) in before.iter().zip(&deposits(&node, 40)) {
+        assert_replay(first, again);
+    }
+    assert!(node.metric("phalanx_key_lookups_saved_total") >= Some(20.0));
+}
+
+#[test]
+fn an_idle_node_removes_expired_keys_from_its_files() {
+    let directory = harness::temp_dir();
+    let setup = NodeSetup::new(directory.path()).set("JOURNAL__IDEMPOTENCY_RETENTION_S", 1);
+    let mut node = setup.start();
+    client::expect_success(&mut node.client(), &client::open("i-1"));
+    for number in 0..20 {
+        client::expect_success(&mut node.client(), &deposit(1, &format!("k{number}")));
+    }
+    // That moves the index from memory into a file.
+    node.stop();
+    let node = setup.start();
+    wait::until("the keys are swept", Duration::from_secs(120), || {
+        (node.metric("phalanx_expired_keys_swept_total")? > 0.0).then_some(())
+    });
+    assert_eq!(
+        client::history(&mut node.client(), "i-1").unwrap().len(),
+        21
+    );
 }

@@ -1,0 +1,45 @@
+//! Sweeps the index for expired idempotency keys, with at most a hundredth of a thread in the long run.
+
+use std::time::Duration;
+
+use metrics::{counter, describe_counter};
+use phalanx_actors::replay::ports::JournalError;
+use phalanx_journal::Journal;
+use tokio::time::{Instant, sleep};
+
+/// Expired idempotency keys that the sweep has removed from the index. Other compactions remove them uncounted.
+const SWEPT: &str = "phalanx_expired_keys_swept_total";
+
+/// A step, and also a pass, is followed by a pause so many times as long.
+const PAUSE_FACTOR: u32 = 9;
+/// Shorter than the usual interval, for nodes that restart often.
+const FIRST_PASS_AFTER: Duration = Duration::from_mins(15);
+
+/// Works until it is dropped.
+pub(crate) async fn run(journal: Journal, retention: Duration) {
+    describe_counter!(SWEPT, "Expired idempotency keys that the sweep has removed");
+    counter!(SWEPT).increment(0);
+    let interval = retention / 2;
+    sleep(interval.min(FIRST_PASS_AFTER)).await;
+    loop {
+        let began = Instant::now();
+        if let Err(error) = pass(&journal).await {
+            tracing::warn!(%error, "failed to remove expired idempotency keys");
+        }
+        sleep(interval.max(began.elapsed() * PAUSE_FACTOR)).await;
+    }
+}
+
+async fn pass(journal: &Journal) -> Result<(), JournalError> {
+    let mut from = Vec::new();
+    loop {
+        let began = Instant::now();
+        let step = journal.read_blocking(move |journal| journal.sweep_keys(&from));
+        let Some(swept) = step.await? else {
+            return Ok(());
+        };
+        counter!(SWEPT).increment(swept.keys);
+        from = swept.next;
+        sleep(began.elapsed() * PAUSE_FACTOR).await;
+    }
+}
