@@ -42,6 +42,12 @@ const SMALL_ROWS: usize = 256;
 /// How long projectors that have woken at the same moment may take to bring their events, at most.
 const BATCH_WINDOW: Duration = Duration::from_millis(50);
 
+/// While nobody waits or follows changes, commits to SQLite take one part in so many of the time ...
+const TIME_PER_COMMIT_TIME: u32 = 16;
+/// ... but are at most so many intervals apart, and no further than this unless the interval is.
+const MAX_INTERVALS: u32 = 4;
+const MAX_SPACING: Duration = Duration::from_millis(60);
+
 /// How the writer works.
 #[derive(Debug, Clone)]
 pub(crate) struct WriterOptions {
@@ -57,6 +63,17 @@ struct Commit {
     began: Instant,
     ended: Instant,
     was_small: bool,
+}
+
+impl Commit {
+    /// The time from its start to that of the next. A commit writes each changed page, so under load fewer
+    /// and larger ones cost much less.
+    fn spacing(&self, interval: Duration) -> Duration {
+        let wanted = (self.ended - self.began) * TIME_PER_COMMIT_TIME;
+        wanted
+            .min(MAX_SPACING)
+            .clamp(interval, interval * MAX_INTERVALS)
+    }
 }
 
 /// Applies the projectors' batches to the store, many in one transaction.
@@ -150,7 +167,11 @@ impl Writer {
             Some(last) if self.options.reader_activity.is_gone() && now - last.ended > together => {
                 now + together
             }
-            Some(last) => last.began + self.options.interval,
+            // Neither queries at other nodes nor followers of changes can hurry it.
+            Some(last) if self.store.is_shared() || self.options.reader_activity.is_followed() => {
+                last.began + self.options.interval
+            }
+            Some(last) => last.began + last.spacing(self.options.interval),
         };
         self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
         self.pending.push(batch);
@@ -403,4 +424,29 @@ fn by_build(batches: &mut [Batch]) -> Vec<&mut [Batch]> {
     batches
         .chunk_by_mut(|one, other| one.build.id == other.build.id)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_slow_commits_at_short_intervals_are_spaced_out() {
+        let (began, ms) = (Instant::now(), Duration::from_millis);
+        for (took, interval, spacing) in [
+            (0, 15, 15),
+            (2, 15, 32),
+            (9, 30, 60),
+            (9, 1, 4),
+            (9, 0, 0),
+            (99, 100, 100),
+        ] {
+            let commit = Commit {
+                began,
+                ended: began + ms(took),
+                was_small: true,
+            };
+            assert_eq!(commit.spacing(ms(interval)), ms(spacing));
+        }
+    }
 }

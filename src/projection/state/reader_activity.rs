@@ -28,6 +28,8 @@ struct Inner {
     began: Instant,
     /// Milliseconds from the begin to the last look; 0 before the first.
     looked_ms: AtomicU64,
+    /// The same for the last poll of a live query.
+    polled_ms: AtomicU64,
     /// The moment at which the first one after a while looked, for those who sleep meanwhile.
     returned: watch::Sender<Option<Instant>>,
     /// Shared by all who follow changes.
@@ -47,6 +49,7 @@ impl ReaderActivity {
             is_shared,
             began: Instant::now(),
             looked_ms: AtomicU64::new(0),
+            polled_ms: AtomicU64::new(0),
             returned: watch::Sender::new(None),
             followers: Arc::default(),
         }))
@@ -74,14 +77,26 @@ impl ReaderActivity {
         }
     }
 
+    /// Notes that a live query asks for changes.
+    pub(crate) fn poll(&self) {
+        self.look();
+        let looked_ms = self.0.looked_ms.load(Ordering::Relaxed);
+        self.0.polled_ms.store(looked_ms, Ordering::Relaxed);
+    }
+
+    /// Whether there is a change stream or a live query.
+    pub(crate) fn is_followed(&self) -> bool {
+        Arc::strong_count(&self.0.followers) > 1 || self.is_recent(&self.0.polled_ms)
+    }
+
+    fn is_recent(&self, at_ms: &AtomicU64) -> bool {
+        let at = Duration::from_millis(at_ms.load(Ordering::Relaxed));
+        !at.is_zero() && self.0.began.elapsed() <= at + IDLE_TIMEOUT
+    }
+
     /// Whether nobody has looked for a while, and nobody follows.
     pub(crate) fn is_gone(&self) -> bool {
-        if self.0.is_shared {
-            return false;
-        }
-        let looked = Duration::from_millis(self.0.looked_ms.load(Ordering::Relaxed));
-        let is_long_ago = looked.is_zero() || self.0.began.elapsed() > looked + IDLE_TIMEOUT;
-        is_long_ago && Arc::strong_count(&self.0.followers) == 1
+        !self.0.is_shared && !self.is_recent(&self.0.looked_ms) && !self.is_followed()
     }
 
     /// When events are taken in next while nobody reads: for all shards at the same moment, so that one
@@ -131,6 +146,19 @@ mod tests {
         assert!(!reader_activity.is_gone());
         drop(attention);
         assert!(reader_activity.is_gone());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_and_live_queries_follow_and_plain_queries_do_not() {
+        let reader_activity = ReaderActivity::new(false);
+        let attention = reader_activity.attend();
+        assert!(reader_activity.is_followed());
+        drop(attention);
+        reader_activity.poll();
+        assert!(reader_activity.is_followed());
+        tokio::time::advance(2 * IDLE_TIMEOUT).await;
+        reader_activity.look();
+        assert!(!reader_activity.is_followed());
     }
 
     #[tokio::test(start_paused = true)]

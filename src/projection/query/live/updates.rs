@@ -62,7 +62,7 @@ impl Views {
         if self.0.on_demand.get(view).is_some() {
             return self.poll_log(since, wait).await;
         }
-        self.0.reader_activity.look();
+        self.0.reader_activity.poll();
         let mut news = Vec::new();
         for view in views {
             self.await_coverage(view, tokio::time::Instant::now() + wait)
