@@ -17,6 +17,9 @@ use crate::objects::{Object, ShardFolder, Span, Stretch};
 const RECENT_OBJECTS: usize = 512;
 const RECENT_BYTES: u64 = 8 << 20;
 pub(super) const CONCURRENT_REQUESTS: usize = 8;
+/// Larger new objects are read one at a time. All shards check at the same moment, and each thread that reads
+/// keeps memory in the allocator.
+const MAX_CONCURRENT_OBJECT_BYTES: u64 = 16 << 10;
 /// S3 lists so many names in one request.
 const PAGE_NAMES: usize = 1000;
 /// The pause between two listings of the whole folder, for each full page.
@@ -79,7 +82,12 @@ impl Inventory {
             self.read(Vec::from_iter(self.at(first))).await?;
             self.suspects.remove(&first);
         }
-        self.read(self.unread_recent()).await?;
+        let unread = self.unread_recent();
+        let are_small = |a: &Object, b: &Object| a.size.max(b.size) <= MAX_CONCURRENT_OBJECT_BYTES;
+        let runs: Vec<Vec<Object>> = unread.chunk_by(are_small).map(Vec::from).collect();
+        for run in runs {
+            self.read(run).await?;
+        }
         self.check_chain(stored).await
     }
 
