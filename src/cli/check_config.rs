@@ -81,8 +81,13 @@ fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, Settin
         settings::warn(&warning);
     }
     if let Ok(Some(authenticator)) = Authenticator::load(&loaded.settings.auth) {
-        for warning in authenticator.warnings(&node.catalog()) {
-            settings::warn(&warning);
+        let warnings = authenticator.warnings(&node.catalog());
+        for warning in &warnings {
+            settings::warn(warning);
+        }
+        if !warnings.is_empty() {
+            let note = "check-config cannot see the types and views of modules; `phalanx doctor` checks the policy against those";
+            writeln!(io::stderr().lock(), "phalanx: {note}").ok();
         }
     }
     let of_calls = node.check_calls(&loaded.extra).err();
