@@ -9,8 +9,8 @@ use super::error::BackupError;
 use super::objects::{self, ShardFolder, TIMELINE_PREFIX};
 use super::store::Store;
 
-/// The format of a new timeline, which every release reads. Its first pack, partition, transaction or
-/// erasure raises it.
+/// The format of a new timeline, which every release reads. Its first pack, partition, transaction,
+/// erasure or compressed object raises it.
 pub(super) const FORMAT: u32 = 1;
 
 /// Whose backup a timeline's folder holds.
@@ -48,7 +48,7 @@ impl Manifest {
         let object = store.locate(&name);
         match objects::read::<Self>(store, &name).await? {
             None => Err(BackupError::Missing { object }),
-            Some(Self { format: found, .. }) if found > objects::PACKS_FORMAT => {
+            Some(Self { format: found, .. }) if found > objects::COMPRESSED_FORMAT => {
                 Err(BackupError::Newer { object, found })
             }
             // Its folder was renamed.

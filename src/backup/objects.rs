@@ -15,12 +15,14 @@
 //! segment:  | magic | timeline u64 | shard u32 | previous segment's checksum u64 | records | checksum u64 |
 //! pack:     the same, and before the records the checksum of the last segment that it replaces, u64
 //! purged:   a segment with another magic, and before the records its original checksum, u64
+//! wrapped:  | magic | plain length u64 | frame length u64 | one of these as a zstd frame | zeros | checksum u64 |
 //! others:   a line of JSON, and a line with its checksum
 //! ```
 //!
 //! Numbers are little-endian, checksums are xxh3-64 of everything before them, and records are the
 //! sealed bytes of the log.
 
+mod compression;
 mod listing;
 mod stretch;
 
@@ -31,15 +33,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(super) use self::compression::Encoding;
 pub(super) use self::listing::{Object, parse_position};
 pub(super) use self::stretch::{Segment, Span, Stretch};
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::store::Store;
 
-/// The format of a timeline that may have packs, partitions, transactions and erasures, and the newest that this
-/// release reads.
+/// The format of a timeline that may have packs, partitions, transactions and erasures.
 pub(super) const PACKS_FORMAT: u32 = 2;
+/// The format of a timeline that may have compressed objects, and the newest that this release reads.
+pub(super) const COMPRESSED_FORMAT: u32 = 3;
 pub(super) const TIMELINE_PREFIX: &str = "timeline-";
 
 /// How far a shard's backup is known to go.
@@ -149,10 +153,14 @@ impl ShardFolder {
     }
 
     /// Raises the manifest's format, so that an earlier release says why it cannot read the timeline.
-    pub(super) async fn raise_format(&self) -> Result<(), BackupError> {
+    pub(super) async fn raise_format(&self, encoding: Encoding) -> Result<(), BackupError> {
+        let format = match encoding {
+            Encoding::Plain => PACKS_FORMAT,
+            Encoding::Compressed => COMPRESSED_FORMAT,
+        };
         let mut manifest = Manifest::read(&self.store, self.timeline).await?;
-        if manifest.format < PACKS_FORMAT {
-            manifest.format = PACKS_FORMAT;
+        if manifest.format < format {
+            manifest.format = format;
             let name = Manifest::name(self.timeline);
             self.store.replace(&name, seal(&manifest)).await?;
         }

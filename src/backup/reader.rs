@@ -12,6 +12,8 @@ use super::objects::{Head, Object, Segment, ShardFolder};
 
 const READ_AHEAD_OBJECTS: usize = 128;
 const READ_AHEAD_BYTES: u64 = 32 << 20;
+/// Of compressed objects; assumed until one is read.
+const USUAL_EXPANSION: u64 = 4;
 
 /// How much a reader fetches before it is due; always one object at least.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +57,8 @@ pub(super) struct ShardReader {
     /// For the first of `listed`, in their order.
     fetching: VecDeque<Fetch>,
     read_ahead: ReadAhead,
+    /// How many times its size the current object held. Those that follow are taken to be alike.
+    expansion: u64,
     records: VecDeque<Record>,
     /// The last position that was taken.
     position: u64,
@@ -86,6 +90,7 @@ impl ShardReader {
             listed: listed.into(),
             fetching: VecDeque::new(),
             read_ahead,
+            expansion: USUAL_EXPANSION,
             records: VecDeque::new(),
             position: 0,
             checksum: Some(0),
@@ -188,6 +193,7 @@ impl ShardReader {
     /// Makes an object the current one. A pack may begin with records that were read already.
     fn accept(&mut self, object: Object, segment: Segment) -> Result<(), BackupError> {
         let next = self.position + 1;
+        self.expansion = segment.bytes().div_ceil(object.size.max(1));
         let mut records = VecDeque::from(segment.records);
         records.drain(..records.partition_point(|record| record.first_position < next));
         let is_linked = object.first < next || self.checksum.is_none_or(|c| c == segment.previous);
@@ -216,7 +222,7 @@ impl ShardReader {
     fn fetch_ahead(&mut self) {
         let mut bytes = 0;
         for (index, &object) in self.listed.iter().enumerate() {
-            bytes += object.size;
+            bytes += object.size * self.expansion;
             if index > 0 && (index >= self.read_ahead.objects || bytes > self.read_ahead.bytes) {
                 break;
             }

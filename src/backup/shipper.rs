@@ -18,7 +18,7 @@ use phalanx_base::util::failpoints::crash_point;
 use super::erasure::{Marker, write_notes};
 use super::error::BackupError;
 use super::manifest::claim;
-use super::objects::{self, Head, ShardFolder};
+use super::objects::{self, Encoding, Head, ShardFolder};
 
 /// Bytes of segments written.
 pub(crate) const BYTES_TOTAL: &str = "phalanx_backup_bytes_total";
@@ -37,7 +37,8 @@ pub(super) struct Shipper {
     /// The name of the newest object, or of the head if there is none.
     end: String,
     cursor: FeedCursor,
-    has_raised_format: bool,
+    /// What the manifest's format was last raised for.
+    raised_for: Option<Encoding>,
 }
 
 impl Shipper {
@@ -83,7 +84,7 @@ impl Shipper {
             head,
             checksum,
             end,
-            has_raised_format: false,
+            raised_for: None,
         };
         // A head that is ahead stays until segments follow: it is the evidence that one was lost.
         if noted.is_none_or(|noted| noted.position < head.position) {
@@ -104,19 +105,25 @@ impl Shipper {
 
     /// Writes the next segment on the way to the committed position `goal`, and the head after the last.
     /// Returns whether it has a tombstone or a purge record.
-    pub(super) async fn ship(&mut self, goal: u64) -> Result<bool, BackupError> {
+    pub(super) async fn ship(
+        &mut self,
+        goal: u64,
+        encoding: Encoding,
+    ) -> Result<bool, BackupError> {
         let mut cursor = self.cursor.clone();
         let records = read(&*self.feed, &mut cursor, goal).await?;
-        if !self.has_raised_format && records.iter().any(needs_format_2) {
-            Box::pin(self.folder.raise_format()).await?;
-            self.has_raised_format = true;
+        if self.raised_for != Some(encoding)
+            && (encoding == Encoding::Compressed || records.iter().any(needs_format_2))
+        {
+            Box::pin(self.folder.raise_format(encoding)).await?;
+            self.raised_for = Some(encoding);
         }
         let has_erasures = Box::pin(write_notes(&self.folder, &records)).await?;
         if has_erasures {
             crash_point!("backup::erasures_noted");
         }
         let (folder, previous) = (self.folder.clone(), self.checksum);
-        let sealed = blocking::run(move || folder.seal(previous, &records));
+        let sealed = blocking::run(move || folder.seal(previous, &records, encoding));
         let (bytes, checksum) = sealed.await;
         let (segment, length) = (self.head.position + 1, bytes.len());
         let name = self.folder.segment_name(segment);

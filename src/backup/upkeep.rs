@@ -11,7 +11,7 @@ mod tests;
 use self::compactor::Compactor;
 use self::inventory::Inventory;
 use super::error::BackupError;
-use super::objects::{self, ShardFolder};
+use super::objects::{self, Encoding, ShardFolder};
 
 /// The upkeep of one shard's folder.
 #[derive(Debug)]
@@ -79,8 +79,8 @@ impl Upkeep {
 
     /// Writes a pack or deletes what one has replaced, going by the listing of [`Self::check`]. Returns whether
     /// there was something to do. Only for a cluster whose members all read packs.
-    pub(super) async fn compact(&mut self) -> Result<bool, BackupError> {
-        match self.compactor.step(&mut self.inventory).await {
+    pub(super) async fn compact(&mut self, encoding: Encoding) -> Result<bool, BackupError> {
+        match self.compactor.step(&mut self.inventory, encoding).await {
             Err(error) => self.confirm(Err(error), 0).await.map(|()| false),
             done => done,
         }

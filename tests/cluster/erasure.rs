@@ -34,6 +34,10 @@ fn backed_up(directory: &Path) -> Cluster {
 /// Starts the nodes and plants the marker. Afterwards each has it in its log, and knows that all can erase.
 fn start_and_plant(cluster: &mut Cluster) {
     cluster.start_ready();
+    plant_everywhere(cluster);
+}
+
+fn plant_everywhere(cluster: &Cluster) {
     plant(&mut cluster.anywhere());
     for setup in &cluster.setups {
         expect_success(
@@ -49,7 +53,10 @@ fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
     let directory = temp_dir();
     let backup = directory.path().join("backup");
     let mut cluster = backed_up(directory.path());
-    start_and_plant(&mut cluster);
+    cluster.start_ready();
+    // From then on the backup is compressed.
+    (1..=3).for_each(|node| cluster.wait_log(node, "is at format 4"));
+    plant_everywhere(&cluster);
     let accounts = open_accounts(cluster.address(1), 4);
     // An orderly stop moves the rows into tables and blob files.
     for (at, node) in (1..=3).enumerate() {
@@ -61,7 +68,7 @@ fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
         }
     }
     wait_found(directory.path(), ".sst (decompressed)");
-    wait_found(&backup, ".segment");
+    wait_found(&backup, ".segment (decompressed)");
 
     let (mut rng, addresses) = (seeded("a purge of three nodes"), cluster.addresses());
     let mut tellers = Workload::start_paced(2, &addresses, &accounts, TELLER_PAUSE, &mut rng);

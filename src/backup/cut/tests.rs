@@ -13,7 +13,7 @@ use super::{Cut, Reason};
 use crate::catalog::Target;
 use crate::manifest::Manifest;
 use crate::new_directory::{DirectoryError, NewDirectory};
-use crate::objects::{self, Head, Point, ShardFolder};
+use crate::objects::{self, Encoding, Head, Point, ShardFolder};
 use crate::restore::{RestoreOptions, restore};
 use crate::store::Store;
 
@@ -93,7 +93,7 @@ impl Backup {
         for records in segments {
             head.segment = records[0].first_position;
             head.position = records[records.len() - 1].last_position();
-            let (bytes, checksum) = backup.folder.seal(previous, records);
+            let (bytes, checksum) = backup.folder.seal(previous, records, Encoding::Compressed);
             backup
                 .put(&backup.folder.segment_name(head.segment), bytes)
                 .await;

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::notes::{Purges, purge_note, write_notes};
 use super::versions;
 use crate::error::BackupError;
-use crate::objects::{self, Object, Segment, ShardFolder};
+use crate::objects::{self, Encoding, Object, Segment, ShardFolder};
 
 /// A scan stores how far it is after so many bytes.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
@@ -102,12 +102,12 @@ impl Purger {
 
     /// Finishes the scan that was begun, or else makes one up to the newest purge record. This node must not
     /// merge segments meanwhile.
-    pub(crate) async fn scan(&mut self) -> Result<(), BackupError> {
+    pub(crate) async fn scan(&mut self, encoding: Encoding) -> Result<(), BackupError> {
         if self.marker.goal <= self.marker.scanned {
             (self.marker.goal, self.marker.cursor) = (self.newest, 0);
         }
         let (goal, resumed_at) = (self.marker.goal, self.marker.cursor);
-        self.folder.raise_format().await?;
+        self.folder.raise_format(encoding).await?;
         self.is_versioned = self.marker.write(&self.folder).await?;
         let purges = Arc::new(Purges::read(&self.folder, goal).await?);
         let mut listed = self.folder.list_all(goal).await?;
@@ -120,7 +120,7 @@ impl Purger {
                 (self.marker.cursor, unsaved) = (object.first - 1, 0);
                 self.marker.write(&self.folder).await?;
             }
-            Box::pin(self.purge(&purges, object)).await?;
+            Box::pin(self.purge(&purges, object, encoding)).await?;
             unsaved += object.size;
         }
         // A former leader may still have been merging.
@@ -132,7 +132,7 @@ impl Purger {
                 let known = before.binary_search_by_key(&object.range(), |it| it.range());
                 if known.is_err() {
                     has_changed = true;
-                    Box::pin(self.purge(&purges, object)).await?;
+                    Box::pin(self.purge(&purges, object, encoding)).await?;
                 }
             }
         }
@@ -161,21 +161,27 @@ impl Purger {
         Ok(())
     }
 
-    async fn purge(&mut self, purges: &Arc<Purges>, object: Object) -> Result<(), BackupError> {
+    async fn purge(
+        &mut self,
+        purges: &Arc<Purges>,
+        object: Object,
+        encoding: Encoding,
+    ) -> Result<(), BackupError> {
         let segment = match self.folder.read(object).await {
             // It was merged, and the next listing has its pack.
             Err(BackupError::Missing { .. }) => return Ok(()),
             read => read?,
         };
+        let bytes = segment.bytes();
         self.require_notes(purges, &segment).await?;
         if let Some(redacted) = redact(purges, segment).await? {
             let (name, scanned) = (redacted.name.clone(), self.marker.scanned);
             versions::note(&self.folder, name, scanned, self.is_versioned).await?;
             crash_point!("backup::purge_before_replace");
-            self.folder.replace(object, redacted).await?;
+            self.folder.replace(object, redacted, encoding).await?;
             crash_point!("backup::purge_replaced");
         }
-        tokio::time::sleep(pace(object.size, self.bytes_per_second)).await;
+        tokio::time::sleep(pace(bytes, self.bytes_per_second)).await;
         Ok(())
     }
 

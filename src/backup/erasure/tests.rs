@@ -19,7 +19,7 @@ use super::{
     ErasedAggregates, Erasures, Marker, Purger, erased_beyond, find_unpurged, write_notes,
 };
 use crate::manifest::Manifest;
-use crate::objects::{self, Head, Object, ShardFolder, Stretch};
+use crate::objects::{self, Encoding, Head, Object, ShardFolder, Stretch};
 use crate::reader::{ReadAhead, ShardReader};
 use crate::store::Store;
 
@@ -93,7 +93,9 @@ impl Shard {
     async fn ship(&mut self, draft: Draft) {
         let records = [sealed(draft, self.next())];
         write_notes(&self.folder, &records).await.unwrap();
-        let (bytes, checksum) = self.folder.seal(self.checksum, &records);
+        let (bytes, checksum) = self
+            .folder
+            .seal(self.checksum, &records, Encoding::Compressed);
         fs::write(self.segment(self.next()), bytes).unwrap();
         self.checksum = checksum;
         self.records.extend(records);
@@ -148,7 +150,10 @@ impl Shard {
         (span.last, span.checksum) = (2, second.span.checksum);
         let records = [first.records, second.records].concat().into();
         let stretch = Stretch { span, records };
-        self.folder.write_pack(&stretch).await.unwrap();
+        self.folder
+            .write_pack(&stretch, Encoding::Compressed)
+            .await
+            .unwrap();
     }
 
     async fn purger(&self) -> Purger {
@@ -160,7 +165,7 @@ impl Shard {
     async fn purge(&self) -> u64 {
         let mut purger = self.purger().await;
         while purger.needs_scan() {
-            Box::pin(purger.scan()).await.unwrap();
+            Box::pin(purger.scan(Encoding::Compressed)).await.unwrap();
         }
         purger.confirm().await.unwrap();
         Marker::read(&self.folder).await.unwrap().through
@@ -170,9 +175,8 @@ impl Shard {
     fn files_of(&self, id: &str) -> usize {
         let text = format!("secret of {id}");
         let entries = fs::read_dir(self.path(&self.folder.name())).unwrap();
-        let files = entries.filter_map(|entry| fs::read(entry.unwrap().path()).ok());
-        let holds = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).contains(&text);
-        files.filter(holds).count()
+        let found = entries.map(|entry| harness::erasure::places(&entry.unwrap().path(), &text));
+        found.filter(|places| !places.is_empty()).count()
     }
 
     /// As a restore does, which checks the chain.
@@ -242,7 +246,10 @@ async fn a_damaged_object_holds_the_purge_up_until_it_is_put_back() {
     let whole = fs::read(shard.segment(3)).unwrap();
     fs::write(shard.segment(3), &whole[..whole.len() - 1]).unwrap();
     let mut purger = shard.purger().await;
-    let refused = Box::pin(purger.scan()).await.unwrap_err().to_string();
+    let refused = Box::pin(purger.scan(Encoding::Compressed))
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("03.segment is damaged"), "{refused}");
     purger.confirm().await.unwrap();
     assert_eq!(Marker::read(&shard.folder).await.unwrap().through, 0);
@@ -258,7 +265,10 @@ async fn a_purge_record_whose_note_is_lost_is_not_passed_over() {
     shard.erase("bob").await;
     shard.list("bob").await;
     let mut purger = shard.purger().await;
-    let refused = Box::pin(purger.scan()).await.unwrap_err().to_string();
+    let refused = Box::pin(purger.scan(Encoding::Compressed))
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("06 is missing"), "{refused}");
     assert_eq!((shard.purge().await, shard.files_of("ada")), (8, 0));
 }

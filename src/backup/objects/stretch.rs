@@ -9,7 +9,7 @@ use phalanx_actors::format::record::Record;
 use phalanx_base::util::blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Object, ShardFolder};
+use super::{Encoding, Object, ShardFolder, compression};
 use crate::error::BackupError;
 
 const SEGMENT_MAGIC: &[u8] = b"PHXSEG1\n";
@@ -33,6 +33,13 @@ pub(crate) struct Segment {
     pub(crate) previous: u64,
 }
 
+impl Segment {
+    /// The size of its records, uncompressed.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.records.iter().map(|it| it.bytes.len() as u64).sum()
+    }
+}
+
 /// A range of a shard's positions, and the checksums that join it to its neighbours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
@@ -51,23 +58,34 @@ pub(crate) struct Stretch {
 
 impl ShardFolder {
     /// The stored form of a segment, and its checksum.
-    pub(crate) fn seal(&self, previous: u64, records: &[Record]) -> (Vec<u8>, u64) {
+    pub(crate) fn seal(
+        &self,
+        previous: u64,
+        records: &[Record],
+        encoding: Encoding,
+    ) -> (Vec<u8>, u64) {
         let records = records.iter().map(|record| &record.bytes);
-        self.encode(SEGMENT_MAGIC, &[previous], records)
+        let (plain, checksum) = self.encode(SEGMENT_MAGIC, &[previous], records);
+        (encoding.apply(plain), checksum)
     }
 
     /// Stores a stretch as a pack, unless that exists, and reads it back. After this, and only then, the
     /// objects that it replaces may go.
-    pub(crate) async fn write_pack(&self, stretch: &Stretch) -> Result<Object, BackupError> {
+    pub(crate) async fn write_pack(
+        &self,
+        stretch: &Stretch,
+        encoding: Encoding,
+    ) -> Result<Object, BackupError> {
         let Stretch { span, records } = stretch;
         let links = [span.previous, span.checksum];
-        let (bytes, _) = self.encode(PACK_MAGIC, &links, std::iter::once(records));
+        let (plain, _) = self.encode(PACK_MAGIC, &links, std::iter::once(records));
+        let bytes = blocking::run(move || encoding.apply(plain)).await;
         let pack = Object {
             first: span.first,
             last: Some(span.last),
             size: bytes.len() as u64,
         };
-        self.raise_format().await?;
+        self.raise_format(encoding).await?;
         self.store.create(&self.object_name(pack), bytes).await?;
         if self.stretch(pack).await? != *stretch {
             return Err(self.damaged(pack, "it differs from the objects that it replaces"));
@@ -80,18 +98,25 @@ impl ShardFolder {
         &self,
         object: Object,
         content: Segment,
+        encoding: Encoding,
     ) -> Result<(), BackupError> {
         let folder = self.clone();
-        let sealed = blocking::run(move || folder.reseal(object, &content)).await;
+        let sealed = blocking::run(move || folder.reseal(object, &content, encoding)).await;
         let bytes = sealed.map_err(|reason| self.damaged(object, reason))?;
         self.store.replace(&self.object_name(object), bytes).await
     }
 
     /// The store will have no other copy, so the bytes are read back first.
-    fn reseal(&self, object: Object, content: &Segment) -> Result<Vec<u8>, &'static str> {
+    fn reseal(
+        &self,
+        object: Object,
+        content: &Segment,
+        encoding: Encoding,
+    ) -> Result<Vec<u8>, &'static str> {
         let magic = object.last.map_or(PURGED_MAGIC, |_| PACK_MAGIC);
         let records = content.records.iter().map(|record| &record.bytes);
-        let (bytes, _) = self.encode(magic, &[content.previous, content.checksum], records);
+        let (plain, _) = self.encode(magic, &[content.previous, content.checksum], records);
+        let bytes = encoding.apply(plain);
         let read = self.open(object, Bytes::copy_from_slice(&bytes))?;
         if decode(read.span.first, read.records)? != content.records {
             return Err("its redacted records do not read back");
@@ -117,7 +142,8 @@ impl ShardFolder {
             let object = self.store.locate(&name);
             return Err(BackupError::Missing { object });
         };
-        let opened = self.open(object, bytes);
+        let folder = self.clone();
+        let opened = blocking::run(move || folder.open(object, bytes)).await;
         opened.map_err(|reason| self.damaged(object, reason))
     }
 
@@ -153,7 +179,8 @@ impl ShardFolder {
         (bytes, checksum)
     }
 
-    fn open(&self, object: Object, mut bytes: Bytes) -> Result<Stretch, &'static str> {
+    fn open(&self, object: Object, stored: Bytes) -> Result<Stretch, &'static str> {
+        let mut bytes = compression::expand(stored)?;
         let (magic, header_len, other) = match object.last {
             Some(_) => (PACK_MAGIC, PACK_HEADER_LEN, "it is not a pack"),
             None if bytes.starts_with(PURGED_MAGIC) => (PURGED_MAGIC, PACK_HEADER_LEN, NO_SEGMENT),

@@ -87,7 +87,7 @@ async fn purge(worker: &Worker, slot: &Slot, merging: &Mutex<()>) -> Result<bool
     while purger.needs_scan() {
         let _turn = worker.purge_turn.lock().await;
         let _merging = merging.lock().await;
-        Box::pin(purger.scan()).await?;
+        Box::pin(purger.scan(worker.encoding())).await?;
         purger.confirm().await?;
     }
     Ok(true)

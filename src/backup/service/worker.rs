@@ -25,7 +25,7 @@ use super::slot::Slot;
 use super::used_directory::UsedDirectory;
 use crate::error::BackupError;
 use crate::manifest::Manifest;
-use crate::objects::ShardFolder;
+use crate::objects::{Encoding, ShardFolder};
 use crate::shipper::Shipper;
 use crate::store::Store;
 use crate::upkeep::Upkeep;
@@ -42,6 +42,8 @@ const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
 const MAX_RECHECK_PAUSE: Duration = Duration::from_secs(10);
 /// The data format from which all members read packs, and records may be purged.
 const FORMAT_WITH_PACKS: u32 = 3;
+/// The data format from which all members read compressed objects.
+const FORMAT_WITH_COMPRESSION: u32 = 4;
 
 /// What the shards of a node with a store share.
 #[derive(Debug)]
@@ -134,7 +136,9 @@ impl Worker {
             self.watched(slot, self.check_other_shards(slot)).await?;
         }
         while shipper.position() < goal {
-            let has_erasures = self.watched(slot, shipper.ship(goal)).await?;
+            let has_erasures = self
+                .watched(slot, shipper.ship(goal, self.encoding()))
+                .await?;
             slot.update(|progress| {
                 progress.stored = Some(shipper.position());
                 progress.error = None;
@@ -237,6 +241,13 @@ impl Worker {
         Ok(())
     }
 
+    pub(super) fn encoding(&self) -> Encoding {
+        match self.data_format.load(Ordering::Acquire) {
+            FORMAT_WITH_COMPRESSION.. => Encoding::Compressed,
+            _ => Encoding::Plain,
+        }
+    }
+
     fn has_format_3(&self) -> bool {
         self.data_format.load(Ordering::Acquire) >= FORMAT_WITH_PACKS
     }
@@ -284,7 +295,11 @@ impl Worker {
         since: Instant,
     ) -> Result<(), BackupError> {
         let (folder, stored) = (self.folder(slot.shard), slot.progress().stored);
-        Manifest::read(&self.store, folder.timeline).await?;
+        match self.encoding() {
+            Encoding::Plain => drop(Manifest::read(&self.store, folder.timeline).await?),
+            // A manifest that was lost or put back may have too low a format for the objects.
+            encoding @ Encoding::Compressed => Box::pin(folder.raise_format(encoding)).await?,
+        }
         let noted = folder.required_head().await?.position;
         let end = noted.max(stored.unwrap_or(0));
         upkeep.check(end).await?;
@@ -319,7 +334,7 @@ impl Worker {
         let work = async {
             while self.has_format_3()
                 && let Ok(_merging) = merging.try_lock()
-                && upkeep.compact().await?
+                && upkeep.compact(self.encoding()).await?
             {
                 if slot.check.notified().now_or_never().is_some() {
                     return Ok(true);

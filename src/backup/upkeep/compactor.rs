@@ -13,11 +13,13 @@ use tokio::time::Instant;
 use super::inventory::{CONCURRENT_REQUESTS, Inventory};
 use super::is_loss;
 use crate::error::BackupError;
-use crate::objects::{Object, ShardFolder, Stretch};
+use crate::objects::{Encoding, Object, ShardFolder, Stretch};
 
 /// A pack ends with the segment that reaches this count or size.
 const PACK_SEGMENTS: usize = 256;
 const PACK_BYTES: u64 = 2 << 20;
+/// About as many records, where segments are compressed.
+const COMPRESSED_PACK_BYTES: u64 = 512 << 10;
 /// From this size on, the bytes of a segment cost a restore more than its request, so it stays.
 const LARGE_SEGMENT_BYTES: u64 = 256 << 10;
 /// How long a store that has refused a delete is not asked for another.
@@ -30,12 +32,16 @@ pub(super) struct Compactor {
 
 impl Compactor {
     /// Returns whether there was something to do.
-    pub(super) async fn step(&mut self, inventory: &mut Inventory) -> Result<bool, BackupError> {
+    pub(super) async fn step(
+        &mut self,
+        inventory: &mut Inventory,
+        encoding: Encoding,
+    ) -> Result<bool, BackupError> {
         if inventory.has_suspects() {
             return Ok(false);
         }
-        match next_run(inventory.objects()).map(<[Object]>::to_vec) {
-            Some(run) => self.merge(inventory, run).await,
+        match next_run(inventory.objects(), encoding).map(<[Object]>::to_vec) {
+            Some(run) => self.merge(inventory, run, encoding).await,
             None => self.sweep(inventory).await,
         }
     }
@@ -44,6 +50,7 @@ impl Compactor {
         &mut self,
         inventory: &mut Inventory,
         run: Vec<Object>,
+        encoding: Encoding,
     ) -> Result<bool, BackupError> {
         let mut segments: Vec<u64> = run.iter().map(|segment| segment.first).collect();
         let stretches = inventory.read(run).await?;
@@ -53,7 +60,7 @@ impl Compactor {
             return Ok(false);
         };
         let span = joined.span;
-        let written = inventory.folder.write_pack(&joined).await;
+        let written = inventory.folder.write_pack(&joined, encoding).await;
         if written.as_ref().is_err_and(is_loss) {
             inventory.suspect(span.first);
         }
@@ -115,12 +122,16 @@ impl Compactor {
 }
 
 /// The oldest run of two or more small segments that cannot grow any more. It never has the last object.
-fn next_run(objects: &[Object]) -> Option<&[Object]> {
+fn next_run(objects: &[Object], encoding: Encoding) -> Option<&[Object]> {
+    let pack_bytes = match encoding {
+        Encoding::Plain => PACK_BYTES,
+        Encoding::Compressed => COMPRESSED_PACK_BYTES,
+    };
     let (mut start, mut bytes) = (0, 0);
     for (index, object) in objects.iter().enumerate() {
         let is_small = object.last.is_none() && object.size < LARGE_SEGMENT_BYTES;
         let length = index - start;
-        if length >= PACK_SEGMENTS || bytes >= PACK_BYTES || (!is_small && length >= 2) {
+        if length >= PACK_SEGMENTS || bytes >= pack_bytes || (!is_small && length >= 2) {
             return objects.get(start..index);
         }
         if is_small {

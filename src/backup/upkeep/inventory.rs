@@ -86,7 +86,10 @@ impl Inventory {
         let are_small = |a: &Object, b: &Object| a.size.max(b.size) <= MAX_CONCURRENT_OBJECT_BYTES;
         let runs: Vec<Vec<Object>> = unread.chunk_by(are_small).map(Vec::from).collect();
         for run in runs {
-            self.read(run).await?;
+            // In parts, because a run may expand to many times its listed size.
+            for part in run.chunks(CONCURRENT_REQUESTS) {
+                self.read(part.to_vec()).await?;
+            }
         }
         self.check_chain(stored).await
     }

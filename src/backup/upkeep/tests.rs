@@ -10,7 +10,7 @@ use phalanx_base::settings::BackupSettings;
 use super::Upkeep;
 use crate::error::BackupError;
 use crate::manifest::{FORMAT, Manifest};
-use crate::objects::{self, Object, ShardFolder, Span, Stretch};
+use crate::objects::{self, Encoding, Object, ShardFolder, Span, Stretch};
 use crate::reader::{ReadAhead, ShardReader};
 use crate::store::Store;
 
@@ -19,6 +19,7 @@ struct Shard {
     folder: ShardFolder,
     last: u64,
     checksum: u64,
+    encoding: Encoding,
 }
 
 impl Shard {
@@ -42,6 +43,7 @@ impl Shard {
             folder,
             last: 0,
             checksum: 0,
+            encoding: Encoding::Plain,
         };
         (0..segments).for_each(|_| shard.append(1));
         shard
@@ -55,7 +57,7 @@ impl Shard {
     fn write(&self, positions: RangeInclusive<u64>, previous: u64) -> u64 {
         let path = self.path(*positions.start(), None);
         let records: Vec<Record> = positions.map(record).collect();
-        let (bytes, checksum) = self.folder.seal(previous, &records);
+        let (bytes, checksum) = self.folder.seal(previous, &records, self.encoding);
         fs::write(path, bytes).unwrap();
         checksum
     }
@@ -85,7 +87,7 @@ impl Shard {
 
     async fn compacted(&self) -> Upkeep {
         let mut upkeep = self.checked().await;
-        while upkeep.compact().await.unwrap() {}
+        while upkeep.compact(self.encoding).await.unwrap() {}
         upkeep
     }
 
@@ -103,7 +105,10 @@ impl Shard {
         };
         let records = (first..=last).flat_map(|n| record(n).bytes).collect();
         let stretch = Stretch { span, records };
-        self.folder.write_pack(&stretch).await.unwrap();
+        self.folder
+            .write_pack(&stretch, Encoding::Plain)
+            .await
+            .unwrap();
     }
 
     async fn reader(&self) -> ShardReader {
@@ -158,10 +163,36 @@ async fn the_newest_segment_and_large_ones_are_never_merged() {
         shard.append(records);
     }
     upkeep.check(shard.last).await.unwrap();
-    while upkeep.compact().await.unwrap() {}
+    while upkeep.compact(Encoding::Plain).await.unwrap() {}
     assert_eq!(shard.packs().await, [(1, 256), (257, 258)]);
     assert_eq!(shard.files(), 6);
     shard.assert_whole().await;
+}
+
+#[tokio::test]
+async fn plain_and_compressed_segments_merge_into_compressed_packs_of_bounded_content() {
+    let mut shard = Shard::new(3);
+    shard.encoding = Encoding::Compressed;
+    (0..60).for_each(|_| shard.append(1000));
+    shard.compacted().await;
+    let pack = shard.folder.list(0).await.unwrap().objects[0];
+    let bytes = shard.folder.read(pack).await.unwrap().bytes();
+    assert!(pack.last > Some(3) && pack.size * 4 < bytes, "{pack:?}");
+    assert!(bytes < 5 << 20, "{bytes}");
+    assert_eq!(
+        Manifest::read(&shard.folder.store, 0).await.unwrap().format,
+        3
+    );
+    shard.assert_whole().await;
+
+    let path = shard.path(1, pack.last);
+    let whole = fs::read(&path).unwrap();
+    for at in [0, 8, 16, 100, whole.len() - 9] {
+        let mut flipped = whole.clone();
+        flipped[at] ^= 1;
+        fs::write(&path, flipped).unwrap();
+        assert_says(shard.folder.stretch(pack).await, ".pack is damaged");
+    }
 }
 
 #[tokio::test]
@@ -184,7 +215,7 @@ async fn a_reader_and_another_leader_go_on_when_their_listing_is_merged_away() {
     reader.peek(0).await.unwrap();
     reader.take();
     shard.compacted().await;
-    assert!(!deposed.compact().await.unwrap());
+    assert!(!deposed.compact(Encoding::Plain).await.unwrap());
     deposed.scrub().await.unwrap();
     let last = read_on(&mut reader, 1).await.unwrap();
     assert_eq!((last, shard.files()), (520, 2 + 8));
@@ -195,7 +226,8 @@ async fn two_leaders_that_merge_at_once_lose_nothing() {
     let shard = Shard::new(520);
     let (mut one, mut other) = (shard.checked().await, shard.checked().await);
     for _ in 0..3 {
-        let (first, second) = tokio::join!(one.compact(), other.compact());
+        let (first, second) =
+            tokio::join!(one.compact(Encoding::Plain), other.compact(Encoding::Plain));
         first.and(second).unwrap();
     }
     shard.compacted().await;
@@ -233,14 +265,17 @@ async fn no_segment_is_deleted_for_a_pack_that_does_not_read_back() {
     shard.pack(1, 256).await;
     let mut sweeper = shard.checked().await;
     fs::write(&pack, &fs::read(&pack).unwrap()[..1000]).unwrap();
-    assert_says(upkeep.compact().await, "256.pack is damaged");
-    assert_says(sweeper.compact().await, "256.pack is damaged");
+    assert_says(upkeep.compact(Encoding::Plain).await, "256.pack is damaged");
+    assert_says(
+        sweeper.compact(Encoding::Plain).await,
+        "256.pack is damaged",
+    );
     assert_says(upkeep.check(260).await, "256.pack is damaged");
     assert_eq!(shard.files(), 261);
 
     fs::remove_file(&pack).unwrap();
     upkeep.check(260).await.unwrap();
-    assert!(upkeep.compact().await.unwrap());
+    assert!(upkeep.compact(Encoding::Plain).await.unwrap());
     shard.assert_whole().await;
 }
 
@@ -286,7 +321,10 @@ async fn losses_among_old_segments_that_were_never_read_are_found() {
     let mut watching = shard.checked().await;
     fs::remove_file(shard.path(20, None)).unwrap();
     assert_says(watching.check(600).await, "020.segment is missing");
-    assert_says(watching.compact().await, "020.segment is missing");
+    assert_says(
+        watching.compact(Encoding::Plain).await,
+        "020.segment is missing",
+    );
     assert_eq!(shard.files(), 599);
 
     // A later leader has no earlier listing to compare with.

@@ -104,13 +104,12 @@ impl Bench {
         }
     }
 
-    /// Whether any file holds these bytes, uncompressed.
-    pub(crate) fn holds(&self, bytes: &[u8]) -> bool {
+    /// Whether any file holds this text, compressed or not.
+    pub(crate) fn holds(&self, text: &str) -> bool {
         if let Some(disk) = &self.memory {
-            return disk.contains(bytes);
+            return disk.contains(text.as_bytes());
         }
-        let mut contents = files(&self.path()).into_keys().flat_map(std::fs::read);
-        contents.any(|content| content.windows(bytes.len()).any(|at| at == bytes))
+        !harness::erasure::places(&self.path(), text).is_empty()
     }
 
     pub(crate) fn reopen(&self, journal: Journal) -> Journal {

@@ -17,7 +17,6 @@ use crate::{
     request_index_rebuild,
 };
 
-// No four bytes of these occur elsewhere, so LZ4 stores each as it is, at least once in a block.
 const IN_EVENT: &str = "Qx7ZkW9vRb3TyPm2";
 const IN_EFFECT: &str = "Hj4NcL8sGd5VuFa6";
 const IN_SNAPSHOT: &str = "Ez1XoK0wBi7MrYt9";
@@ -53,7 +52,7 @@ fn one_step(journal: &Journal) -> PurgeStep {
 }
 
 fn found(bench: &Bench) -> Vec<&'static str> {
-    let is_stored = |secret: &&str| bench.holds(secret.as_bytes());
+    let is_stored = |secret: &&str| bench.holds(secret);
     SECRETS.into_iter().filter(is_stored).collect()
 }
 
@@ -313,7 +312,7 @@ fn a_crash_after_the_scan_brings_no_snapshot_back() {
     let progress = journal.purge_progress(SHARD);
     assert!(progress.total_entries > 0 && progress.scanned_entries == progress.total_entries);
     bench.crash(journal);
-    assert!(!bench.holds(IN_SNAPSHOT.as_bytes()));
+    assert!(!bench.holds(IN_SNAPSHOT));
 }
 
 #[test]

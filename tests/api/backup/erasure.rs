@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use harness::backup::{Ran, point, restore, resume_effects, state, status_when};
 use harness::doctor::wait_findings;
+use harness::erasure::places;
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::store::{Fault, TestStore};
@@ -76,10 +77,7 @@ fn wait_for_only(http: &mut Client, obstacles: &[&str]) {
 }
 
 fn holds(path: &Path, text: &str) -> bool {
-    if path.is_dir() {
-        return files(path).iter().any(|file| holds(file, text));
-    }
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(text)
+    !places(path, text).is_empty()
 }
 
 /// Restores, and returns what it reports of erasures.

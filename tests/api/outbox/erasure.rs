@@ -1,9 +1,9 @@
 //! What subscriptions deliver, drop and forget when an aggregate is erased.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 
+use harness::erasure::places;
 use harness::http::Request;
 use harness::receiver::Receiver;
 use harness::{client, wait};
@@ -44,10 +44,7 @@ fn wait_state(site: &mut Site, id: &str, state: &str) {
 }
 
 fn holds_marker(path: &Path) -> bool {
-    match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().any(|entry| holds_marker(&entry.path())),
-        Err(_) => fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(MARKER)),
-    }
+    !places(path, MARKER).is_empty()
 }
 
 #[test]

@@ -1,8 +1,9 @@
-//! Packs during a rolling upgrade.
+//! Packs and compression during a rolling upgrade.
 
+use std::fs;
 use std::time::Duration;
 
-use harness::backup::segments::{cut_up, objects};
+use harness::backup::segments::{cut_up, decompressed, objects};
 use harness::backup::{balance, file_url, point, restore};
 use harness::cluster::{Cluster, SOON};
 use harness::node::NodeSetup;
@@ -50,4 +51,55 @@ fn segments_are_merged_only_after_the_last_member_is_upgraded() {
     let restored = NodeSetup::new(home.path()).set("CLUSTER__SHARDS", 1);
     restore(&restored, &url, &["--point", "mixed"]).ok();
     assert_eq!(balance(&mut restored.start().client(), "a-1"), 260);
+}
+
+#[test]
+fn segments_are_compressed_only_after_the_last_member_is_upgraded() {
+    if build::lacks_failpoints("compression") {
+        return;
+    }
+    let directory = temp_dir();
+    let store = directory.path().join("store");
+    let url = file_url(&store);
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| setup.set("BACKUP__URL", &url).set("CLUSTER__SHARDS", 1));
+    let upgraded = cluster.setups[2].clone();
+    cluster.setups[2] = upgraded
+        .clone()
+        .variable("FAILPOINTS", "cluster::protocol=return(5-8)");
+    cluster.start_ready();
+    (1..=2).for_each(|node| cluster.wait_log(node, "is at format 3"));
+    cluster.transfer(0, 1);
+    let is_compressed = || {
+        let segments = objects(&store.join("timeline-0/shard-0"), "segment");
+        segments
+            .iter()
+            .any(|it| decompressed(&fs::read(it).unwrap()).is_some())
+    };
+    let manifest = store.join("timeline-0/manifest");
+    let has_format_3 = || {
+        fs::read_to_string(&manifest)
+            .unwrap()
+            .contains(r#""format":3"#)
+    };
+    let mut http = cluster.anywhere();
+    client::store(&mut http, &client::open("a-1"));
+    point(&mut http, "mixed");
+    assert!(!is_compressed() && !has_format_3());
+
+    cluster.kill(3);
+    cluster.setups[2] = upgraded;
+    cluster.start(3);
+    (1..=3).for_each(|node| cluster.wait_log(node, "is at format 4"));
+    client::store(&mut http, &client::deposit("a-1", 5).key("upgraded"));
+    point(&mut http, "upgraded");
+    assert!(is_compressed() && has_format_3());
+    fs::remove_file(&manifest).unwrap();
+    point(&mut http, "rewritten");
+    assert!(has_format_3());
+
+    let home = temp_dir();
+    let restored = NodeSetup::new(home.path()).set("CLUSTER__SHARDS", 1);
+    restore(&restored, &url, &[]).ok();
+    assert_eq!(balance(&mut restored.start().client(), "a-1"), 5);
 }

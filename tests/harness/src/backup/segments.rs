@@ -1,6 +1,7 @@
 //! Ages a backup: cuts its segments as a node would have that got few commands in each interval.
 
 use std::fs;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,12 +20,24 @@ pub fn objects(folder: &Path, extension: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// Rewrites a shard's folder, which no node is using, with at most so many records in a segment.
+/// The content of a compressed segment or pack, as far as it is there; `None` for any other file.
+pub fn decompressed(stored: &[u8]) -> Option<Vec<u8>> {
+    // Two lengths follow the magic.
+    let frame = stored.strip_prefix(b"PHXZST1\n")?.get(16..)?;
+    let mut decoder = zstd::Decoder::new(frame).unwrap().single_frame();
+    let mut plain = Vec::new();
+    // An interrupted write leaves part of a frame.
+    drop(decoder.read_to_end(&mut plain));
+    Some(plain)
+}
+
+/// Rewrites a shard's folder, which no node is using, with at most so many records in an uncompressed segment.
 pub fn cut_up(folder: &Path, records_each: usize) {
     let (mut checksum, mut first) = (0_u64, 0);
     // A new segment lies within the old one that it comes from, so it takes no later one's name.
     for path in objects(folder, "segment") {
         let old = fs::read(path).unwrap();
+        let old = decompressed(&old).unwrap_or(old);
         let (mut rest, mut records) = (&old[OWNER_LEN + 8..old.len() - 8], Vec::new());
         while !rest.is_empty() {
             let payload = u32::from_le_bytes(rest[5..9].try_into().unwrap());

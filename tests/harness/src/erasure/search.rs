@@ -1,4 +1,4 @@
-//! Searches files for a text: in their raw bytes, and in the compressed blocks of RocksDB's tables.
+//! Searches files for a text: in their raw bytes, in compressed backup objects, and in the compressed blocks of RocksDB's tables.
 //!
 //! It does not open the database, which would show only the newest version of each row and no obsolete file. It tries
 //! to decompress a block at every offset of a table instead. Nothing else that a node writes is compressed.
@@ -6,6 +6,8 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
+
+use crate::backup::segments::decompressed;
 
 /// The byte that follows a block which is compressed with LZ4.
 const LZ4: u8 = 4;
@@ -26,7 +28,8 @@ pub fn places(path: &Path, text: &str) -> Vec<String> {
     }
     let is_table = path.extension().is_some_and(|extension| extension == "sst");
     let mut blocks = (0..bytes.len()).filter_map(|at| decompress(&bytes[at..]));
-    if is_table && blocks.any(|block| holds(&block)) {
+    let is_in_object = decompressed(&bytes).is_some_and(|plain| holds(&plain));
+    if is_in_object || (is_table && blocks.any(|block| holds(&block))) {
         found.push(format!("{} (decompressed)", path.display()));
     }
     found
