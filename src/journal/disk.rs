@@ -3,9 +3,11 @@
 mod blob_files;
 pub(super) mod blocking;
 mod clean_up;
+mod damaged_tables;
 pub(super) mod derived;
 mod expiry_filter;
 mod expiry_sweep;
+mod log_tables;
 pub(super) mod memory;
 pub(super) mod overlay;
 mod reclaim;

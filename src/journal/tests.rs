@@ -17,3 +17,4 @@ mod purge;
 mod quarantine;
 mod snapshots;
 mod space;
+mod tables;

@@ -273,6 +273,9 @@ impl Groups for NodeGroups {
 
     fn set_dispensable(&self, shard: ShardId, is_dispensable: bool) {
         self.journal.set_replaceable(shard, is_dispensable);
+        if is_dispensable {
+            self.journal.refuse_if_file_is_damaged(shard);
+        }
     }
 
     fn stand_aside(&self, shard: ShardId, aside: bool) {

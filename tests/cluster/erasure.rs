@@ -18,6 +18,7 @@ use harness::erasure::{
 };
 use harness::http::{Client, Request};
 use harness::postgres::Postgres;
+use harness::tables::log_blocks;
 use harness::views::{check_accounts, histories, rows};
 use harness::workload::{Workload, open_accounts};
 use harness::{seeded, skipped, temp_dir, wait};
@@ -58,16 +59,17 @@ fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
     (1..=3).for_each(|node| cluster.wait_log(node, "is at format 4"));
     plant_everywhere(&cluster);
     let accounts = open_accounts(cluster.address(1), 4);
-    // An orderly stop moves the rows into tables and blob files.
+    // An orderly stop moves the rows into tables.
     for (at, node) in (1..=3).enumerate() {
         cluster.nodes[at].take().expect("it runs").stop();
         cluster.start(node);
         cluster.wait_ready(node);
-        for kind in [".blob", "views.sqlite"] {
-            wait_found(&cluster.setups[at].data_dir, kind);
+        let data_dir = &cluster.setups[at].data_dir;
+        for kind in [".sst (decompressed)", "views.sqlite"] {
+            wait_found(data_dir, kind);
         }
+        assert!(log_blocks(data_dir).iter().any(|it| it.mentions(MARKER)));
     }
-    wait_found(directory.path(), ".sst (decompressed)");
     wait_found(&backup, ".segment (decompressed)");
 
     let (mut rng, addresses) = (seeded("a purge of three nodes"), cluster.addresses());

@@ -6,10 +6,10 @@
 //! And the ways in which that could go wrong: the node dies in the midst of it, at each step; and it must
 //! not throw anything away while the others are no majority.
 
-mod blobs;
 mod copied;
 mod index;
 mod limits;
+mod merges;
 mod quorum;
 mod recover;
 mod scrub;
@@ -19,12 +19,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use blobs::{Row, damage};
 use harness::audit::audit_by;
 use harness::client;
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::{NodeSetup, was_killed};
+use harness::tables::{Block, damage, log_blocks};
 use harness::workload::Workload;
 use harness::{build, measured, ports, seeded, temp_dir, wait};
 use rand::rngs::StdRng;
@@ -50,6 +50,11 @@ struct Site {
 impl Site {
     /// With some events in every shard, old ones and new ones.
     fn start(directory: &Path, rng: &mut StdRng) -> Self {
+        Self::start_with(directory, rng, 0)
+    }
+
+    /// The quiet account also gets so many pairs of events that cancel out.
+    fn start_with(directory: &Path, rng: &mut StdRng, pairs: u32) -> Self {
         let cluster = Cluster::start_all(directory);
         for node in 1..=3 {
             cluster.wait_ready(node);
@@ -58,6 +63,12 @@ impl Site {
         client::store(&mut http, &client::open(QUIET));
         for amount in 1..=5 {
             client::store(&mut http, &client::deposit(QUIET, amount));
+        }
+        for n in 0..pairs {
+            for command in ["Deposit", "Withdraw"] {
+                let request = Request::command("account", QUIET, command, r#"{"amount_cents":1}"#);
+                client::store(&mut http, &request.key(&format!("{command}-{n}")));
+            }
         }
         let opened = cluster.open_accounts(ACCOUNTS);
         let accounts: Arc<[String]> = opened.into_iter().map(|(id, _)| id).collect();
@@ -188,34 +199,43 @@ fn store_old_events(http: &mut Client) {
             &client::deposit("first", 1).key(&format!("early-{n}")),
         );
     }
+    fill_block(http, "before");
     client::store(http, &client::open(QUIET));
+    fill_block(http, "behind");
     for n in 0..40 {
         client::store(http, &client::deposit("first", 1).key(&format!("late-{n}")));
     }
 }
 
-/// Flips a bit in the quiet account's first event, in the files of a node.
-fn damage_old_event(data_dir: &Path) {
-    let (_, rows) = quiet_rows(&blobs::rows(data_dir));
-    damage(&rows[0]);
+/// Stores more than a block of events that nothing reads, if there is one shard.
+fn fill_block(http: &mut Client, name: &str) {
+    for n in 0..48 {
+        client::store(http, &client::open(&format!("{name}-{n:0>140}")));
+    }
 }
 
-/// The shard of the quiet account, and which of its rows lie in these files.
-fn quiet_rows(rows: &[Row]) -> (u32, Vec<Row>) {
-    let found: Vec<Row> = rows
+/// Flips a bit in the quiet account's first event, in the files of a node.
+fn damage_old_event(data_dir: &Path) {
+    let (_, blocks) = quiet_blocks(&log_blocks(data_dir));
+    damage(&blocks[0]);
+}
+
+/// The shard of the quiet account, and which of its blocks lie in these files.
+fn quiet_blocks(blocks: &[Block]) -> (u32, Vec<Block>) {
+    let found: Vec<Block> = blocks
         .iter()
-        .filter(|row| row.mentions(QUIET))
+        .filter(|block| block.mentions(QUIET))
         .cloned()
         .collect();
-    let first = found.first().expect("the quiet account has rows");
+    let first = found.first().expect("the quiet account has blocks");
     (first.shard, found)
 }
 
-/// The newest row of a shard: damage to it is found at the start.
-fn newest(rows: &[Row], shard: u32) -> Row {
-    let of_shard = rows.iter().filter(|row| row.shard == shard);
-    let newest = of_shard.max_by_key(|row| (row.index, row.slot));
-    newest.expect("the shard has rows").clone()
+/// The newest block of a shard: damage to it is found at the start.
+fn newest(blocks: &[Block], shard: u32) -> Block {
+    let of_shard = blocks.iter().filter(|block| block.shard == shard);
+    let newest = of_shard.max_by_key(|block| block.index);
+    newest.expect("the shard has blocks").clone()
 }
 
 /// Whether a node says that it refuses this shard because it is damaged.
@@ -235,8 +255,8 @@ fn a_copy_that_is_found_damaged_at_the_start_is_built_again() {
     site.stop_ill();
     site.tellers.progress(200);
     let data = site.cluster.setups[2].data_dir.clone();
-    let rows = blobs::rows(&data);
-    damage(&newest(&rows, 1));
+    let blocks = log_blocks(&data);
+    damage(&newest(&blocks, 1));
     let since = Instant::now();
     site.cluster.start(ILL);
     site.cluster
@@ -253,9 +273,9 @@ fn copies_of_all_shards_that_are_damaged_at_once_are_built_again() {
     let mut site = Site::start(directory.path(), &mut seeded("repairs of all shards"));
     site.stop_ill();
     site.tellers.progress(200);
-    let rows = blobs::rows(&site.cluster.setups[2].data_dir);
+    let blocks = log_blocks(&site.cluster.setups[2].data_dir);
     for shard in 0..4 {
-        damage(&newest(&rows, shard));
+        damage(&newest(&blocks, shard));
     }
     let since = Instant::now();
     site.cluster.start(ILL);
@@ -266,17 +286,18 @@ fn copies_of_all_shards_that_are_damaged_at_once_are_built_again() {
 #[test]
 fn a_leader_that_comes_upon_damage_steps_down_and_its_copy_is_built_again() {
     let directory = temp_dir();
-    let mut site = Site::start(directory.path(), &mut seeded("repairs of a leader"));
+    // Enough for a block that no other account brings into the cache.
+    let mut site = Site::start_with(directory.path(), &mut seeded("repairs of a leader"), 150);
     site.stop_ill();
     site.cluster.start(ILL);
     site.cluster.wait_ready(ILL);
-    let rows = blobs::rows(&site.cluster.setups[2].data_dir);
-    let (shard, quiet) = quiet_rows(&rows);
+    let blocks = log_blocks(&site.cluster.setups[2].data_dir);
+    let (shard, quiet) = quiet_blocks(&blocks);
     site.cluster
         .transfer(usize::try_from(shard).expect("fits"), ILL);
-    // The node runs, leads the shard, and has not looked at these rows for long.
-    for row in &quiet {
-        damage(row);
+    // The node runs, leads the shard, and has not looked at these blocks for long.
+    for block in &quiet {
+        damage(block);
     }
     let since = Instant::now();
     let history = format!("{}/events", client::account_target(QUIET));
@@ -310,6 +331,7 @@ fn a_leader_that_comes_upon_damage_steps_down_and_its_copy_is_built_again() {
 fn killed_at_each_step_of_a_repair_it_goes_on_at_the_next_start() {
     let steps = [
         "journal::discard_marked",
+        "journal::discard_files_deleted",
         "journal::discard_written",
         "journal::discard_synced",
         "journal::discard_done",
@@ -321,8 +343,8 @@ fn killed_at_each_step_of_a_repair_it_goes_on_at_the_next_start() {
     let mut site = Site::start(directory.path(), &mut seeded("kills in repairs"));
     for step in steps {
         site.stop_ill();
-        let rows = blobs::rows(&site.cluster.setups[2].data_dir);
-        damage(&newest(&rows, 2));
+        let blocks = log_blocks(&site.cluster.setups[2].data_dir);
+        damage(&newest(&blocks, 2));
         let setup = site.cluster.setups[2].clone();
         let action = format!("{step}=return");
         let mut node = setup.variable("FAILPOINTS", &action).spawn();
@@ -353,8 +375,8 @@ fn nothing_is_thrown_away_while_the_others_are_no_majority() {
     let mut site = Site::start(directory.path(), &mut seeded("no majority for a repair"));
     site.stop_ill();
     site.tellers.progress(100);
-    let rows = blobs::rows(&site.cluster.setups[2].data_dir);
-    damage(&newest(&rows, 0));
+    let blocks = log_blocks(&site.cluster.setups[2].data_dir);
+    damage(&newest(&blocks, 0));
     site.cluster.kill(2);
     site.cluster.start(ILL);
     site.cluster.wait_log(ILL, "the replica is damaged");

@@ -2,7 +2,8 @@
 //!
 //! 1. A flush moves everything out of the write-ahead logs.
 //! 2. All three tables are compacted down to their last level, range by range. That drops the old versions,
-//!    and makes RocksDB count those of log rows as garbage of their blob files.
+//!    and makes RocksDB count those of log rows as garbage of their blob files. A file of the log that overlaps
+//!    no other is left alone: the journal takes no RocksDB snapshots, so no file holds two versions of a row.
 //! 3. The live rows of each blob file that has any garbage are copied, as in `reclaim`.
 //! 4. The directory is listed until the old files are gone: a reader can keep one for a while.
 //!
@@ -32,6 +33,9 @@ const LAST_KEY: [u8; 5] = [u8::MAX; 5];
 const ROOM_PER_COPY: u64 = 16;
 /// The most bytes that are copied before their old files are deleted.
 const MAX_COPIED_BYTES: u64 = 1 << 30;
+
+/// Small files of the log share a compaction up to this size.
+const MAX_RANGE_BYTES: u64 = 64 << 20;
 
 /// What a step works with.
 pub(super) struct Context<'a> {
@@ -124,12 +128,20 @@ impl CleanUp {
         let files = context.files()?;
         let last_log = files.iter().filter_map(|path| number(path, "log")).max();
         context.flush()?;
+        context.split_flushed()?;
         let tables = context.db.live_files().map_err(DiskError::io)?;
         let (mut ranges, mut old) = (VecDeque::new(), BTreeSet::new());
         for table in Table::BY_SHARD {
             let files: Vec<&LiveFile> = files_of(&tables, table).collect();
-            old.extend(files.iter().map(|file| file.name.clone()));
-            ranges.extend(split(table, &files));
+            if table == Table::Log {
+                for group in overlapping(files) {
+                    old.extend(group.iter().map(|file| file.name.clone()));
+                    ranges.extend(split_group(&group, context.room_bytes));
+                }
+            } else {
+                old.extend(files.iter().map(|file| file.name.clone()));
+                ranges.extend(split(table, &files));
+            }
         }
         Ok(Self {
             epoch,
@@ -294,6 +306,21 @@ impl Context<'_> {
         self.disk.flush()
     }
 
+    /// Merges the log's level 0 down if there is room. Its files span the shards, and so overlap all others.
+    fn split_flushed(&self) -> Result<(), DiskError> {
+        let tables = self.db.live_files().map_err(DiskError::io)?;
+        for file in files_of(&tables, Table::Log).filter(|file| file.level == 0) {
+            let (_, end) = key_range(file);
+            self.compact(&KeyRange {
+                table: Table::Log,
+                from: end.to_vec(),
+                to: end.to_vec(),
+                last_level: BottommostLevelCompaction::Skip,
+            })?;
+        }
+        Ok(())
+    }
+
     fn compact(&self, range: &KeyRange) -> Result<PurgeStep, DiskError> {
         let (from, to) = (&range.from[..], &range.to[..]);
         let tables = self.db.live_files().map_err(DiskError::io)?;
@@ -335,6 +362,40 @@ impl Context<'_> {
     }
 }
 
+/// The groups of two or more files whose keys overlap.
+fn overlapping(mut files: Vec<&LiveFile>) -> Vec<Vec<&LiveFile>> {
+    files.sort_by_key(|file| key_range(file));
+    let (mut groups, mut reached): (Vec<Vec<&LiveFile>>, &[u8]) = (Vec::new(), &[]);
+    for file in files {
+        let (start, end) = key_range(file);
+        match groups.last_mut() {
+            Some(group) if start <= reached => group.push(file),
+            _ => groups.push(vec![file]),
+        }
+        reached = reached.max(end);
+    }
+    groups.retain(|group| group.len() > 1);
+    groups
+}
+
+/// Covers a group of the log's files with ranges of about equal size. All levels count, because they hold different keys.
+fn split_group(files: &[&LiveFile], room_bytes: u64) -> Vec<KeyRange> {
+    let start = files.iter().map(|file| key_range(file).0).min();
+    let limit = (room_bytes / ROOM_PER_COPY).min(MAX_RANGE_BYTES);
+    let mut sized: Vec<_> = files.iter().map(|f| (key_range(f).1, f.size)).collect();
+    sized.sort_unstable();
+    let (mut ends, mut bytes) = (BTreeSet::new(), 0);
+    ends.extend(sized.last().map(|(end, _)| *end));
+    for (end, size) in sized {
+        bytes += size as u64;
+        if bytes >= limit {
+            ends.insert(end);
+            bytes = 0;
+        }
+    }
+    ranges_between(Table::Log, start.unwrap_or_default(), ends)
+}
+
 /// Covers all keys of a table with ranges, about one for each file of its largest level.
 fn split(table: Table, files: &[&LiveFile]) -> Vec<KeyRange> {
     let mut level_bytes: BTreeMap<i32, usize> = BTreeMap::new();
@@ -347,9 +408,14 @@ fn split(table: Table, files: &[&LiveFile]) -> Vec<KeyRange> {
     let of_level = files.iter().filter(|file| file.level == largest);
     let mut ends: BTreeSet<&[u8]> = of_level.map(|file| key_range(file).1).collect();
     ends.pop_last();
-    let mut from = rows::shard_start(0).to_vec();
+    ends.insert(&LAST_KEY);
+    ranges_between(table, &rows::shard_start(0), ends)
+}
+
+fn ranges_between(table: Table, start: &[u8], ends: BTreeSet<&[u8]>) -> Vec<KeyRange> {
+    let mut from = start.to_vec();
     let mut ranges = Vec::new();
-    for to in ends.into_iter().chain([&LAST_KEY[..]]) {
+    for to in ends {
         ranges.push(KeyRange {
             table,
             from: std::mem::replace(&mut from, [to, &[0]].concat()),

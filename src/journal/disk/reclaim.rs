@@ -1,7 +1,9 @@
 //! Frees the disk space of discarded replicas, one bounded step at a time.
 //!
-//! A discard only writes range tombstones. Compacting the shard's ranges frees its index, snapshots and
-//! log keys, and turns its log values into garbage. But a blob file holds values of all shards and is
+//! A discard deletes the log's tables that hold only its shard, and writes range tombstones for the rest.
+//! Compacting the shard's ranges frees that, and turns its blobs into garbage.
+//!
+//! Blob files come from earlier releases and from clusters of many shards. One holds values of all shards and is
 //! deleted only when all are garbage. So the live rows of one file at a time are written again, unchanged,
 //! and a compaction of their keys drops the old versions.
 //!
@@ -15,19 +17,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_base::util::files::replace_synced;
 use rocksdb::{
-    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, DBPinnableSlice, LiveFile,
-    WriteBatch,
+    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, DBPinnableSlice, ErrorKind,
+    LiveFile, WriteBatch,
 };
 use serde::{Deserialize, Serialize};
 
 use super::blob_files::{BlobFile, BlobRecord};
-use super::wal;
+use super::damaged_tables::DamagedTables;
 use crate::format::disk::{DiskError, ReclaimStep, Table};
 use crate::format::rows::{self, LogKey};
 
@@ -65,12 +66,11 @@ struct State {
 pub(super) struct Reclaimer {
     file: PathBuf,
     state: Mutex<State>,
-    /// A read has met a damaged table file. A compaction of it would stop the database.
-    has_damaged_table: AtomicBool,
+    pub(super) damaged: DamagedTables,
 }
 
 impl Reclaimer {
-    pub(super) fn open(database: &Path) -> Self {
+    pub(super) fn open(database: &Path, damaged: DamagedTables) -> Self {
         let file = database.join(FILE);
         let stored = fs::read(&file).ok();
         let discards = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -80,7 +80,7 @@ impl Reclaimer {
                 discards: discards.unwrap_or_default(),
                 ..State::default()
             }),
-            has_damaged_table: AtomicBool::new(false),
+            damaged,
         }
     }
 
@@ -99,15 +99,8 @@ impl Reclaimer {
         self.save(&state);
     }
 
-    /// Notes why a read has failed.
-    pub(super) fn note_damage(&self, reason: &str) {
-        if wal::named_file(reason).is_some_and(|name| name.ends_with(".sst")) {
-            self.has_damaged_table.store(true, Ordering::Relaxed);
-        }
-    }
-
     pub(super) fn has_damaged_table(&self) -> bool {
-        self.has_damaged_table.load(Ordering::Relaxed)
+        !self.damaged.is_empty()
     }
 
     pub(super) fn epoch(&self) -> u64 {
@@ -249,7 +242,9 @@ impl Reclaimer {
     ) -> Result<Option<DBPinnableSlice<'a>>, DiskError> {
         let value = db.get_pinned_cf(handle(db, Table::Log)?, record.key);
         let value = value.map_err(|error| {
-            self.note_damage(error.as_ref());
+            if error.kind() == ErrorKind::Corruption {
+                self.damaged.note_read(db, error.as_ref());
+            }
             DiskError::io(error)
         })?;
         Ok(value.filter(|value| record.holds(value)))
@@ -296,7 +291,7 @@ impl Reclaimer {
     }
 }
 
-fn handle(db: &DB, table: Table) -> Result<&ColumnFamily, DiskError> {
+pub(super) fn handle(db: &DB, table: Table) -> Result<&ColumnFamily, DiskError> {
     let missing = || DiskError::Corrupt(format!("table {} is missing", table.name()));
     db.cf_handle(table.name()).ok_or_else(missing)
 }

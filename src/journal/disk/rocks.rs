@@ -22,8 +22,9 @@ use rocksdb::{
 };
 
 use super::clean_up::{self, CleanUp};
+use super::damaged_tables::DamagedTables;
 use super::reclaim::Reclaimer;
-use super::{blocking, derived, expiry_sweep, rocks_options, wal};
+use super::{blocking, derived, expiry_sweep, log_tables, rocks_options, wal};
 use crate::format::disk::{
     Batch, Change, Disk, DiskError, Durability, PurgeStep, ReclaimStep, Row, Scan, Swept, Table,
     Visit,
@@ -49,6 +50,7 @@ pub(crate) struct RocksDisk {
     from_anywhere: ReadOptions,
     from_memory: ReadOptions,
     is_read_only: bool,
+    splits_log: bool,
 }
 
 impl fmt::Debug for RocksDisk {
@@ -96,13 +98,16 @@ impl RocksDisk {
             }
             opened => opened?,
         };
+        let splits_log = rocks_options::splits_log(options);
+        let damaged = DamagedTables::new(splits_log);
+        damaged.review(&db);
         let mut logged = WriteOptions::default();
         logged.set_sync(false);
         let mut lazy = WriteOptions::default();
         lazy.disable_wal(true);
         Ok(Self {
             db,
-            reclaimer: Reclaimer::open(&dir),
+            reclaimer: Reclaimer::open(&dir, damaged),
             clean_up: Mutex::default(),
             dir,
             mark,
@@ -111,6 +116,7 @@ impl RocksDisk {
             from_anywhere: ReadOptions::default(),
             from_memory: memory_only(),
             is_read_only: false,
+            splits_log,
         })
     }
 
@@ -143,7 +149,7 @@ impl RocksDisk {
             .map_err(|error| open_error(&dir, options.identity.shards, &error))?;
         Ok(Self {
             db,
-            reclaimer: Reclaimer::open(&dir),
+            reclaimer: Reclaimer::open(&dir, DamagedTables::new(false)),
             clean_up: Mutex::default(),
             dir,
             mark,
@@ -152,6 +158,7 @@ impl RocksDisk {
             from_anywhere: ReadOptions::default(),
             from_memory: memory_only(),
             is_read_only: true,
+            splits_log: false,
         })
     }
 
@@ -171,9 +178,25 @@ impl RocksDisk {
         let error = disk_error(error);
         if let (DiskError::Corrupt(reason), false) = (&error, self.is_read_only) {
             derived::note_damage(&self.dir, table, reason);
-            self.reclaimer.note_damage(reason);
+            self.reclaimer.damaged.note_read(&self.db, reason);
         }
         error
+    }
+
+    /// Converts the error of a write, and records the damage that a compaction has met before it.
+    fn write_error(&self, error: rocksdb::Error) -> DiskError {
+        let (reason, damaged): (&str, _) = (error.as_ref(), &self.reclaimer.damaged);
+        if error.kind() == ErrorKind::Corruption {
+            match derived::owner_of_named_file(&self.db, reason) {
+                Some(table) => derived::note_damage(&self.dir, table, reason),
+                None if damaged.note_compaction(&self.db, reason) => {}
+                None => quarantine::condemn(&self.dir, reason),
+            }
+        } else if reason.contains("Input/output error") {
+            // A bad sector would stop every start.
+            damaged.note_compaction(&self.db, reason);
+        }
+        disk_error(error)
     }
 
     fn table(&self, table: Table) -> Result<&ColumnFamily, DiskError> {
@@ -211,6 +234,8 @@ impl RocksDisk {
             blocking::note_device_read();
             ReadOptions::default()
         };
+        // A replay or a scrub would push the index out of the cache.
+        options.fill_cache(!(self.splits_log && scan.table == Table::Log));
         tune(&mut options);
         options.set_iterate_lower_bound(scan.from);
         options.set_iterate_upper_bound(scan.to);
@@ -256,14 +281,9 @@ impl Disk for RocksDisk {
             Durability::Logged => &self.logged,
             Durability::Lazy => &self.lazy,
         };
-        let written = self.db.write_opt(out, options).map_err(disk_error);
-        if let Err(DiskError::Corrupt(reason)) = &written {
-            match derived::owner_of_named_file(&self.db, reason) {
-                Some(table) => derived::note_damage(&self.dir, table, reason),
-                None => quarantine::condemn(&self.dir, reason),
-            }
-        }
-        written
+        self.db
+            .write_opt(out, options)
+            .map_err(|error| self.write_error(error))
     }
 
     fn sync_log(&self) -> Result<(), DiskError> {
@@ -352,11 +372,24 @@ impl Disk for RocksDisk {
             let table = self.table(table)?;
             self.db.flush_cf_opt(table, &options).map_err(disk_error)?;
         }
+        if self.splits_log && !self.reclaimer.has_damaged_table() {
+            log_tables::await_split(&self.db)?;
+        }
         Ok(())
     }
 
     fn before_discard(&self, shard: ShardId) {
         self.reclaimer.before_discard(&self.db, shard);
+        if self.splits_log
+            && let Err(error) = log_tables::delete(&self.db, shard)
+        {
+            phalanx_base::warn!(shard, %error, "failed to delete the replica's table files");
+        }
+        self.reclaimer.damaged.review(&self.db);
+    }
+
+    fn damaged_file(&self, shard: ShardId) -> Option<String> {
+        self.reclaimer.damaged.of_shard(shard)
     }
 
     fn reclaim(

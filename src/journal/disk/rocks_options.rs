@@ -3,8 +3,10 @@
 //! Invariants: the options bound memory use (the block cache and at most three write buffers per
 //! table), and none weakens the durability of a synced write.
 //!
-//! - Log values go to blob files, and tables hold only keys. An event is written to the write-ahead
-//!   log and once more on flush; only `reclaim` and `clean_up` move it again.
+//! - The log lies in compressed tables of one shard each. Flushes are merged into level 1, where files
+//!   grow. From there they overlap nothing, and move down without being read.
+//! - With many shards those files would be tiny. Log values then go to blob files, as in releases up
+//!   to 0.3.0, and only `reclaim` and `clean_up` move them again.
 //! - Compaction is leveled, with file and level sizes derived from the reserve, so that the merges
 //!   under way fit into it whatever the size of the database.
 //! - Whole-key filters of the index answer lookups of a new idempotency key from memory, and
@@ -18,15 +20,24 @@ use phalanx_actors::replay::ports::Clock;
 use phalanx_base::util::cgroup;
 use phalanx_base::util::files::free_bytes;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
-    DBRecoveryMode, Options, SliceTransform,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, CompactionPri,
+    DBCompressionType, DBRecoveryMode, Options, SliceTransform,
 };
 
+use super::damaged_tables;
 use super::expiry_filter::ExpiryFilterFactory;
 use crate::format::disk::Table;
 use crate::format::rows;
 use crate::format::types::JournalOptions;
+use crate::open::directory::DATABASE;
 
+/// The most shards whose log is compressed. Each flush makes a file for every shard.
+const MAX_SPLIT_SHARDS: u32 = 32;
+/// Ends a table file where the first four bytes of the key change.
+const SPLIT_BY_SHARD: &str =
+    "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=4}";
+/// Of the compressed log: about a hundred small records.
+const LOG_BLOCK_BYTES: usize = 16 << 10;
 /// Below this, a value stays in the table: moving it would cost more than it saves.
 const MIN_BLOB_BYTES: u64 = 64;
 /// Of filters: about 1 % false answers.
@@ -85,12 +96,24 @@ pub(crate) fn database(options: &JournalOptions) -> Options {
 /// write-ahead log, and on a nearly full disk that takes the space which its other files need.
 pub(crate) fn for_writing(options: &JournalOptions) -> Options {
     let mut db = database(options);
-    let free = free_bytes(&options.data_dir).unwrap_or(u64::MAX);
-    if free >= 4 * size_u64(options.write_buffer_bytes) {
+    if !is_nearly_full(options) {
         return db;
     }
     let frugal = db.get_options_from_string("allow_fallocate=false");
     frugal.unwrap_or(db)
+}
+
+fn is_nearly_full(options: &JournalOptions) -> bool {
+    free_bytes(&options.data_dir).is_ok_and(|free| free < 4 * size_u64(options.write_buffer_bytes))
+}
+
+/// Whether new rows of the log go to compressed tables of single shards, and not to blob files.
+pub(super) fn splits_log(options: &JournalOptions) -> bool {
+    #[cfg(test)]
+    if crate::tests::kit::writes_blobs(&options.data_dir) {
+        return false;
+    }
+    options.identity.shards <= MAX_SPLIT_SHARDS
 }
 
 /// The tables with their options.
@@ -147,12 +170,38 @@ fn log(options: &JournalOptions, cache: &Cache) -> Options {
     cf.set_write_buffer_size(options.write_buffer_bytes);
     cf.set_max_write_buffer_number(3);
     cf.set_compression_type(DBCompressionType::Lz4);
+    let damaged = damaged_tables::marked(&options.data_dir.join(DATABASE));
+    cf.set_disable_auto_compactions(!damaged.is_empty());
+    if splits_log(options) {
+        return split_log(cf, options, cache);
+    }
     cf.set_enable_blob_files(true);
     cf.set_min_blob_size(MIN_BLOB_BYTES);
     // Records are a few hundred bytes: packed one by one they shrink little.
     cf.set_blob_compression_type(DBCompressionType::None);
     cf.set_enable_blob_gc(false);
     cf.set_block_based_table_factory(&blocks(cache, false));
+    cf
+}
+
+/// Even large rows stay in the tables, because a table that refers to blobs cannot be deleted unread.
+fn split_log(mut cf: Options, options: &JournalOptions, cache: &Cache) -> Options {
+    let mut cf = cf.get_options_from_string(SPLIT_BY_SHARD).unwrap_or(cf);
+    // A flushed file mixes the shards, so it is split at once. A start on a full disk has no room for that.
+    if !is_nearly_full(options) {
+        cf.set_level_zero_file_num_compaction_trigger(1);
+    }
+    // Every flush rewrites level 1, so that is small, and its oldest files leave it first.
+    let usual_bytes = file_bytes(options) * u64::from(LEVEL_FANOUT);
+    let level_bytes = size_u64(options.write_buffer_bytes).clamp(1, usual_bytes);
+    cf.set_max_bytes_for_level_base(level_bytes);
+    cf.set_compaction_pri(CompactionPri::OldestSmallestSeqFirst);
+    // The levels below keep their sizes, for the reason given in `growing`.
+    let factor = i32::try_from(usual_bytes.div_ceil(level_bytes)).unwrap_or(1);
+    cf.set_max_bytes_for_level_multiplier_additional(&[1, factor, 1, 1, 1, 1, 1]);
+    let mut table = blocks(cache, false);
+    table.set_block_size(LOG_BLOCK_BYTES);
+    cf.set_block_based_table_factory(&table);
     cf
 }
 

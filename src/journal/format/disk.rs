@@ -340,8 +340,13 @@ pub(crate) trait Disk: Debug + Send + Sync {
     /// Puts everything on disk, lazy batches included.
     fn flush(&self) -> Result<(), DiskError>;
 
-    /// Announces that all rows of a refused shard are about to be deleted.
+    /// Announces that all rows of a refused shard are about to be deleted. Some may go at once.
     fn before_discard(&self, _shard: ShardId) {}
+
+    /// The name of a file that is known to be damaged, and that a discard of this shard would delete.
+    fn damaged_file(&self, _shard: ShardId) -> Option<String> {
+        None
+    }
 
     /// Takes one step towards freeing the space of discarded shards, using at most about `room_bytes`.
     /// `settled_ends` gives the index below which each shard's log rows never change, or `None` while a

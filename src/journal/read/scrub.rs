@@ -50,6 +50,14 @@ impl ReadError {
 }
 
 impl Journal {
+    /// Refuses a shard that has a damaged table file. Only for one that other replicas can stand in for.
+    #[doc(hidden)]
+    pub fn refuse_if_file_is_damaged(&self, shard: ShardId) {
+        if let Some(file) = self.0.shared.disk.damaged_file(shard) {
+            self.refuse(shard, &format!("the table file {file} cannot be read"));
+        }
+    }
+
     /// Reads entries that are on disk, without refusing the shard if they are damaged.
     pub fn peek_log(
         &self,

@@ -8,9 +8,8 @@ use super::kit::{Bench, commit, entry, record, stream};
 const NEIGHBOURS: u64 = 200;
 const ENTRIES: u64 = 60;
 
-#[test]
-fn reading_a_stream_reads_its_own_events_and_not_its_neighbours() {
-    let bench = Bench::rocks();
+/// The cost of reading one stream, and then its neighbour.
+fn cold_and_warm(bench: &Bench) -> (Bytes, Bytes) {
     let journal = bench.open();
     let batch = |index: u64| {
         let command = |n: u64| {
@@ -28,6 +27,19 @@ fn reading_a_stream_reads_its_own_events_and_not_its_neighbours() {
         "read with nothing in the cache {}, with the keys in it {}",
         cold.read, warm.read
     );
+    (cold, warm)
+}
+
+#[test]
+fn reading_a_stream_reads_a_compressed_block_for_each_event_and_caches_it() {
+    let (cold, warm) = cold_and_warm(&Bench::rocks());
+    assert!(cold.read < NEIGHBOURS * cold.stored / 10, "{}", cold.read);
+    assert!(warm.read < warm.stored, "{}", warm.read);
+}
+
+#[test]
+fn reading_a_stream_from_blobs_reads_its_own_events_and_not_its_neighbours() {
+    let (cold, warm) = cold_and_warm(&Bench::blobs());
     // Tables hold keys only. Reading them all costs far less than the entries' payloads would.
     assert!(
         cold.read < NEIGHBOURS * cold.stored / 10,

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -17,7 +18,7 @@ pub(crate) const STREAMS: u64 = 5;
 
 /// A journal with tables, blobs and a write-ahead log, as `kill -9` leaves it.
 pub(crate) fn image() -> Bench {
-    filled(Bench::rocks())
+    filled(Bench::blobs())
 }
 
 fn filled(bench: Bench) -> Bench {
@@ -56,7 +57,11 @@ fn inspect(dir: &Path) -> Result<(), String> {
     let mut reported = Ok(());
     for shard in 0..SHARDS {
         if let Err(error) = inspect_shard(&journal, shard) {
-            assert!(journal.shard_health(shard).is_err(), "{error}");
+            let has_stopped = journal.0.shared.writer.has_failed();
+            assert!(
+                has_stopped || journal.shard_health(shard).is_err(),
+                "{error}"
+            );
             reported = Err(error);
         }
     }
@@ -83,7 +88,21 @@ pub(crate) fn inspect_shard(journal: &Journal, shard: u32) -> Result<(), String>
         .map_or(0, |applied| applied.index + 1);
     let rest = usize::try_from(mark).unwrap();
     if rest < expected.len() {
-        kit::apply(journal, shard, &expected[rest..]);
+        let (records, last) = kit::applied(&expected[rest..]);
+        let position = records.last().map_or(0, |it| it.record.last_position());
+        journal.apply(shard, records, last);
+        // A merge that meets the damage stops the journal.
+        let stopped = async {
+            while !journal.0.shared.writer.has_failed() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        kit::block_on(async {
+            tokio::select! {
+                indexed = journal.wait_indexed(shard, position) => indexed.map_err(text),
+                () = stopped => Err("the journal has stopped".to_owned()),
+            }
+        })?;
     }
     let (records, _) = kit::applied(&expected);
     for id in 0..STREAMS {
@@ -135,12 +154,15 @@ pub(crate) fn kind(path: &Path) -> String {
 #[test]
 fn a_flipped_bit_in_any_file_is_reported_or_harmless() {
     /// Places per file: spread evenly, and at both ends.
-    const PLACES: usize = 12;
+    const PLACES: usize = 8;
     let bench = image();
     inspect(&bench.path()).expect("the image is sound before it is damaged");
-    let bench = image();
+    let benches = [image(), filled(Bench::rocks())];
     let mut kinds = std::collections::BTreeMap::<String, (u32, u32)>::new();
-    for file in files(&bench.path()) {
+    let all = benches
+        .iter()
+        .flat_map(|it| std::iter::repeat(it).zip(files(&it.path())));
+    for (bench, file) in all {
         let relative = file.strip_prefix(bench.path()).unwrap().to_owned();
         let bytes = fs::read(&file).unwrap();
         if bytes.is_empty() || kind(&file).starts_with("LOG") {

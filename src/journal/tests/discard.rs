@@ -263,7 +263,7 @@ fn what_a_flipped_bit_damaged_can_be_thrown_away_without_reading_it() {
         let relative = file.strip_prefix(original.path()).unwrap();
         let bytes = fs::read(&file).unwrap();
         for place in 0..PLACES {
-            let bench = Bench::rocks();
+            let bench = Bench::blobs();
             copy_dir(&original.path(), &bench.path());
             let mut flipped = bytes.clone();
             flipped[place * (bytes.len() - 1) / (PLACES - 1)] ^= 0x20;

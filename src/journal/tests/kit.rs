@@ -40,6 +40,13 @@ pub(crate) fn options(dir: &Path) -> JournalOptions {
     }
 }
 
+/// Beside a data directory whose log is written as release 0.3.0 writes it.
+const BLOBS: &str = "write-blobs";
+
+pub(crate) fn writes_blobs(data_dir: &Path) -> bool {
+    data_dir.with_file_name(BLOBS).exists()
+}
+
 /// A disk to open journals on, one after the other.
 pub(crate) struct Bench {
     pub(crate) dir: TempDir,
@@ -52,6 +59,19 @@ impl Bench {
             dir: TempDir::new().unwrap(),
             memory: None,
         }
+    }
+
+    /// RocksDB with the log's values in blob files.
+    pub(crate) fn blobs() -> Self {
+        let bench = Self::rocks();
+        std::fs::write(bench.dir.path().join(BLOBS), "").unwrap();
+        bench
+    }
+
+    /// Reopens a journal of [`Self::blobs`] so that it writes compressed tables.
+    pub(crate) fn upgrade(&self, journal: Journal) -> Journal {
+        std::fs::remove_file(self.dir.path().join(BLOBS)).unwrap();
+        self.reopen(journal)
     }
 
     pub(crate) fn memory(disk: MemoryDisk) -> Self {

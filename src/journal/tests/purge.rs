@@ -149,7 +149,7 @@ impl Scene {
 
 #[test]
 fn a_purge_removes_a_stream_from_every_file_and_changes_nothing_else() {
-    for bench in Bench::all() {
+    for bench in Bench::all().into_iter().chain([Bench::blobs()]) {
         let (scene, journal) = Scene::write(&bench);
         assert!(!journal.has_purged(SHARD, scene.purge));
         while one_step(&journal) != PurgeStep::Idle {
@@ -161,6 +161,30 @@ fn a_purge_removes_a_stream_from_every_file_and_changes_nothing_else() {
         assert_eq!(journal.purge_step(STEP_BYTES).unwrap(), PurgeStep::Idle);
         scene.assert_purged(&bench, &journal);
     }
+}
+
+#[test]
+fn a_purge_removes_a_stream_from_old_blobs_and_new_tables() {
+    let bench = Bench::blobs();
+    let (mut scene, journal) = Scene::write(&bench);
+    let journal = bench.upgrade(journal);
+    let log = &mut scene.log;
+    log.commit(&journal, |log| {
+        vec![log.event("new", &IN_EVENT.repeat(500))]
+    });
+    let journal = bench.reopen(journal);
+    let places = harness::erasure::places(&bench.path(), IN_EVENT).concat();
+    assert!(
+        places.contains(".blob") && places.contains(".sst (decompressed)"),
+        "{places}"
+    );
+    log.commit(&journal, |log| {
+        vec![log.tombstone("new", Vec::new()), log.purge(&["new"])]
+    });
+    finish(&journal);
+    assert!(journal.has_purged(SHARD, log.position) && found(&bench).is_empty());
+    assert_eq!(read_all(&journal, SHARD), log.without(&["a", "new"]));
+    assert_eq!(read_all(&journal, 2), scene.other.entries);
 }
 
 #[test]
@@ -317,7 +341,7 @@ fn a_crash_after_the_scan_brings_no_snapshot_back() {
 
 #[test]
 fn an_entry_that_may_be_truncated_keeps_its_file_until_it_is_applied() {
-    let bench = Bench::rocks();
+    let bench = Bench::blobs();
     let (journal, mut log, mut other) = (bench.open(), Log::of(SHARD), Log::of(2));
     log.commit(&journal, |log| vec![log.event("a", IN_EVENT)]);
     other.append(&journal, |log| vec![log.event("b", &padding())]);
@@ -339,7 +363,7 @@ fn an_entry_that_may_be_truncated_keeps_its_file_until_it_is_applied() {
 
 #[test]
 fn a_later_purge_leaves_the_files_of_an_earlier_one_alone() {
-    let bench = Bench::rocks();
+    let bench = Bench::blobs();
     let (mut scene, journal) = Scene::write(&bench);
     finish(&journal);
     let before: Vec<PathBuf> = blob_files(&bench);
@@ -358,7 +382,7 @@ fn a_later_purge_leaves_the_files_of_an_earlier_one_alone() {
 
 #[test]
 fn a_small_leftover_of_a_discarded_replica_is_not_purged_until_it_is_cleaned_up() {
-    let bench = Bench::rocks();
+    let bench = Bench::blobs();
     let (journal, mut log, mut other) = (bench.open(), Log::of(SHARD), Log::of(2));
     log.commit(&journal, |log| vec![log.event("a", IN_EVENT)]);
     other.commit(&journal, |log| vec![log.event("b", &"x".repeat(100_000))]);

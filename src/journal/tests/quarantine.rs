@@ -47,7 +47,7 @@ fn every_shard_stays_damaged_and_the_database_can_be_put_back() {
 
 #[test]
 fn damage_that_a_merge_of_tables_meets_is_remembered_at_the_next_start() {
-    let bench = Bench::rocks();
+    let bench = Bench::blobs();
     commit(&bench.open(), 1, history(2000, 500));
     let (fatal, failures) = noting_hook();
     let journal = bench

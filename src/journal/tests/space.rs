@@ -23,13 +23,13 @@ use crate::{Journal, JournalOptions, LogEntry, RetainedState};
 /// Entries of each shard: about 3 MiB, so that nine blob files hold rows of all shards.
 const ENTRIES: u64 = 3000;
 
-fn entries(indexes: Range<u64>) -> Vec<LogEntry> {
+pub(super) fn entries(indexes: Range<u64>) -> Vec<LogEntry> {
     let entry = |index| kit::entry(index, vec![kit::large("a", index + 1, index + 1, 900)]);
     indexes.map(entry).collect()
 }
 
 /// A journal whose shards are mixed in its files.
-fn filled(bench: &Bench) -> Journal {
+pub(super) fn filled(bench: &Bench) -> Journal {
     let journal = bench.open();
     for from in (0..ENTRIES).step_by(100) {
         for shard in 0..SHARDS {
@@ -51,6 +51,11 @@ pub(super) fn blob_files(bench: &Bench) -> Vec<PathBuf> {
 fn blob_bytes(bench: &Bench) -> u64 {
     let size = |path: &PathBuf| fs::metadata(path).map_or(0, |file| file.len());
     blob_files(bench).iter().map(size).sum()
+}
+
+pub(super) fn log_bytes(bench: &Bench) -> usize {
+    let files = harness::tables::log_files(&bench.path());
+    files.iter().map(|(_, bytes)| bytes.len()).sum()
 }
 
 pub(super) fn discard(journal: &Journal, shard: u32) {
@@ -89,7 +94,7 @@ fn assert_whole(journal: &Journal, shard: u32) {
 
 #[test]
 fn the_space_of_a_discarded_replica_comes_back_file_by_file_also_after_a_crash() {
-    let bench = Bench::rocks();
+    let bench = Bench::blobs();
     let journal = filled(&bench);
     let before = blob_bytes(&bench);
     discard(&journal, 1);
@@ -108,8 +113,25 @@ fn the_space_of_a_discarded_replica_comes_back_file_by_file_also_after_a_crash()
 }
 
 #[test]
+fn the_blobs_of_an_earlier_release_go_although_their_keys_lie_in_tables_of_one_shard() {
+    let bench = Bench::blobs();
+    let journal = bench.upgrade(filled(&bench));
+    for shard in 0..SHARDS {
+        commit(&journal, shard, entries(ENTRIES..ENTRIES + 1));
+    }
+    let journal = bench.reopen(journal);
+    discard(&journal, 1);
+    assert_eq!(reclaim(&bench, &journal).1, 0);
+    assert!(!journal.has_purged(1, 1));
+    super::purge::finish(&journal);
+    // The last file may have had no row of that shard.
+    assert_shrinks(&bench, 1 << 20);
+    assert!(read_all(&journal, 2) == entries(0..ENTRIES + 1));
+}
+
+#[test]
 fn a_replica_that_is_built_again_takes_its_space_once() {
-    let bench = Bench::rocks();
+    let bench = Bench::blobs();
     let journal = filled(&bench);
     let before = blob_bytes(&bench);
     discard(&journal, 1);
@@ -122,7 +144,7 @@ fn a_replica_that_is_built_again_takes_its_space_once() {
 
 #[test]
 fn a_damaged_value_of_another_shard_keeps_one_file_and_stops_nothing() {
-    let bench = Bench::rocks();
+    let bench = Bench::blobs();
     let journal = filled(&bench);
     let before = blob_bytes(&bench);
     // Within the first value of the oldest file, which is of shard 0.
@@ -141,7 +163,7 @@ fn a_damaged_value_of_another_shard_keeps_one_file_and_stops_nothing() {
 
 #[test]
 fn reclaiming_waits_for_room_and_for_refused_shards() {
-    let bench = Bench::rocks();
+    let bench = Bench::blobs();
     let journal = filled(&bench);
     discard(&journal, 1);
     journal.shutdown();
@@ -174,7 +196,7 @@ fn device_bytes() -> u64 {
 
 #[test]
 fn a_cold_scan_of_the_log_reads_ahead() {
-    let bench = Bench::rocks();
+    let bench = Bench::blobs();
     let journal = filled(&bench);
     // Opens the file, which reads its header and footer.
     journal.read_log(0, 0..1, usize::MAX).unwrap();

@@ -200,7 +200,7 @@ impl Writer {
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
 

@@ -1,23 +1,21 @@
 //! A node that joins relieves the disks of the others.
 
-use std::fs;
-
 use harness::cluster::Cluster;
 use harness::http::{Client, Request};
 use harness::load::{Load, audit};
+use harness::tables::log_files;
 use harness::{client, temp_dir, wait};
 
 use crate::members::{CHANGE, SHARDS, accounts, assert_spread, cli, everything, finish, newcomer};
 
 const DISCARDED: &str = "discarded a replica that moved";
 
-/// The blob files of the first three nodes, with their sizes.
-fn blob_files(cluster: &Cluster) -> Vec<(std::path::PathBuf, u64)> {
-    let directories = cluster.setups[..3].iter().map(|s| s.data_dir.join("db"));
-    let files = directories.flat_map(|db| fs::read_dir(db).expect("a database").flatten());
-    let blobs = files.filter(|file| file.path().extension().is_some_and(|end| end == "blob"));
-    let sized = blobs.filter_map(|file| Some((file.path(), file.metadata().ok()?.len())));
-    sized.collect()
+/// The size of the logs of the first three nodes, as far as they lie in table files.
+fn log_bytes(cluster: &Cluster) -> usize {
+    let files = cluster.setups[..3]
+        .iter()
+        .flat_map(|it| log_files(&it.data_dir));
+    files.map(|(_, bytes)| bytes.len()).sum()
 }
 
 /// Stops the first three nodes, which puts their logs into files, and starts them again.
@@ -40,12 +38,12 @@ fn replicas_that_moved_free_their_space_and_can_move_back() {
     cluster.start_ready();
     let accounts = accounts(&cluster);
     let mut http = cluster.anywhere();
-    let fillers: Vec<String> = (0..200).map(|n| format!("filler-{n}")).collect();
+    let fillers: Vec<String> = (0..800).map(|n| format!("filler-{n}")).collect();
     for id in &fillers {
         client::store(&mut http, &client::open(id));
     }
     restart(&mut cluster);
-    let before = blob_files(&cluster);
+    let before = log_bytes(&cluster);
 
     let (id, address) = newcomer(&mut cluster, directory.path());
     let join = ["join", "--id", "4", "--address", &address.to_string()];
@@ -55,7 +53,7 @@ fn replicas_that_moved_free_their_space_and_can_move_back() {
         let logs = (1..=3).map(|node| cluster.node(node).log());
         let discards: usize = logs.map(|log| log.matches(DISCARDED).count()).sum();
         // The new node took a quarter of the 24 replicas.
-        (discards >= 6 && before.iter().all(|(path, _)| !path.exists())).then_some(())
+        (discards >= 6 && log_bytes(&cluster) < before).then_some(())
     });
     assert!(freed.is_some(), "{}", everything(&cluster));
     for node in 1..=3 {
@@ -66,8 +64,7 @@ fn replicas_that_moved_free_their_space_and_can_move_back() {
     }
     // Initial members must not bootstrap the groups of their empty logs again.
     restart(&mut cluster);
-    let bytes = |files: &[(_, u64)]| files.iter().map(|(_, bytes)| bytes).sum::<u64>();
-    let (before, after) = (bytes(&before), bytes(&blob_files(&cluster)));
+    let after = log_bytes(&cluster);
     assert!(after * 10 < before * 9, "{after} of {before} bytes");
     for node in 1..=3 {
         assert_spread(&cluster, node, &[1, 2, 3, id], 3);

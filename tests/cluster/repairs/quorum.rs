@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
+use harness::tables::{damage, log_blocks};
 use harness::{client, temp_dir, wait};
 
 use super::{
-    ILL, QUIET, blobs, change_members, cluster_of, damage_old_event, join_new_node, newest,
-    start_ready, store_old_events, wait_voters,
+    ILL, QUIET, change_members, cluster_of, damage_old_event, join_new_node, newest, start_ready,
+    store_old_events, wait_voters,
 };
 
 fn readiness(cluster: &Cluster, node: u64) -> u16 {
@@ -26,7 +27,7 @@ fn a_flipped_bit_on_the_leader_and_a_dead_follower_leave_the_shard_available() {
     for n in 0..300 {
         client::store(&mut http, &client::deposit("first", 1).key(&n.to_string()));
     }
-    // An orderly stop moves the log into blob files.
+    // An orderly stop moves the log into table files.
     cluster.nodes[2].take().expect("it runs").stop();
     start_ready(&mut cluster, &[ILL]);
     cluster.transfer(0, ILL);
@@ -64,7 +65,7 @@ fn a_connected_voter_that_cannot_vote_makes_nobody_ready() {
     cluster.transfer(0, 2);
     cluster.nodes[2].take().expect("it runs").stop();
     // Damage at the end of the log: what the replica acknowledged is unknown, so it starts no group.
-    blobs::damage(&newest(&blobs::rows(&cluster.setups[2].data_dir), 0));
+    damage(&newest(&log_blocks(&cluster.setups[2].data_dir), 0));
     cluster.kill(2);
     cluster.start(ILL);
     cluster.wait_log(ILL, "the shard is refused");

@@ -30,7 +30,7 @@ fn damage_on_a_follower_is_repaired_as_soon_as_the_others_can_stand_in() {
 
 #[test]
 fn a_single_node_reports_damage_at_the_configured_rate_and_goes_on_serving() {
-    const RATE: f64 = 8192.0;
+    const RATE: f64 = 65536.0;
     let directory = temp_dir();
     let setup = NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1);
     let mut node = setup.start();

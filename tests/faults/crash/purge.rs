@@ -9,11 +9,12 @@ use std::time::Duration;
 use harness::audit::audit;
 use harness::backup::{Ran, point};
 use harness::erasure::{
-    PERSON, PURGED_WITHIN, assert_erased, assert_purged, erase_and_start_purge, erase_request,
-    keeping_copies, plant, purge_request, wait_for_only, wait_found,
+    MARKER, PERSON, PURGED_WITHIN, assert_erased, assert_purged, erase_and_start_purge,
+    erase_request, keeping_copies, places, plant, purge_request, wait_for_only, wait_found,
 };
 use harness::http::{Client, Request};
 use harness::node::{NodeSetup, binary, was_killed};
+use harness::tables::log_files;
 use harness::views::{check_accounts, histories};
 use harness::workload::{Workload, open_accounts};
 use harness::{build, measured, number_from_env, seeded, temp_dir, wait};
@@ -87,18 +88,26 @@ fn survive(failpoint: &str, rng: &mut StdRng) {
     let directory = temp_dir();
     let backup = directory.path().join("backup");
     let setup = keeping_copies(NodeSetup::new(directory.path()), &backup);
+    // Only a cluster of many shards writes blobs.
+    let (setup, log_file) = match failpoint {
+        "journal::purge_blob_rewritten" => (setup.set("CLUSTER__SHARDS", 33), ".blob"),
+        _ => (setup, ".sst (decompressed)"),
+    };
     let mut node = setup.start();
     let mut http = Client::new(setup.address);
     plant(&mut http);
     let accounts = open_accounts(setup.address, 4);
     wait_found(&backup, ".segment");
     wait_found(&setup.data_dir, "views.sqlite");
-    // Afterwards the marker shares a blob file with rows that must stay.
+    // Afterwards the marker shares a file with rows that must stay.
     node.stop();
 
     let armed = (setup.clone()).variable("FAILPOINTS", &format!("{failpoint}=return"));
     let mut node = armed.start();
-    wait_found(&setup.data_dir, ".blob");
+    wait::until("the log's own files hold the marker", PURGED_WITHIN, || {
+        let mut files = log_files(&setup.data_dir).into_iter();
+        files.find(|(path, _)| places(path, MARKER).concat().contains(log_file))
+    });
     let mut tellers = Workload::start_paced(2, &[setup.address], &accounts, TELLER_PAUSE, rng);
     tellers.progress(5);
     let requests: Vec<Request> = (PERSON.into_iter().map(erase_request))

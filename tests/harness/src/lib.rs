@@ -42,6 +42,7 @@ pub mod relay;
 pub mod s3;
 pub mod scratch_disk;
 pub mod sse;
+pub mod tables;
 pub mod tools;
 pub mod views;
 pub mod wait;

@@ -78,6 +78,7 @@ impl Writer {
         })?;
         crash_point!("journal::discard_marked");
         shared.disk.before_discard(shard);
+        crash_point!("journal::discard_files_deleted");
         let mut batch = Batch::default();
         let (from, to) = rows::shard_range(shard);
         for table in Table::BY_SHARD {

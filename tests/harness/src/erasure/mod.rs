@@ -1,6 +1,6 @@
 //! Stores a person's data under a marker text, erases and purges it, and searches files for what is left.
 
-mod search;
+pub(crate) mod search;
 
 use std::path::Path;
 use std::time::Duration;

@@ -45,7 +45,7 @@ fn unless_deleted<T>(path: &Path, read: io::Result<T>) -> Option<T> {
 }
 
 /// The block that begins here, if one does: its size as a varint, an LZ4 block, and [`LZ4`].
-fn decompress(mut input: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn decompress(mut input: &[u8]) -> Option<Vec<u8>> {
     let size = varint(&mut input)?;
     let mut block = Vec::new();
     loop {
@@ -65,7 +65,7 @@ fn decompress(mut input: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-fn varint(input: &mut &[u8]) -> Option<usize> {
+pub(crate) fn varint(input: &mut &[u8]) -> Option<usize> {
     let mut value = 0;
     for shift in [0, 7, 14, 21] {
         let byte = *input.split_off_first()?;

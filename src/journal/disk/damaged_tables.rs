@@ -1,0 +1,148 @@
+//! Keeps compaction away from table files that are known to be damaged, because it would stop all writes.
+//!
+//! A damaged file of the log gets the marker `DAMAGED-FILE`. While there is one, the log is not compacted, also
+//! after a restart. The discard of the file's replica deletes both. The marker holds the checksum of a corrupt
+//! file and nothing for an unreadable one, so a start notices a file that was put back or can be read again.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use phalanx_actors::names::ShardId;
+use rocksdb::{DB, LiveFile};
+
+use super::reclaim::{files_of, handle};
+use super::{log_tables, wal};
+use crate::format::disk::{DiskError, Table};
+
+const MARKER_PREFIX: &str = "DAMAGED-";
+
+/// The damaged table files of one database.
+#[derive(Debug)]
+pub(super) struct DamagedTables {
+    /// By name, with the shard whose discard deletes the file.
+    files: Mutex<BTreeMap<String, Option<ShardId>>>,
+    /// Whether the log has files of single shards.
+    is_split: bool,
+}
+
+impl DamagedTables {
+    pub(super) fn new(is_split: bool) -> Self {
+        let files = Mutex::default();
+        Self { files, is_split }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.lock().is_empty()
+    }
+
+    /// A damaged file that a discard of the shard would delete.
+    pub(super) fn of_shard(&self, shard: ShardId) -> Option<String> {
+        let files = self.files.lock();
+        let found = files.iter().find(|(_, owner)| **owner == Some(shard));
+        found.map(|(name, _)| name.clone())
+    }
+
+    /// Notes why a read has failed. A file that no discard deletes gets no marker, which would stay for ever.
+    pub(super) fn note_read(&self, db: &DB, reason: &str) {
+        let name = wal::named_file(reason).filter(|name| name.ends_with(".sst"));
+        let Some(name) = name.filter(|name| !self.files.lock().contains_key(name)) else {
+            return;
+        };
+        let owner = log_file(db, &name).and_then(|file| self.owner(db, &file));
+        if owner.is_some() {
+            mark(db, &name, reason);
+            set_paused(db, true);
+        }
+        self.files.lock().insert(name, owner);
+    }
+
+    /// Notes for the next start why a compaction has failed. Returns whether a discard can delete that file.
+    pub(super) fn note_compaction(&self, db: &DB, reason: &str) -> bool {
+        let Some(file) = wal::named_file(reason).and_then(|name| log_file(db, &name)) else {
+            return false;
+        };
+        mark(db, log_tables::name(&file), reason);
+        self.owner(db, &file).is_some()
+    }
+
+    /// Takes up the markers, and forgets the files that are gone or mended. For a start, and after a discard.
+    pub(super) fn review(&self, db: &DB) {
+        let names = marked(db.path());
+        for name in &names {
+            if let Some(file) = log_file(db, name).filter(|_| is_still_damaged(db, name)) {
+                report(db, name);
+                let owner = self.owner(db, &file);
+                self.files.lock().insert(name.clone(), owner);
+            } else {
+                // The next start tries again.
+                drop(fs::remove_file(marker(db, name)));
+                self.files.lock().remove(name);
+            }
+        }
+        if !names.is_empty() && marked(db.path()).is_empty() {
+            set_paused(db, false);
+        }
+    }
+
+    fn owner(&self, db: &DB, file: &LiveFile) -> Option<ShardId> {
+        log_tables::owner(db, file).filter(|_| self.is_split)
+    }
+}
+
+/// The names of the files that have a marker.
+pub(super) fn marked(database: &Path) -> Vec<String> {
+    let entries = fs::read_dir(database).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names
+        .filter_map(|name| Some(name.strip_prefix(MARKER_PREFIX)?.to_owned()))
+        .collect()
+}
+
+fn marker(db: &DB, name: &str) -> PathBuf {
+    db.path().join(format!("{MARKER_PREFIX}{name}"))
+}
+
+/// Not synced: without the marker, the damage is only found once more.
+fn mark(db: &DB, name: &str, reason: &str) {
+    report(db, name);
+    let corrupt = checksum(db, name)
+        .ok()
+        .filter(|_| reason.starts_with("Corruption"));
+    if let Err(error) = fs::write(marker(db, name), corrupt.unwrap_or_default()) {
+        phalanx_base::warn!(%error, "failed to record the damage for the next start");
+    }
+}
+
+fn report(db: &DB, name: &str) {
+    let marker = marker(db, name);
+    phalanx_base::error!(marker = %marker.display(), "a table file is damaged; compaction and purges wait until it is gone");
+}
+
+fn is_still_damaged(db: &DB, name: &str) -> bool {
+    let noted = fs::read_to_string(marker(db, name)).unwrap_or_default();
+    checksum(db, name).ok().is_none_or(|found| found == noted)
+}
+
+fn checksum(db: &DB, name: &str) -> io::Result<String> {
+    let mut hasher = crc32c::Crc32cWriter::new(io::sink());
+    io::copy(&mut File::open(db.path().join(name))?, &mut hasher)?;
+    Ok(hasher.crc32c().to_string())
+}
+
+fn log_file(db: &DB, name: &str) -> Option<LiveFile> {
+    let files = db.live_files().ok()?;
+    files_of(&files, Table::Log)
+        .find(|file| log_tables::name(file) == name)
+        .cloned()
+}
+
+fn set_paused(db: &DB, is_paused: bool) {
+    let option = [("disable_auto_compactions", &*is_paused.to_string())];
+    let set = |log| db.set_options_cf(log, &option).map_err(DiskError::io);
+    if let Err(error) = handle(db, Table::Log).and_then(set) {
+        phalanx_base::warn!(%error, is_paused, "failed to pause or resume the log's compaction");
+    }
+}
