@@ -164,9 +164,11 @@ fn a_truncated_or_missing_pack_fails_the_node_s_backup_verify_and_restore() {
 
 /// Every later release must read what this one wrote.
 #[test]
-fn a_backup_of_format_2_is_restored() {
-    let fixture = repository().join("tests/fixtures/backup-2");
-    let url = fixture.to_str().unwrap();
-    let site = Site::new();
-    assert_eq!(restored_balance(site.plain("a"), url, &[]), 260);
+fn backups_of_formats_2_and_3_are_restored() {
+    for format in [2, 3] {
+        let fixture = repository().join(format!("tests/fixtures/backup-{format}"));
+        let url = fixture.to_str().unwrap();
+        let site = Site::new();
+        assert_eq!(restored_balance(site.plain("a"), url, &[]), 260);
+    }
 }
