@@ -36,8 +36,8 @@ const MAX_SPLIT_SHARDS: u32 = 32;
 /// Ends a table file where the first four bytes of the key change.
 const SPLIT_BY_SHARD: &str =
     "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=4}";
-/// Of the compressed log: about a hundred small records.
-const LOG_BLOCK_BYTES: usize = 16 << 10;
+/// Of the compressed log: about fifty small records. Twice as many save 4 %, and slow each point read.
+const LOG_BLOCK_BYTES: usize = 8 << 10;
 /// Below this, a value stays in the table: moving it would cost more than it saves.
 const MIN_BLOB_BYTES: u64 = 64;
 /// Of filters: about 1 % false answers.
