@@ -51,6 +51,13 @@ interface Failure {
 
 /** Node's codes for a connection that was never made. Browsers do not tell. */
 const NOT_CONNECTED = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
+/** Node's codes for a certificate that it does not accept, which ends the connection before the request is written. */
+const BAD_CERTIFICATE = [
+  /^(ERR_TLS_|ERROR_IN_)?(CERT|CRL)_/,
+  /^UNABLE_TO_(GET|DECRYPT|DECODE|VERIFY)_(ISSUER|CERT|CRL|LEAF)/,
+  /^(DEPTH_ZERO_)?SELF_SIGNED_CERT/,
+  /^(INVALID_CA|INVALID_PURPOSE|PATH_LENGTH_EXCEEDED|HOSTNAME_MISMATCH|UNSPECIFIED)$/,
+];
 /** A cancelled attempt counts against its node after this, beyond its `wait`. A deadline of one second is enough. */
 const OVERDUE_MS = 900;
 
@@ -226,7 +233,7 @@ export class Call {
       const error = attempt.signal.aborted
         ? new PhalanxError("timeout", `${url} did not answer in time`, { retryable: true })
         : new PhalanxError("unreachable", `no answer from ${url}: ${reason ?? messageOf(cause)}${this.#originHint(url)}`, { retryable: true, cause });
-      return { error, isUncertain: !NOT_CONNECTED.has(reason ?? ""), movesOn: true };
+      return { error, isUncertain: !isBeforeSending(reason ?? ""), movesOn: true };
     } finally {
       stopAsking?.();
       stopTimer();
@@ -299,6 +306,10 @@ export class Call {
     const error = new PhalanxError("unexpected-response", message, { status, retryable });
     return { error, isUncertain: status < 400 || status >= 500, movesOn, retryAfterMs };
   }
+}
+
+function isBeforeSending(code: string): boolean {
+  return NOT_CONNECTED.has(code) || BAD_CERTIFICATE.some((pattern) => pattern.test(code));
 }
 
 function cancelled(signal: AbortSignal): PhalanxError {
