@@ -4,6 +4,7 @@ Pages keep their paths in the repository, so their links work in both places. An
 links to gets a page below `files`, because a browser would download the file, and cannot list a folder.
 """
 
+import base64
 import os
 import re
 import shutil
@@ -91,8 +92,10 @@ class Book:
 
     def add_listing(self, path: Path) -> None:
         if path in self.files:
-            self.write("files" / path, path.read_bytes())
-            parts = [f"[The plain file]({path.name})\n", fenced(path)]
+            # A browser ignores `download` on a link to a local file.
+            url = "data:application/octet-stream;base64," + base64.b64encode(path.read_bytes()).decode()
+            then = f", and run `chmod +x {path.name}`" if path.read_bytes().startswith(b"#!") else ""
+            parts = [f'<a href="{url}" download="{path.name}">Save this file</a>{then}.\n', fenced(path)]
         else:
             inside = sorted(file for file in self.files if path in file.parents and file.name != "package-lock.json")
             shown = [file for file in inside if (file.suffix or file.name) in SOURCES]
