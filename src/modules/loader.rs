@@ -1,11 +1,11 @@
 //! Makes modules of an index and its texts, with the engines behind them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use metrics::{counter, describe_counter};
+use metrics::{Counter, counter, describe_counter};
 use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, ViewManifest};
 use phalanx_actors::modules::{
     Activation, Module, Revision, Revisions, Script, ScriptCall, ScriptError,
@@ -19,6 +19,8 @@ use super::error::LoadError;
 use super::index::{Activated, Entry, Index, Texts, Version, add_text};
 use super::logs::LogBuffer;
 
+/// Round trips to the engines that run a module. Commands that wait together share one. Labels: `module`.
+const CALLS: &str = "phalanx_module_calls_total";
 /// Calls into a module that threw, exceeded a limit or returned something invalid. Labels: `module`.
 const FAILURES: &str = "phalanx_module_failures_total";
 
@@ -279,6 +281,7 @@ impl Loader {
                 program: program(name, &source).with_api(manifest.api),
                 version: entry.active_number(),
                 logs: (!self.is_quiet).then(|| Arc::clone(&self.logs)),
+                calls: OnceLock::new(),
             };
             let mut activation =
                 Activation::new(name.clone(), entry.revision, manifest, Arc::new(script));
@@ -310,6 +313,19 @@ struct InEngines {
     version: u64,
     /// `None` if it is quiet.
     logs: Option<Arc<LogBuffer>>,
+    calls: OnceLock<Counter>,
+}
+
+impl InEngines {
+    fn count_call(&self) {
+        let register = || {
+            describe_counter!(CALLS, "Round trips to the engines that run a module.");
+            counter!(CALLS, "module" => self.program.name().to_owned())
+        };
+        if self.logs.is_some() {
+            self.calls.get_or_init(register).increment(1);
+        }
+    }
 }
 
 impl Script for InEngines {
@@ -334,6 +350,7 @@ impl Script for InEngines {
             is_command,
             ..
         } = call;
+        self.count_call();
         let (name, version) = (self.program.name(), self.version);
         match (self.engines).call(
             &self.program,

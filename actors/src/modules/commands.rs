@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::effects::{self, Effect};
 use super::request::{Invalid, Keep, NewEvent, Request, ScriptContext, ScriptError};
 use super::rules::{Scripted, read_object};
-use super::state::{Cached, State, next_token, present};
+use super::state::{Cached, Event, Source, State, next_token, present};
 use crate::api::aggregate::Context;
 use crate::api::effects::{EffectError, Guard, GuardError};
 use crate::api::request::{Answer, Failure, FailureKind};
@@ -47,10 +47,23 @@ enum Next {
     Cached(Cached),
 }
 
+/// One call for a decision.
+#[derive(Debug)]
+struct Attempt {
+    source: Source,
+    /// Set for a large state.
+    keep: Option<Keep>,
+}
+
+/// What an attempt has given, and in which engine.
+type Replied = Result<(Decided, usize), ScriptError>;
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Decided {
+    /// The engine lacks the token, or the time to fold the events.
     not_cached: bool,
+    evicted: Option<u64>,
     invalid: Option<Invalid>,
     rejection: Option<Rejection>,
     events: Vec<NewEvent>,
@@ -87,48 +100,102 @@ impl Scripted {
             .map_err(malformed)
     }
 
-    /// Also returns where the next state is, if the reply has none.
+    fn attempt(&self, state: &State) -> Attempt {
+        let (code, bytes) = (&self.0.code, state.known_bytes());
+        // In development, each command is repeated in a fresh context, which has no cache.
+        let keeps = bytes >= LARGE_STATE_BYTES && !code.is_development;
+        Attempt {
+            source: state.source(&code.evictions),
+            keep: keeps.then(|| Keep {
+                token: next_token(),
+                bytes,
+            }),
+        }
+    }
+
+    fn request<'a>(
+        &self,
+        attempt: &'a Attempt,
+        command: &'a Command,
+        context: &'a ScriptContext<'a>,
+    ) -> Request<'a> {
+        let (state, token) = match &attempt.source {
+            Source::Cached(cached) => (None, Some(cached.token)),
+            Source::Json(json, _) => (Some(&**json), None),
+        };
+        Request::Decide {
+            r#type: self.name(),
+            state,
+            since: attempt.source.since().iter().map(Event::as_ref).collect(),
+            token,
+            keep: attempt.keep,
+            command: &command.name,
+            body: &command.body,
+            context,
+        }
+    }
+
+    /// Notes what a reply says of the engine's cache. `None` asks for another attempt, which needs less of the
+    /// engine: no token, and then no fold.
+    fn conclude(
+        &self,
+        state: &State,
+        attempt: &Attempt,
+        replied: Replied,
+    ) -> Result<Option<(Decided, Option<Next>)>, ScriptError> {
+        let (has_token, folds) = (
+            attempt.source.engine().is_some(),
+            attempt.source.since().len(),
+        );
+        let lacks_state = match &replied {
+            Ok((decided, _)) => decided.not_cached,
+            Err(ScriptError::Failed { step, .. }) => *step < folds,
+            Err(ScriptError::Unavailable(_)) => false,
+        };
+        if lacks_state && has_token {
+            state.set_cached(None);
+            return Ok(None);
+        }
+        if lacks_state && folds > 0 {
+            // A fold of its own has wider limits.
+            return self.json(state).map(|_| None);
+        }
+        let (mut decided, engine) = replied?;
+        if let Some(token) = decided.evicted {
+            self.0.code.evictions.note(engine, token);
+        }
+        let kept = attempt
+            .keep
+            .map(|Keep { token, .. }| Cached { engine, token });
+        if decided.events.is_empty() && !has_token {
+            state.set_cached(kept);
+        }
+        let next = decided
+            .state
+            .take()
+            .map(Next::Json)
+            .or(kept.map(Next::Cached));
+        Ok(Some((decided, next)))
+    }
+
     fn call(
         &self,
         state: &State,
         command: &Command,
         context: &Context<'_>,
-    ) -> Result<(Decided, Cached), ScriptError> {
-        let (code, context) = (&self.0.code, ScriptContext::from(context));
-        let next = Keep {
-            token: next_token(),
-            bytes: state.known_bytes(),
-        };
-        // In development, each command is repeated in a fresh context, which has no cache.
-        let keep = Some(next).filter(|it| it.bytes >= LARGE_STATE_BYTES && !code.is_development);
-        let send = |state: Option<&RawValue>, cached: Option<Cached>| {
-            let request = Request::Decide {
-                r#type: self.name(),
-                state,
-                token: cached.map(|it| it.token),
-                keep,
-                command: &command.name,
-                body: &command.body,
-                context: &context,
-            };
-            let (decided, engine): (Decided, _) =
-                request.send_to(&*code.script, cached.map(|it| it.engine))?;
-            Ok((
-                decided,
-                Cached {
-                    engine,
-                    token: next.token,
-                },
-            ))
-        };
-        if let Some(cached) = state.cached() {
-            let reply = send(None, Some(cached))?;
-            if !reply.0.not_cached {
-                return Ok(reply);
+    ) -> Result<(Decided, Option<Next>), ScriptError> {
+        let context = ScriptContext::from(context);
+        loop {
+            let mut attempt = self.attempt(state);
+            if !attempt.source.fits_one_call() {
+                attempt.source = Source::Json(self.json(state)?, Vec::new());
             }
-            state.forget_engine();
+            let request = self.request(&attempt, command, &context);
+            let replied = request.send_to(&*self.0.code.script, attempt.source.engine());
+            if let Some(concluded) = self.conclude(state, &attempt, replied)? {
+                return Ok(concluded);
+            }
         }
-        send(Some(&*self.json(state)?), None)
     }
 
     /// The inner error is a rejection.
@@ -139,7 +206,7 @@ impl Scripted {
         context: &Context<'_>,
     ) -> Result<Result<Decision, Answer>, Failure> {
         self.check_here(command)?;
-        let (decided, cached) = self.call(state, command, context)?;
+        let (decided, next) = self.call(state, command, context)?;
         if let Some(invalid) = decided.invalid {
             return Err(malformed(invalid.into()));
         }
@@ -190,7 +257,7 @@ impl Scripted {
                 .collect(),
             outcome: Box::new(Outcome {
                 effects: effects.inspect_err(|failure| self.log_refusal(failure))?,
-                next: decided.state.map_or(Next::Cached(cached), Next::Json),
+                next: next.ok_or_else(|| Failure::module_failed("the decision has no state"))?,
             }),
         }))
     }

@@ -13,6 +13,7 @@ use super::readers::publication::PublicationCode;
 use super::readers::view::ViewCode;
 use super::request::{Script, ScriptError};
 use super::rules::Scripted;
+use super::state::Evictions;
 use super::transactions::TransactionCode;
 use crate::api::aggregate::Justification;
 use crate::api::names::hash_name;
@@ -76,6 +77,7 @@ pub(super) struct Code {
     pub(super) revision: u64,
     pub(super) manifest: Arc<Manifest>,
     pub(super) script: Arc<dyn Script>,
+    pub(super) evictions: Evictions,
     pub(super) is_development: bool,
 }
 
@@ -158,6 +160,7 @@ impl Module {
             revision,
             manifest,
             script,
+            evictions: Evictions::default(),
             is_development,
         });
         let manifest = &code.manifest;

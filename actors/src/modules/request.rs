@@ -101,11 +101,13 @@ impl From<ScriptError> for Failure {
 #[derive(Debug, Serialize)]
 #[serde(tag = "op", rename_all = "lowercase")]
 pub(super) enum Request<'a> {
-    /// It has either the state or its token. With `keep`, the next state stays in the engine.
+    /// It has either a token, or a state and the events `since`. With `keep`, the next state stays in the engine.
     Decide {
         r#type: &'a str,
         #[serde(skip_serializing_if = "Option::is_none")]
         state: Option<&'a RawValue>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        since: Vec<EventRef<'a>>,
         #[serde(skip_serializing_if = "Option::is_none")]
         token: Option<u64>,
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -83,6 +83,7 @@ impl Scripted {
     }
 
     pub(super) fn json(&self, state: &State) -> Result<Arc<RawValue>, ScriptError> {
+        state.forget_if_evicted(&self.0.code.evictions);
         state.json(&*self.0.code.script, self.0.name)
     }
 

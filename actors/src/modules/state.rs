@@ -3,6 +3,7 @@
 //! A small state travels to an engine with each command. A large one stays there under a token, and its JSON is
 //! renewed only when it is needed. The engine is a mere cache: what it has lost is folded again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,6 +15,8 @@ use super::request::{EventRef, Request, Script, ScriptError};
 
 /// A call takes no further event once their data has this size, because the engine's heap holds them all.
 const MAX_FOLD_BYTES: usize = 128 << 10;
+/// Each miss folds the events since the JSON again, so beyond this number the JSON is renewed.
+const MAX_REFOLDED_EVENTS: usize = 8;
 
 /// An event in its current version.
 #[derive(Debug, Clone)]
@@ -39,6 +42,50 @@ pub(super) struct Cached {
 pub(super) fn next_token() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+/// The last token that each engine has evicted. Earlier ones are likely gone too, and a wrong guess costs only time.
+#[derive(Debug, Default)]
+pub(super) struct Evictions(Mutex<BTreeMap<usize, u64>>);
+
+impl Evictions {
+    pub(super) fn note(&self, engine: usize, token: u64) {
+        self.0.lock().insert(engine, token);
+    }
+
+    fn include(&self, cached: Cached) -> bool {
+        self.0.lock().get(&cached.engine) >= Some(&cached.token)
+    }
+}
+
+/// Where an engine gets the state for a command.
+#[derive(Debug)]
+pub(super) enum Source {
+    Cached(Cached),
+    /// With the events since.
+    Json(Arc<RawValue>, Vec<Event>),
+}
+
+impl Source {
+    pub(super) fn engine(&self) -> Option<usize> {
+        match self {
+            Self::Cached(cached) => Some(cached.engine),
+            Self::Json(..) => None,
+        }
+    }
+
+    /// The events that the engine folds before it decides.
+    pub(super) fn since(&self) -> &[Event] {
+        match self {
+            Self::Cached(_) => &[],
+            Self::Json(_, since) => since,
+        }
+    }
+
+    pub(super) fn fits_one_call(&self) -> bool {
+        let sizes = self.since().iter().map(|it| it.data.get().len());
+        sizes.len() <= MAX_REFOLDED_EVENTS && sizes.sum::<usize>() < MAX_FOLD_BYTES
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -95,8 +142,13 @@ impl State {
         }
     }
 
-    pub(super) fn cached(&self) -> Option<Cached> {
-        self.held.lock().cached
+    pub(super) fn source(&self, evictions: &Evictions) -> Source {
+        self.forget_if_evicted(evictions);
+        let held = self.held.lock();
+        match held.cached {
+            Some(cached) => Source::Cached(cached),
+            None => Source::Json(Arc::clone(&held.json), held.since.clone()),
+        }
     }
 
     /// The size of its JSON when that was last renewed.
@@ -104,8 +156,12 @@ impl State {
         self.held.lock().json.get().len()
     }
 
-    pub(super) fn forget_engine(&self) {
-        self.held.lock().cached = None;
+    pub(super) fn set_cached(&self, cached: Option<Cached>) {
+        self.held.lock().cached = cached;
+    }
+
+    pub(super) fn forget_if_evicted(&self, evictions: &Evictions) {
+        self.held.lock().cached.take_if(|it| evictions.include(*it));
     }
 
     pub(super) fn replace(&mut self, json: Arc<RawValue>) {

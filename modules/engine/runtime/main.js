@@ -14,6 +14,8 @@ class StateCache {
   /** @type {Map<number, {state: unknown, bytes: number}>} */
   #entries = new Map();
   #bytes = 0;
+  /** The last token that had to make room. Tokens grow, so it tells the node which states to send again. */
+  evicted = 0;
 
   /** @param {number} capacity */
   constructor(capacity) {
@@ -44,6 +46,7 @@ class StateCache {
     for (const token of this.#entries.keys()) {
       if (this.#bytes <= this.capacity) break;
       this.delete(token);
+      this.evicted = token;
     }
   }
 }
@@ -84,14 +87,23 @@ export function start(module, cacheBytes, nextEvent) {
 
   /** @type {Record<string, (request: any) => object>} */
   const operations = {
-    decide({ type, state, token, keep, command, body, context }) {
-      const before = token === undefined ? { state } : cache.get(token);
+    decide(request) {
+      const { type, token, since, keep, command, body, context } = request;
+      const before = token === undefined ? request : cache.get(token);
       if (!before) return NOT_CACHED;
+      if (since !== undefined) {
+        // In place, so that the earlier state is freed.
+        before.state = runner.fold(type, before.state, since, false, nextEvent);
+        if (runner.step < since.length || !nextEvent()) return NOT_CACHED;
+        since.length = 0;
+      }
       const reply = runner.decide(type, before.state, command, body, context);
-      if (keep === undefined || !reply.events?.length) return reply;
-      cache.delete(token);
-      cache.set(keep, reply.state);
-      return { events: reply.events, effects: reply.effects };
+      if (keep === undefined) return reply;
+      if (reply.events?.length) {
+        cache.delete(token);
+        cache.set(keep, reply.state);
+      } else if (token === undefined) cache.set(keep, before.state);
+      return { ...reply, state: undefined, evicted: cache.evicted };
     },
     cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
     fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, state, events, reconsiders, nextEvent), count: runner.step }),

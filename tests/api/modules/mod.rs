@@ -31,6 +31,7 @@ mod reads;
 mod refusals;
 mod replay_limits;
 mod restored_effects;
+mod round_trips;
 mod routes;
 mod scopes;
 mod second_api;

@@ -1,0 +1,79 @@
+//! How many calls of an engine commands take.
+
+use serde_json::json;
+
+use super::engines::kill_engines;
+use super::{Modules as _, tally, two_shards};
+use crate::cases::Fixture;
+
+/// The cache of an engine with 8 MiB holds fewer than twenty of these states.
+const LARGE: &str = "t.initial.text = 'x'.repeat(110000);
+    t.events.Added.evolve = (state, {amount}) => ({...state, total: state.total + amount});
+    t.commands.Check = {schema: {type: 'object'}, decide: (state, {total}) => state.total === total ? [] : null};";
+
+/// A node whose engine runs nothing but commands.
+fn serving(statements: &str) -> Fixture {
+    let site = Fixture::with(|setup| {
+        harness::load::patient(two_shards(setup))
+            .set("MODULES__ENGINES", 1)
+            .set("MODULES__HEAP_BYTES", 8 << 20)
+    });
+    site.deploy(
+        "tally",
+        &tally("tally", &format!("m.views = {{}}; {statements}")),
+    );
+    site
+}
+
+fn calls_of(site: &Fixture, work: impl FnOnce()) -> f64 {
+    let calls = || site.node.metric("phalanx_module_calls_total").unwrap();
+    let before = calls();
+    work();
+    calls() - before
+}
+
+#[test]
+fn a_command_for_an_evicted_state_takes_one_call() {
+    let site = serving(LARGE);
+    let run_all = |name: &str, body: serde_json::Value| {
+        for id in 0..30 {
+            site.run(&format!("tally/{id}"), name, body.clone());
+        }
+    };
+    run_all("Add", json!({"amount": 1}));
+    let calls = calls_of(&site, || {
+        run_all("Add", json!({"amount": 2}));
+        run_all("Add", json!({"amount": 4}));
+        run_all("Check", json!({"total": 7}));
+    });
+    // An engine that is preempted while it folds hands the fold back.
+    assert!((90.0..130.0).contains(&calls), "{calls} calls");
+    // The events that travel with a state are bounded, which takes one fold for each.
+    let calls = calls_of(&site, || {
+        (0..8).for_each(|_| run_all("Add", json!({"amount": 0})))
+    });
+    assert!(calls >= 270.0, "{calls} calls");
+    site.add("tally/29", 8);
+    assert_eq!(site.state("tally/29")["total"], 15);
+}
+
+#[test]
+fn events_that_fold_slowly_or_beyond_a_commands_limits_fail_no_later_command() {
+    // Only an engine that has not decided anything does this work.
+    for work in [
+        "for (let turn = 0; turn < 1e6; turn++);",
+        "new ArrayBuffer(12 << 20);",
+    ] {
+        let site = serving(&format!(
+            "{LARGE} let hasDecided = false;
+            const [{{decide}}, {{evolve}}] = [t.commands.Add, t.events.Added];
+            t.commands.Add.decide = (...all) => {{ hasDecided = true; return decide(...all); }};
+            t.events.Added.evolve = (...all) => {{ if (!hasDecided) {work} return evolve(...all); }};"
+        ));
+        for amount in [1, 2, 4] {
+            site.add("tally/a", amount);
+        }
+        kill_engines(&site.node);
+        site.run("tally/a", "Check", json!({"total": 7}));
+    }
+}
