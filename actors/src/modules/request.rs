@@ -68,6 +68,14 @@ impl ScriptError {
         Self::Failed { detail, step: 0 }
     }
 
+    /// A failure may quote a client's data, which must not pass for an outage.
+    pub(super) fn sanitized(mut self) -> Self {
+        if let Self::Failed { detail, .. } = &mut self {
+            *detail = detail.replace(UNAVAILABLE, "...");
+        }
+        self
+    }
+
     /// `sequence_of` gives the sequence number of the event at an index.
     pub(super) fn into_load_error(self, sequence_of: impl FnOnce(usize) -> u64) -> LoadError {
         match self {
@@ -219,6 +227,16 @@ impl Request<'_> {
         script: &dyn Script,
         engine: Option<usize>,
     ) -> Result<(T, usize), ScriptError> {
+        let (output, engine) = self.exchange(script, engine)?;
+        Ok((read_reply(&output)?, engine))
+    }
+
+    /// Returns the reply's JSON, and the engine that made it.
+    pub(super) fn exchange(
+        &self,
+        script: &dyn Script,
+        engine: Option<usize>,
+    ) -> Result<(String, usize), ScriptError> {
         let mut input = Vec::with_capacity(512);
         serde_json::to_writer(&mut input, self).map_err(ScriptError::failed)?;
         let called = script.call(ScriptCall {
@@ -236,17 +254,14 @@ impl Request<'_> {
                     | Self::Receive { .. }
             ),
         });
-        let (output, engine) = called.map_err(|mut error| {
-            // It may quote a client's data, which must not pass for an outage.
-            if let ScriptError::Failed { detail, .. } = &mut error {
-                *detail = detail.replace(UNAVAILABLE, "...");
-            }
-            error
-        })?;
-        let unreadable =
-            |error| ScriptError::failed(format!("the module's result cannot be read: {error}"));
-        Ok((serde_json::from_str(&output).map_err(unreadable)?, engine))
+        called.map_err(ScriptError::sanitized)
     }
+}
+
+pub(super) fn read_reply<'a, T: Deserialize<'a>>(output: &'a str) -> Result<T, ScriptError> {
+    serde_json::from_str(output).map_err(|error| {
+        ScriptError::failed(format!("the module's result cannot be read: {error}"))
+    })
 }
 
 /// How a state is cached.

@@ -20,7 +20,7 @@ use crate::api::projection::{
     Batcher, Body, DecodedEvent, EventMeta, Halt, Handled, HandlerError, Rows, Slice, Workspace,
 };
 use crate::format::erasure::ERASED_EVENT;
-use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewInput};
+use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewInput, read_reply};
 
 /// Above the limit that `runtime/runner.js` enforces. It ends a handler that asks for other rows in each run.
 const MAX_RUNS_PER_PART: usize = 300;
@@ -30,9 +30,10 @@ const MAX_INPUT_BYTES: usize = 256 << 10;
 /// The answer to [`Request::Project`].
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Projected {
+pub(super) struct Projected<'a> {
     /// The changes of the first events.
-    pub(super) done: Vec<Vec<Change>>,
+    #[serde(borrow)]
+    pub(super) done: Vec<Vec<Change<'a>>>,
     /// Addresses of rows, by the index of their event.
     pub(super) needs: Vec<(usize, Json)>,
     /// The handler of the next event has thrown.
@@ -41,10 +42,10 @@ pub(super) struct Projected {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum Change {
-    Put(Fields),
+pub(super) enum Change<'a> {
+    Put(#[serde(borrow)] Fields<'a>),
     /// Into a private table.
-    PutIn(String, Fields),
+    PutIn(String, #[serde(borrow)] Fields<'a>),
     /// By address.
     Delete(Json),
 }
@@ -113,7 +114,7 @@ impl ViewEvent {
         rows: &mut Rows<'_>,
     ) -> (Vec<(&'a DecodedEvent, &'a Self)>, KnownRows) {
         let (mut batch, mut known) = (Vec::new(), KnownRows::new());
-        let (mut seen, mut bytes) = (HashSet::new(), 0);
+        let (mut seen, mut bytes) = (HashSet::with_capacity(events.len()), 0);
         for event in events {
             let fits = |it: &&Self| Arc::ptr_eq(&it.view, &self.view) && it.refusal.is_none();
             let Some(body) = event.body::<Self>().filter(fits) else {
@@ -173,7 +174,7 @@ impl ViewEvent {
         Ok(())
     }
 
-    fn write(&self, changes: &[Change], rows: &mut Rows<'_>) -> Handled {
+    fn write(&self, changes: &[Change<'_>], rows: &mut Rows<'_>) -> Handled {
         let layouts = &self.view.layouts;
         changes.iter().try_for_each(|change| match change {
             Change::Put(fields) => rows.put(layouts.view.table, layouts.view.row(fields)?),
@@ -205,11 +206,13 @@ impl Batcher for ViewEvent {
             events: &inputs,
             rows: &rows,
         };
+        let replied = request.exchange(&*self.view.code.script, None);
+        let replied = replied.as_ref().map_err(ScriptError::clone);
         let Projected {
             done,
             needs,
             failed,
-        } = match request.send(&*self.view.code.script) {
+        } = match replied.and_then(|(output, _)| read_reply(output)) {
             Ok(projected) => projected,
             // A limit was exceeded, by any of them.
             Err(ScriptError::Failed { .. }) if batch.len() > 1 => {

@@ -3,11 +3,11 @@
 //! Invariant: a row reads back exactly as it was put, because within a call the engine reads its own copy. So numbers
 //! do not pass through `serde_json`, which may round their last digit.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
@@ -19,13 +19,18 @@ const TIME_RANGE: &str =
     "a time from -9999-01-02T01:59:59Z to 9999-12-30T22:00:00Z; for \"never\", use null";
 
 /// A row as a module has written it.
-pub(super) type Fields = BTreeMap<String, Box<RawValue>>;
+pub(super) type Fields<'a> = BTreeMap<Text<'a>, &'a RawValue>;
+
+/// A JSON string, which is copied only if it has an escape.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub(super) struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// The columns of a table.
 #[derive(Debug)]
 pub(super) struct Layout {
     pub(super) table: &'static str,
     key: &'static str,
+    has_text_key: bool,
     columns: Vec<(&'static str, DeclaredType)>,
 }
 
@@ -103,6 +108,9 @@ impl Layouts {
     pub(super) fn locate(&self, address: &Json) -> Result<(&Layout, Value), HandlerError> {
         let (table, key) = split_address(address);
         let layout = table.map_or(Ok(&self.view), |table| self.private(table))?;
+        if let Some(text) = key.as_str().filter(|_| layout.has_text_key) {
+            return Ok((layout, text.into()));
+        }
         let key = serde_json::value::to_raw_value(key).map_err(unwritable)?;
         Ok((layout, layout.value(layout.key, &key)?.1))
     }
@@ -110,18 +118,22 @@ impl Layouts {
 
 impl Layout {
     fn new(table: &str, key: &str, columns: &[ColumnManifest]) -> Self {
+        let has_text_key = columns
+            .iter()
+            .any(|it| it.name == key && matches!(it.column_type, DeclaredType::Text));
         let columns = columns.iter().map(|it| (intern(&it.name), it.column_type));
         Self {
             table: intern(table),
             key: intern(key),
+            has_text_key,
             columns: columns.collect(),
         }
     }
 
-    pub(super) fn row(&self, fields: &Fields) -> Result<Row, HandlerError> {
+    pub(super) fn row(&self, fields: &Fields<'_>) -> Result<Row, HandlerError> {
         fields
             .iter()
-            .try_fold(Row::default(), |row, (name, value)| {
+            .try_fold(Row::default(), |row, (Text(name), value)| {
                 let (column, value) = self.value(name, value)?;
                 Ok(row.with(column, value))
             })
@@ -136,7 +148,7 @@ impl Layout {
         let text = json.get();
         let (value, wanted) = match declared {
             _ if text == "null" => (Some(Value::Null), ""),
-            DeclaredType::Text => (parse::<String>(text).map(Value::from), "a string"),
+            DeclaredType::Text => (parse(text).map(|Text(it)| Value::from(&*it)), "a string"),
             DeclaredType::Integer => (text.parse::<i64>().ok().map(Value::from), "a whole number"),
             DeclaredType::Boolean => (text.parse::<bool>().ok().map(Value::from), "a boolean"),
             DeclaredType::Time => match text.parse() {
@@ -190,7 +202,7 @@ enum Field<'a> {
     Json(&'a RawValue),
 }
 
-fn parse<T: DeserializeOwned>(text: &str) -> Option<T> {
+fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Option<T> {
     serde_json::from_str(text).ok()
 }
 

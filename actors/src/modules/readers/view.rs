@@ -18,7 +18,7 @@ use crate::format::record::Record;
 use crate::modules::manifest::ViewManifest;
 use crate::modules::module::{Code, InvalidModule};
 use crate::modules::names::intern;
-use crate::modules::request::{Request, ScriptError, ScriptMeta};
+use crate::modules::request::{Request, ScriptError, ScriptMeta, read_reply};
 use crate::modules::revision::{Conflict, Revision, Revisions};
 use crate::replay::fold::is_unavailable;
 use crate::replay::history::RecordedEvent;
@@ -277,8 +277,9 @@ struct ScriptedRow {
 }
 
 #[derive(Debug, Deserialize)]
-struct MadeRow {
-    row: Option<Fields>,
+struct MadeRow<'a> {
+    #[serde(borrow)]
+    row: Option<Fields<'a>>,
 }
 
 impl RowOfState for ScriptedRow {
@@ -293,7 +294,8 @@ impl RowOfState for ScriptedRow {
             state: &state,
             meta: &ScriptMeta::from(meta),
         };
-        let MadeRow { row } = request.send(&*self.view.code.script)?;
+        let (output, _) = request.exchange(&*self.view.code.script, None)?;
+        let MadeRow { row } = read_reply(&output)?;
         row.map(|fields| self.view.layouts.view.row(&fields))
             .transpose()
     }
