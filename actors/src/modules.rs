@@ -3,6 +3,7 @@
 //! A [`Module`] adapts one version of that code to the interfaces that Rust types have, so the runtime treats
 //! both alike. A [`Revision`] is a set of active modules. The code itself runs behind the port [`Script`].
 
+mod batches;
 #[doc(hidden)]
 pub mod calls;
 mod commands;

@@ -12,7 +12,7 @@ use phalanx_actors::modules::{
 };
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_base::settings::ModuleSettings;
-use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Program};
+use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Output, Program};
 
 use super::compatibility;
 use super::error::LoadError;
@@ -326,6 +326,34 @@ impl InEngines {
             self.calls.get_or_init(register).increment(1);
         }
     }
+
+    /// Adds what a call has printed, and its failure, to the module's log.
+    fn logged(&self, result: Result<Output, EngineError>) -> Result<(String, usize), ScriptError> {
+        let (name, version) = (self.program.name(), self.version);
+        match result {
+            Ok(output) => {
+                if let Some(logs) = &self.logs {
+                    logs.print(name, version, output.printed);
+                }
+                Ok((output.text, output.engine))
+            }
+            Err(EngineError::Script(failure)) => {
+                if let Some(logs) = &self.logs {
+                    describe_counter!(FAILURES, "Calls into a module that have failed.");
+                    counter!(FAILURES, "module" => name.to_owned()).increment(1);
+                    let detail = &failure.detail;
+                    let (location, text) = detail.split_once(": ").unwrap_or((name, detail));
+                    logs.print(name, version, failure.printed);
+                    logs.fail(name, version, location, text);
+                }
+                Err(ScriptError::Failed {
+                    detail: failure.detail,
+                    step: failure.step,
+                })
+            }
+            Err(error) => Err(ScriptError::Unavailable(error.to_string())),
+        }
+    }
 }
 
 impl Script for InEngines {
@@ -351,37 +379,22 @@ impl Script for InEngines {
             ..
         } = call;
         self.count_call();
-        let (name, version) = (self.program.name(), self.version);
-        match (self.engines).call(
-            &self.program,
-            Call {
-                input,
-                engine,
-                is_long,
-                is_command,
-            },
-        ) {
-            Ok(output) => {
-                if let Some(logs) = &self.logs {
-                    logs.print(name, version, output.printed);
-                }
-                Ok((output.text, output.engine))
-            }
-            Err(EngineError::Script(failure)) => {
-                if let Some(logs) = &self.logs {
-                    describe_counter!(FAILURES, "Calls into a module that have failed.");
-                    counter!(FAILURES, "module" => name.to_owned()).increment(1);
-                    let detail = &failure.detail;
-                    let (location, text) = detail.split_once(": ").unwrap_or((name, detail));
-                    logs.print(name, version, failure.printed);
-                    logs.fail(name, version, location, text);
-                }
-                Err(ScriptError::Failed {
-                    detail: failure.detail,
-                    step: failure.step,
-                })
-            }
-            Err(error) => Err(ScriptError::Unavailable(error.to_string())),
-        }
+        let call = Call {
+            input,
+            engine,
+            is_long,
+            is_command,
+        };
+        self.logged(self.engines.call(&self.program, call))
+    }
+
+    fn call_batch(
+        &self,
+        inputs: &[String],
+        engine: Option<usize>,
+    ) -> Vec<Result<(String, usize), ScriptError>> {
+        self.count_call();
+        let results = self.engines.call_batch(&self.program, inputs, engine);
+        results.into_iter().map(|it| self.logged(it)).collect()
     }
 }

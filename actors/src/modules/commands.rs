@@ -6,9 +6,12 @@ use std::borrow::Cow;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
+use tokio::sync::SemaphorePermit;
 
+use super::batches::Batched;
 use super::effects::{self, Effect};
-use super::request::{Invalid, Keep, NewEvent, Request, ScriptContext, ScriptError};
+use super::request::{Invalid, Keep, NewEvent, Request, ScriptContext, ScriptError, read_reply};
+use super::revision::Revisions;
 use super::rules::{Scripted, read_object};
 use super::state::{Cached, Event, Source, State, next_token, present};
 use crate::api::aggregate::Context;
@@ -18,6 +21,8 @@ use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
 use crate::format::variant::{self, Mismatch};
+use crate::replay::fold::guarded;
+use crate::replay::ports::BoxFuture;
 use crate::replay::rules::{DynEvent, DynState, Rules as _, unbox};
 use crate::runtime::types::decider::{Decider, Decision, Declared, Refused, typed_command};
 use crate::runtime::types::{CommandSchemas, SchemaError, malformed};
@@ -31,6 +36,8 @@ pub(crate) struct Command {
     name: String,
     body: Box<RawValue>,
     value: Value,
+    /// Set once it has been checked, and a batch has run it.
+    batched: Option<Box<(Attempt, Replied)>>,
 }
 
 /// What the engine has computed with the events of a [`Decision`].
@@ -198,15 +205,35 @@ impl Scripted {
         }
     }
 
+    /// `None` for a command that is invalid, or whose large state has to be sent.
+    fn batch_input(
+        &self,
+        attempt: &Attempt,
+        command: &Command,
+        context: &Context<'_>,
+    ) -> Option<String> {
+        if attempt.keep.is_some() && attempt.source.engine().is_none() {
+            return None;
+        }
+        guarded(|| Ok(self.check_here(command))).ok()?.ok()?;
+        self.request(attempt, command, &context.into()).text().ok()
+    }
+
     /// The inner error is a rejection.
     fn try_decide(
         &self,
         state: &State,
-        command: &Command,
+        mut command: Command,
         context: &Context<'_>,
     ) -> Result<Result<Decision, Answer>, Failure> {
-        self.check_here(command)?;
-        let (decided, next) = self.call(state, command, context)?;
+        let concluded = match command.batched.take().map(|it| *it) {
+            Some((attempt, replied)) => self.conclude(state, &attempt, replied)?,
+            None => self.check_here(&command).map(|()| None)?,
+        };
+        let (decided, next) = match concluded {
+            Some(concluded) => concluded,
+            None => self.call(state, &command, context)?,
+        };
         if let Some(invalid) = decided.invalid {
             return Err(malformed(invalid.into()));
         }
@@ -294,6 +321,7 @@ impl Decider for Scripted {
             name: name.to_owned(),
             body,
             value,
+            batched: None,
         }))
     }
 
@@ -314,13 +342,45 @@ impl Decider for Scripted {
         CommandSchemas::of_documents(self.name(), [])
     }
 
+    fn prepare<'a, 'r: 'a>(
+        &'a self,
+        state: &'a DynState,
+        command: &'a mut AnyCommand,
+        context: &'a Context<'a>,
+        revisions: &'r Revisions,
+    ) -> BoxFuture<'a, Option<SemaphorePermit<'r>>> {
+        Box::pin(async move {
+            let (code, attempt) = (&self.0.code, self.attempt(state.get()));
+            let command = command.downcast_mut::<Command>()?;
+            let Some(input) = self.batch_input(&attempt, command, context) else {
+                return revisions.turn().await;
+            };
+            let engine = attempt.source.engine();
+            let output = match code
+                .batches
+                .call(&*code.script, revisions, input, engine)
+                .await
+            {
+                Batched::Replied(output) => output,
+                Batched::Alone(turn) => return turn,
+            };
+            let replied = output.and_then(|(text, engine)| Ok((read_reply(&text)?, engine)));
+            command.batched = Some(Box::new((attempt, replied)));
+            match engine {
+                // The engine may have lost the state, and a hash or a snapshot may need its JSON.
+                Some(_) => revisions.turn().await,
+                None => None,
+            }
+        })
+    }
+
     fn decide(
         &self,
         state: &DynState,
         command: AnyCommand,
         context: &Context<'_>,
     ) -> Result<Decision, Refused> {
-        let decided = self.try_decide(state.get(), &typed_command(command)?, context);
+        let decided = self.try_decide(state.get(), typed_command(command)?, context);
         let decided = decided.unwrap_or_else(|failure| Err(Answer::Failed(failure)));
         decided.map_err(|answer| Refused::Answer(Box::new(answer)))
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::batches::Batches;
 use super::calls::ModuleCall;
 use super::inboxes::InboxCode;
 use super::manifest::{AggregateManifest, JustificationManifest, Manifest, Variant};
@@ -77,6 +78,7 @@ pub(super) struct Code {
     pub(super) revision: u64,
     pub(super) manifest: Arc<Manifest>,
     pub(super) script: Arc<dyn Script>,
+    pub(super) batches: Batches,
     pub(super) evictions: Evictions,
     pub(super) is_development: bool,
 }
@@ -160,6 +162,7 @@ impl Module {
             revision,
             manifest,
             script,
+            batches: Batches::default(),
             evictions: Evictions::default(),
             is_development,
         });

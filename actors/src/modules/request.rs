@@ -27,6 +27,15 @@ pub trait Script: Debug + Send + Sync {
     /// See [`ScriptError`].
     fn call(&self, call: ScriptCall<'_>) -> Result<(String, usize), ScriptError>;
 
+    /// Runs commands in one round trip, and returns the results of the first ones, or of none. It may block.
+    fn call_batch(
+        &self,
+        _inputs: &[String],
+        _engine: Option<usize>,
+    ) -> Vec<Result<(String, usize), ScriptError>> {
+        Vec::new()
+    }
+
     /// Logs that the node has refused the result of a call.
     fn log_refusal(&self, _detail: &str) {}
 }
@@ -217,6 +226,12 @@ pub(super) enum Request<'a> {
 }
 
 impl Request<'_> {
+    pub(super) fn text(&self) -> Result<String, ScriptError> {
+        let mut text = Vec::with_capacity(512);
+        serde_json::to_writer(&mut text, self).map_err(ScriptError::failed)?;
+        String::from_utf8(text).map_err(ScriptError::failed)
+    }
+
     pub(super) fn send<T: DeserializeOwned>(&self, script: &dyn Script) -> Result<T, ScriptError> {
         Ok(self.send_to(script, None)?.0)
     }
@@ -237,10 +252,8 @@ impl Request<'_> {
         script: &dyn Script,
         engine: Option<usize>,
     ) -> Result<(String, usize), ScriptError> {
-        let mut input = Vec::with_capacity(512);
-        serde_json::to_writer(&mut input, self).map_err(ScriptError::failed)?;
         let called = script.call(ScriptCall {
-            input: std::str::from_utf8(&input).map_err(ScriptError::failed)?,
+            input: &self.text()?,
             engine,
             is_long: matches!(
                 self,

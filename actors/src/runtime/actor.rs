@@ -166,9 +166,7 @@ impl Actor for AggregateActor {
                 Box::pin(state.take_part(lend, stored)).await?;
             }
             (Ok(stored), message) if state.rules.is_module() => {
-                let term = Arc::clone(&state.shard_term);
-                let _turn = term.services().revisions.turn().await;
-                state.handle(message, &stored);
+                Box::pin(state.handle_in_module(message, &stored)).await;
             }
             (Ok(stored), message) => state.handle(message, &stored),
             (Err(error), message) => {
@@ -338,6 +336,30 @@ impl AggregateState {
             | AggregateMessage::Passivate
             | AggregateMessage::Assign(_) => Ok(None),
         };
+        self.conclude(result);
+    }
+
+    /// [`Self::handle`], after waiting for an engine without holding a thread.
+    async fn handle_in_module(&mut self, message: AggregateMessage, stored: &Stored) {
+        let term = Arc::clone(&self.shard_term);
+        match (&mut self.phase, message) {
+            // An aggregate has one command in a batch, so waiting for batches would slow a hot one down.
+            (Phase::Live(live), AggregateMessage::Command(command)) if !self.occupancy.is_hot() => {
+                let deciding = self.occupancy.decide();
+                let result = live
+                    .module_command(&self.stream, &term, &self.metrics, command, stored)
+                    .await;
+                drop(deciding);
+                self.conclude(result);
+            }
+            (_, message) => {
+                let _turn = term.services().revisions.turn().await;
+                self.handle(message, stored);
+            }
+        }
+    }
+
+    fn conclude(&mut self, result: Result<Option<Tombstone>, String>) {
         match result {
             Ok(None) => {}
             Ok(Some(tombstone)) => self.drop_state(tombstone),

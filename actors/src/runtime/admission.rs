@@ -267,6 +267,12 @@ impl Occupancy {
         self.in_flight.get() == 0
     }
 
+    /// Whether so many requests are in flight that they queue in its mailbox.
+    pub(crate) fn is_hot(&self) -> bool {
+        const HOT_REQUESTS: usize = 8;
+        self.in_flight.get() >= HOT_REQUESTS
+    }
+
     /// Notes a use at a monotonic time.
     pub fn touch(&self, now_ns: u64) {
         if !self.unwanted.load(Ordering::Relaxed) {
@@ -306,9 +312,13 @@ impl Occupancy {
     /// Waits until the command that is being decided, if one is, stands in line with its events.
     pub(crate) async fn decided(&self) {
         let now = self.decisions.load(Ordering::SeqCst);
-        while now % 2 == 1 && self.decisions.load(Ordering::SeqCst) == now {
-            // It takes no longer than the domain's code does.
+        let is_deciding = || now % 2 == 1 && self.decisions.load(Ordering::SeqCst) == now;
+        if is_deciding() {
             tokio::task::yield_now().await;
+        }
+        // A module's command may be waiting for an engine.
+        while is_deciding() {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
     }
 

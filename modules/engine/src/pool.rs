@@ -187,12 +187,43 @@ impl Engines {
                     });
                 }
                 Some(Reply::Failed(failure)) => return Err(failure.into()),
-                Some(Reply::NotLoaded | Reply::Loaded(_)) | None => {
+                Some(Reply::NotLoaded | Reply::Loaded(_) | Reply::Batch(_)) | None => {
                     self.load_into(&mut lease, program)?;
                 }
             }
         }
         Err(EngineError::Exited)
+    }
+
+    /// Runs commands in one round trip, and returns the results of the first ones. Each of the others needs a
+    /// [`Self::call`]. If the engine dies, all do, because any of them may be the cause.
+    pub fn call_batch(
+        &self,
+        program: &Program,
+        inputs: &[String],
+        engine: Option<usize>,
+    ) -> Vec<Result<Output, EngineError>> {
+        let request = Request::Batch {
+            id: program.id,
+            inputs: inputs.into(),
+        };
+        let Ok(mut lease) = self.lease(engine, true) else {
+            return Vec::new();
+        };
+        let Ok(Some(Reply::Batch(replies))) = self.ask(&mut lease, program, &request, false) else {
+            return Vec::new();
+        };
+        let engine = lease.index;
+        let results = replies.into_iter().map_while(|reply| match reply {
+            Reply::Output(text, printed) => Some(Ok(Output {
+                text,
+                engine,
+                printed,
+            })),
+            Reply::Failed(failure) => Some(Err(failure.into())),
+            Reply::NotLoaded | Reply::Loaded(_) | Reply::Batch(_) => None,
+        });
+        results.collect()
     }
 
     fn load_into(&self, lease: &mut Lease<'_>, program: &Program) -> Result<Loaded, EngineError> {
@@ -209,7 +240,9 @@ impl Engines {
                 match self.ask(lease, program, &request, true)? {
                     Some(Reply::Loaded(loaded)) => return Ok(loaded),
                     Some(Reply::Failed(failure)) => return Err(failure.into()),
-                    Some(Reply::Output(..) | Reply::NotLoaded) => return Err(EngineError::Exited),
+                    Some(Reply::Output(..) | Reply::NotLoaded | Reply::Batch(_)) => {
+                        return Err(EngineError::Exited);
+                    }
                     None => {}
                 }
             }

@@ -49,6 +49,8 @@ pub(crate) enum Request<'a> {
         is_long: bool,
         is_command: bool,
     },
+    /// Several commands, each with the limits of a call.
+    Batch { id: u64, inputs: Cow<'a, [String]> },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,6 +59,8 @@ pub(crate) enum Reply {
     Output(String, Vec<Printed>),
     NotLoaded,
     Failed(ScriptFailure),
+    /// For the first commands of a batch.
+    Batch(Vec<Reply>),
 }
 
 /// A module that has been evaluated.

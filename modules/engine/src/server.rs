@@ -20,6 +20,8 @@ const MAX_VERSIONS: usize = 3;
 const MAX_LOADED: usize = 256;
 /// From this size on, the watchdog leaves a call extra time to read its input.
 const LARGE_INPUT_BYTES: usize = 64 << 10;
+/// A batch takes no further command after this CPU time, so that slow commands spread over all engines.
+const BATCH_CPU: Duration = Duration::from_millis(2);
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves the node that has started this process, until it closes the socket on standard input.
@@ -139,8 +141,20 @@ impl Server {
                 is_long,
                 is_command,
             } => self.call(id, &input, is_long, is_command),
+            Request::Batch { id, inputs } => Ok(self.batch(id, &inputs)),
         };
         answered.unwrap_or_else(Reply::Failed)
+    }
+
+    fn batch(&mut self, id: u64, inputs: &[String]) -> Reply {
+        let until = cpu_time(ClockId::ThreadCPUTime) + BATCH_CPU;
+        let replies = (inputs.iter())
+            .take_while(|_| cpu_time(ClockId::ThreadCPUTime) < until)
+            .map(|input| {
+                self.call(id, input, false, true)
+                    .unwrap_or_else(Reply::Failed)
+            });
+        Reply::Batch(replies.collect())
     }
 
     fn load(

@@ -158,3 +158,23 @@ fn a_module_loads_or_fails_under_the_api_that_it_names() {
         }
     }
 }
+
+#[test]
+fn a_batch_gives_each_command_its_own_result_and_hands_back_those_after_a_slow_one() {
+    let source = "const decide = (_, {turns}) => { for (let turn = 0; turn < turns; turn++); return turns && []; };
+        export default {api: 1, aggregates: {t: {commands: {Do: {decide}}, events: {Done: {evolve: (it) => it}}}}};";
+    let (engines, program) = (engines(false), Program::new(1, "m", source.into()));
+    let inputs = [1, 0, 2, 500_000, 3].map(|turns| {
+        json!({"op": "decide", "type": "t", "state": turns, "command": "Do", "body": {"turns": turns}, "context": {}}).to_string()
+    });
+    let states = || -> Vec<_> {
+        let results = engines.call_batch(&program, &inputs, None).into_iter();
+        let state = |text: &str| serde_json::from_str::<Value>(text).unwrap()["state"].as_u64();
+        results.map(|it| state(&it.ok()?.text)).collect()
+    };
+    assert_eq!(states(), []);
+    engines.load(&program).unwrap();
+    // A cold engine may use up its time earlier.
+    let complete = (0..100).map(|_| states()).find(|it| it.len() >= 4);
+    assert_eq!(complete.unwrap(), [Some(1), None, Some(2), Some(500_000)]);
+}

@@ -2,8 +2,9 @@
 
 use serde_json::json;
 
+use super::bills::send_all;
 use super::engines::kill_engines;
-use super::{Modules as _, tally, two_shards};
+use super::{Modules as _, item, post, tally, text, two_shards};
 use crate::cases::Fixture;
 
 /// The cache of an engine with 8 MiB holds fewer than twenty of these states.
@@ -76,4 +77,47 @@ fn events_that_fold_slowly_or_beyond_a_commands_limits_fail_no_later_command() {
         kill_engines(&site.node);
         site.run("tally/a", "Check", json!({"total": 7}));
     }
+}
+
+#[test]
+fn commands_that_wait_together_share_calls_and_keep_their_own_states_and_times() {
+    // A state that travels with each command, and one that is cached.
+    for length in [0, 5000] {
+        let site = serving(&format!(
+            "{LARGE} t.initial.text = 'x'.repeat({length}); t.events.Added.schema = {{type: 'object'}};
+            t.commands.Add.decide = (_, body, {{now}}) => [{{type: 'Added', data: {{...body, now}}}}];"
+        ));
+        let add = |id| item(&format!("tally/{id}"), "Add", json!({"amount": id}));
+        let items: Vec<_> = (0..40).map(add).collect();
+        send_all(&site, &items);
+        let calls = calls_of(&site, || (0..10).for_each(|_| send_all(&site, &items)));
+        assert!(calls < 400.0, "{calls} calls");
+        for id in 0..40 {
+            let aggregate = format!("tally/{id}");
+            assert_eq!(site.state(&aggregate)["total"], 11 * id);
+            for event in site.history(&aggregate)["events"].as_array().unwrap() {
+                let time: jiff::Timestamp = text(&event["time"]).parse().unwrap();
+                assert_eq!(event["data"]["now"], time.as_millisecond());
+            }
+        }
+    }
+}
+
+#[test]
+fn a_command_that_fails_or_ends_its_engine_fails_no_neighbour() {
+    let site = serving("");
+    site.deploy("faults", &super::fixture("faults"));
+    let faults = ["Count", "Throw", "Loop", "Allocate", "Sort"];
+    for fault in faults {
+        let name = |id| if id == 10 { fault } else { "Count" };
+        let items: Vec<_> = (0..20)
+            .map(|id| item(&format!("faulty/{id}"), name(id), json!({})))
+            .collect();
+        let answer = site.ok(&post("/v1/commands", json!({"commands": items})));
+        for id in 0..20 {
+            let code = (name(id) != "Count").then_some("module-failed");
+            assert_eq!(answer["results"][id]["code"], json!(code), "{answer}");
+        }
+    }
+    assert_eq!(site.state("faulty/9")["count"], faults.len());
 }

@@ -1,8 +1,9 @@
 //! A loaded aggregate: its state, and the handling of commands and reads.
 //!
-//! Everything except loading is synchronous. An `Err` from a method quarantines the aggregate,
-//! because its state is no longer reliable.
+//! Everything except loading and the wait for an engine is synchronous. An `Err` from a method
+//! quarantines the aggregate, because its state is no longer reliable.
 
+mod command;
 mod erasure;
 mod loan;
 mod residency;
@@ -20,7 +21,7 @@ use super::quarantined;
 use super::request::{Content, Request, circumstances, receipt_record};
 use super::room::{check_effect_gate, check_format_gate, check_room};
 use super::size::StateSize;
-use super::timers::{RecentTimers, is_early};
+use super::timers::RecentTimers;
 use crate::api::aggregate::Context;
 use crate::api::effects::EffectError;
 use crate::api::names::{Position, StreamName};
@@ -31,6 +32,7 @@ use crate::api::transaction::members::AnyCommand;
 use crate::format::codec::CodecError;
 use crate::format::effects::{Action, Section, StoredEffect};
 use crate::format::lasting::Receipt;
+use crate::format::record::CommandMetadata;
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::state_hash::Hasher;
 use crate::modules::{check_targets, is_unavailable};
@@ -135,45 +137,6 @@ impl Live {
         Ok(())
     }
 
-    /// Decides a command, stores what happened, and leaves the reply with the sequencer. Returns the tombstone
-    /// if it has erased the aggregate, whose state must be dropped then.
-    pub(super) fn command(
-        &mut self,
-        stream: &StreamName,
-        shard_term: &ShardTerm,
-        metrics: &CommandMetrics,
-        message: Box<CommandMessage>,
-        stored: &Stored,
-    ) -> Result<Option<Tombstone>, String> {
-        let again = self.keys.answer_again(
-            &*self.rules,
-            stream,
-            shard_term,
-            metrics,
-            message,
-            &stored.records,
-        );
-        let Some(message) = again else {
-            return Ok(None);
-        };
-        let timer = message.key.timer();
-        let answer = match timer.map(|timer| self.timers.is_current(timer, stored.timer)) {
-            // A deposed leader whose clock is ahead may have sent it, or the clock was set back since.
-            Some(true) if is_early(shard_term, &message.key) => {
-                let reason = "the timer is not due by the clock of the shard's leader";
-                Answer::Failed(Failure::new(FailureKind::NotReady, reason))
-            }
-            None | Some(true) => {
-                return self.decide_and_store(stream, shard_term, metrics, *message, stored);
-            }
-            // A replaced timer never becomes current again, so dropping it needs no receipt.
-            Some(false) => Answer::Accepted(self.accepted(stream, shard_term, Arc::new([]))),
-        };
-        let sequencer = shard_term.sequencer();
-        sequencer.answer_after(self.ticket, answer, message.reply);
-        Ok(None)
-    }
-
     fn decide_and_store(
         &mut self,
         stream: &StreamName,
@@ -181,6 +144,7 @@ impl Live {
         metrics: &CommandMetrics,
         message: CommandMessage,
         stored: &Stored,
+        now_us: i64,
     ) -> Result<Option<Tombstone>, String> {
         let CommandMessage {
             command,
@@ -216,11 +180,11 @@ impl Live {
                 }))
             }
             Instruction::Decide(command) => {
-                fold::guarded(|| self.plan(stream, shard_term, command, &request))
+                fold::guarded(|| self.plan(stream, shard_term, command, &request, now_us))
                     .inspect(|plan| plan.count(metrics))
             }
             Instruction::Erase => {
-                fold::guarded(|| Ok(self.plan_erasure(stream, shard_term, &request)))
+                fold::guarded(|| Ok(self.plan_erasure(stream, shard_term, &request, now_us)))
                     .inspect(|plan| plan.count(metrics))
             }
         };
@@ -252,17 +216,18 @@ impl Live {
         Ok(None)
     }
 
+    /// The time of a command, which never precedes that of the last event.
+    fn now_us(&self, term: &ShardTerm) -> i64 {
+        let clock_us = term.services().clock.now().as_microsecond();
+        clock_us.max(self.folded.last_time_us)
+    }
+
     fn context<'a>(
         &self,
         stream: &'a StreamName,
-        term: &ShardTerm,
-        request: &Request<'a>,
+        circumstances: CommandMetadata<'a>,
+        now_us: i64,
     ) -> Context<'a> {
-        let circumstances = request.circumstances;
-        let now_us = request.group_time_us.unwrap_or_else(|| {
-            let clock_us = term.services().clock.now().as_microsecond();
-            clock_us.max(self.folded.last_time_us)
-        });
         Context {
             aggregate_id: stream.id(),
             sequence_number: self.folded.sequence,
@@ -280,11 +245,11 @@ impl Live {
         shard_term: &ShardTerm,
         command: AnyCommand,
         request: &Request<'_>,
+        now_us: i64,
     ) -> Result<Plan, String> {
         let services = shard_term.services();
         let is_alone = request.group_time_us.is_none();
-        let context = self.context(stream, shard_term, request);
-        let now_us = context.now.as_microsecond();
+        let context = self.context(stream, request.circumstances, now_us);
         let mut decision = match self.rules.decide(&self.folded.state, command, &context) {
             Ok(decision) => decision,
             Err(Refused::Answer(answer)) => return Ok(Plan::Answer(*answer)),

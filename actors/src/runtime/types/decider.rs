@@ -4,6 +4,8 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use tokio::sync::SemaphorePermit;
+
 use super::erased::malformed;
 use super::{CommandSchemas, SchemaError, TypeRegistry};
 use crate::api::aggregate::{Aggregate, Context};
@@ -13,7 +15,9 @@ use crate::api::transaction::members::{AnyCommand, rejected};
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
 use crate::format::variant;
+use crate::modules::Revisions;
 use crate::replay::fold;
+use crate::replay::ports::BoxFuture;
 use crate::replay::rules::{DynEvent, DynState, Native, RuleError, Rules};
 
 /// The effects that a hook has declared, or the index of the first event with a mistake, and the mistake.
@@ -77,6 +81,18 @@ pub(crate) trait Decider: Rules {
 
     /// Compiles the schemas that the commands of clients must fit.
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError>;
+
+    /// Does the waiting of a module's [`Self::decide`], which must get the same state and context. It may leave an
+    /// engine's reply in the command, and returns a turn if an engine may still be needed.
+    fn prepare<'a, 'r: 'a>(
+        &'a self,
+        _state: &'a DynState,
+        _command: &'a mut AnyCommand,
+        _context: &'a Context<'a>,
+        _revisions: &'r Revisions,
+    ) -> BoxFuture<'a, Option<SemaphorePermit<'r>>> {
+        Box::pin(std::future::ready(None))
+    }
 
     fn decide(
         &self,

@@ -24,8 +24,9 @@ impl Live {
         stream: &StreamName,
         term: &ShardTerm,
         request: &Request<'_>,
+        now_us: i64,
     ) -> Plan {
-        let context = self.context(stream, term, request);
+        let context = self.context(stream, request.circumstances, now_us);
         let decided = if self.has_events() {
             self.rules.erase(&self.folded.state, &context)
         } else if self.rules.is_erasable(&context) {

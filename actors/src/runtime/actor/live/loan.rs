@@ -140,7 +140,10 @@ impl Loan {
             if self.before.is_none() {
                 self.before = Some(self.live.save());
             }
-            self.live.plan(&self.stream, term, command, request)
+            let now_us = request
+                .group_time_us
+                .unwrap_or_else(|| self.live.now_us(term));
+            self.live.plan(&self.stream, term, command, request, now_us)
         });
         plan.unwrap_or_else(|reason| failed(&self.stream, &reason))
     }

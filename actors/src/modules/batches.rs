@@ -1,0 +1,85 @@
+//! Sends the commands that wait at the same time to an engine in one round trip.
+//!
+//! The first actor opens a batch, waits for its turn and makes the call. The others only await their replies. A batch
+//! promises none: an actor that gets no reply calls by itself.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::{SemaphorePermit, oneshot};
+
+use super::request::{Script, ScriptError};
+use super::revision::Revisions;
+
+const MAX_COMMANDS: usize = 32;
+/// A larger request goes alone, so that a batch fits the socket's buffer.
+const MAX_INPUT_BYTES: usize = 4 << 10;
+
+/// A reply's JSON, and the engine that made it.
+type Output = Result<(String, usize), ScriptError>;
+/// Requests, and where their replies go. It is empty once it has been sent.
+type Batch = Mutex<Vec<(String, oneshot::Sender<Output>)>>;
+
+pub(super) enum Batched<'a> {
+    Replied(Output),
+    /// The command needs a call of its own, and this is its turn.
+    Alone(Option<SemaphorePermit<'a>>),
+}
+
+/// A module's open batches, by the engine that has their states. The first actor owns each, so if that one is
+/// stopped, the others go on.
+#[derive(Debug, Default)]
+pub(super) struct Batches(Mutex<BTreeMap<Option<usize>, Weak<Batch>>>);
+
+impl Batches {
+    pub(super) async fn call<'a>(
+        &self,
+        script: &dyn Script,
+        revisions: &'a Revisions,
+        input: String,
+        engine: Option<usize>,
+    ) -> Batched<'a> {
+        if input.len() > MAX_INPUT_BYTES {
+            return Batched::Alone(revisions.turn().await);
+        }
+        let (sender, reply) = oneshot::channel();
+        if let Some(batch) = self.join(input, engine, sender) {
+            // Lets the actors that are ready to run join.
+            tokio::task::yield_now().await;
+            let turn = revisions.turn().await;
+            let (inputs, senders): (Vec<_>, Vec<_>) = batch.lock().drain(..).unzip();
+            if inputs.len() == 1 {
+                return Batched::Alone(turn);
+            }
+            for (sender, output) in senders.into_iter().zip(script.call_batch(&inputs, engine)) {
+                // An actor that is gone has taken its term with it.
+                let _gone = sender.send(output);
+            }
+        }
+        match reply.await {
+            Ok(output) => Batched::Replied(output.map_err(ScriptError::sanitized)),
+            Err(_) => Batched::Alone(revisions.turn().await),
+        }
+    }
+
+    /// Returns the batch if this request is its first.
+    fn join(
+        &self,
+        input: String,
+        engine: Option<usize>,
+        sender: oneshot::Sender<Output>,
+    ) -> Option<Arc<Batch>> {
+        let mut open = self.0.lock();
+        if let Some(batch) = open.get(&engine).and_then(Weak::upgrade) {
+            let mut requests = batch.lock();
+            if (1..MAX_COMMANDS).contains(&requests.len()) {
+                requests.push((input, sender));
+                return None;
+            }
+        }
+        let batch = Arc::new(Mutex::new(vec![(input, sender)]));
+        open.insert(engine, Arc::downgrade(&batch));
+        Some(batch)
+    }
+}

@@ -1,0 +1,94 @@
+//! A single command on its way to the decision: its key, its timer, and a module's wait for an engine.
+
+use std::sync::Arc;
+
+use super::{Live, holds};
+use crate::api::names::StreamName;
+use crate::api::request::{Answer, Failure, FailureKind};
+use crate::runtime::actor::erased::Tombstone;
+use crate::runtime::actor::lookup::Stored;
+use crate::runtime::actor::message::{CommandMessage, Instruction};
+use crate::runtime::actor::request::circumstances;
+use crate::runtime::actor::timers::is_early;
+use crate::runtime::metrics::CommandMetrics;
+use crate::runtime::shard_term::ShardTerm;
+
+impl Live {
+    /// Decides a command, stores what happened, and leaves the reply with the sequencer. Returns the tombstone
+    /// if it has erased the aggregate, whose state must be dropped then.
+    pub(in crate::runtime::actor) fn command(
+        &mut self,
+        stream: &StreamName,
+        shard_term: &ShardTerm,
+        metrics: &CommandMetrics,
+        message: Box<CommandMessage>,
+        stored: &Stored,
+    ) -> Result<Option<Tombstone>, String> {
+        let Some(message) = self.unanswered(stream, shard_term, metrics, message, stored) else {
+            return Ok(None);
+        };
+        let now_us = self.now_us(shard_term);
+        self.decide_and_store(stream, shard_term, metrics, *message, stored, now_us)
+    }
+
+    /// [`Self::command`] for a module. Nothing has changed while it waits, so the actor may be stopped then.
+    pub(in crate::runtime::actor) async fn module_command(
+        &mut self,
+        stream: &StreamName,
+        shard_term: &ShardTerm,
+        metrics: &CommandMetrics,
+        message: Box<CommandMessage>,
+        stored: &Stored,
+    ) -> Result<Option<Tombstone>, String> {
+        let Some(mut message) = self.unanswered(stream, shard_term, metrics, message, stored)
+        else {
+            return Ok(None);
+        };
+        let (revisions, now_us) = (&shard_term.services().revisions, self.now_us(shard_term));
+        let _turn = match &mut message.command {
+            Instruction::Decide(command) if holds(message.precondition, self.folded.sequence) => {
+                let origin = message.origin.as_deref().map(circumstances);
+                let context = self.context(stream, origin.unwrap_or_default(), now_us);
+                self.rules
+                    .prepare(&self.folded.state, command, &context, revisions)
+                    .await
+            }
+            Instruction::Erase => revisions.turn().await,
+            Instruction::Decide(_) | Instruction::Answer(_) => None,
+        };
+        self.decide_and_store(stream, shard_term, metrics, *message, stored, now_us)
+    }
+
+    /// Answers a retry, and a timer that is replaced or early. Returns any other command.
+    fn unanswered(
+        &self,
+        stream: &StreamName,
+        shard_term: &ShardTerm,
+        metrics: &CommandMetrics,
+        message: Box<CommandMessage>,
+        stored: &Stored,
+    ) -> Option<Box<CommandMessage>> {
+        let message = self.keys.answer_again(
+            &*self.rules,
+            stream,
+            shard_term,
+            metrics,
+            message,
+            &stored.records,
+        )?;
+        let timer = message.key.timer();
+        let answer = match timer.map(|timer| self.timers.is_current(timer, stored.timer)) {
+            // A deposed leader whose clock is ahead may have sent it, or the clock was set back since.
+            Some(true) if is_early(shard_term, &message.key) => {
+                let reason = "the timer is not due by the clock of the shard's leader";
+                Answer::Failed(Failure::new(FailureKind::NotReady, reason))
+            }
+            None | Some(true) => return Some(message),
+            // A replaced timer never becomes current again, so dropping it needs no receipt.
+            Some(false) => Answer::Accepted(self.accepted(stream, shard_term, Arc::new([]))),
+        };
+        let sequencer = shard_term.sequencer();
+        sequencer.answer_after(self.ticket, answer, message.reply);
+        None
+    }
+}
