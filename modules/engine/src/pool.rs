@@ -19,6 +19,8 @@ const MAX_WAITING: usize = 128;
 /// With [`SILENCE_FACTOR`] times the CPU limit, the time after which a silent engine is replaced.
 const MIN_SILENCE: Duration = Duration::from_secs(30);
 const SILENCE_FACTOR: u32 = 10;
+/// How long a call waits for the engine with its state while a view has that: twice the time of a view's call.
+const AFFINITY_WAIT: Duration = Duration::from_millis(20);
 
 /// Where engines run.
 #[derive(Debug, Clone)]
@@ -113,7 +115,7 @@ pub enum EngineError {
 enum Slot {
     Stopped,
     Idle(Connection),
-    Busy,
+    Busy { is_command: bool },
 }
 
 #[derive(Debug)]
@@ -130,7 +132,11 @@ impl Slots {
     }
 
     fn if_free(&self, index: usize) -> Option<usize> {
-        (!matches!(self.all.get(index)?, Slot::Busy)).then_some(index)
+        (!matches!(self.all.get(index)?, Slot::Busy { .. })).then_some(index)
+    }
+
+    fn has_background_call(&self, index: usize) -> bool {
+        matches!(self.all.get(index), Some(Slot::Busy { is_command: false }))
     }
 }
 
@@ -285,7 +291,7 @@ impl Engines {
         }
     }
 
-    fn lease(&self, preferred: Option<usize>, may_refuse: bool) -> Result<Lease<'_>, EngineError> {
+    fn lease(&self, preferred: Option<usize>, is_command: bool) -> Result<Lease<'_>, EngineError> {
         let mut slots = self.slots.lock();
         let wanted =
             |slots: &Slots| preferred.map_or_else(|| slots.any_free(), |it| slots.if_free(it));
@@ -294,10 +300,18 @@ impl Engines {
             self.freed
                 .wait_while_until(&mut slots, |slots| wanted(slots).is_none(), until);
         }
-        if let Some(index) = wanted(&slots).or_else(|| slots.any_free()) {
-            return Ok(self.take(&mut slots, index));
+        // Moving a state costs a miss. That pays only to spread commands, since a view takes any engine.
+        if preferred.is_some_and(|it| slots.has_background_call(it)) {
+            let is_taken = |slots: &mut Slots| wanted(slots).is_none();
+            blocking(|| {
+                self.freed
+                    .wait_while_for(&mut slots, is_taken, AFFINITY_WAIT)
+            });
         }
-        if may_refuse && slots.waiting >= MAX_WAITING {
+        if let Some(index) = wanted(&slots).or_else(|| slots.any_free()) {
+            return Ok(self.take(&mut slots, index, is_command));
+        }
+        if is_command && slots.waiting >= MAX_WAITING {
             return Err(EngineError::Busy);
         }
         slots.waiting += 1;
@@ -307,17 +321,17 @@ impl Engines {
             loop {
                 if let Some(index) = slots.any_free() {
                     slots.waiting -= 1;
-                    return self.take(&mut slots, index);
+                    return self.take(&mut slots, index, is_command);
                 }
                 self.freed.wait(&mut slots);
             }
         }))
     }
 
-    fn take(&self, slots: &mut Slots, index: usize) -> Lease<'_> {
-        let connection = match std::mem::replace(&mut slots.all[index], Slot::Busy) {
+    fn take(&self, slots: &mut Slots, index: usize, is_command: bool) -> Lease<'_> {
+        let connection = match std::mem::replace(&mut slots.all[index], Slot::Busy { is_command }) {
             Slot::Idle(connection) => Some(connection),
-            Slot::Stopped | Slot::Busy => None,
+            Slot::Stopped | Slot::Busy { .. } => None,
         };
         Lease {
             engines: self,
