@@ -10,7 +10,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::batches::Batched;
 use super::effects::{self, Effect};
-use super::request::{Invalid, Keep, NewEvent, Request, ScriptContext, ScriptError, read_reply};
+use super::request::{Invalid, NewEvent, Request, ScriptContext, ScriptError, read_reply};
 use super::revision::Revisions;
 use super::rules::{Scripted, read_object};
 use super::state::{Cached, Event, Source, State, next_token, present};
@@ -58,8 +58,8 @@ enum Next {
 #[derive(Debug)]
 struct Attempt {
     source: Source,
-    /// Set for a large state.
-    keep: Option<Keep>,
+    /// The next token of a large state.
+    keep: Option<u64>,
 }
 
 /// What an attempt has given, and in which engine.
@@ -113,10 +113,7 @@ impl Scripted {
         let keeps = bytes >= LARGE_STATE_BYTES && !code.is_development;
         Attempt {
             source: state.source(&code.evictions),
-            keep: keeps.then(|| Keep {
-                token: next_token(),
-                bytes,
-            }),
+            keep: keeps.then(next_token),
         }
     }
 
@@ -171,9 +168,7 @@ impl Scripted {
         if let Some(token) = decided.evicted {
             self.0.code.evictions.note(engine, token);
         }
-        let kept = attempt
-            .keep
-            .map(|Keep { token, .. }| Cached { engine, token });
+        let kept = attempt.keep.map(|token| Cached { engine, token });
         if decided.events.is_empty() && !has_token {
             state.set_cached(kept);
         }

@@ -118,7 +118,8 @@ impl From<ScriptError> for Failure {
 #[derive(Debug, Serialize)]
 #[serde(tag = "op", rename_all = "lowercase")]
 pub(super) enum Request<'a> {
-    /// It has either a token, or a state and the events `since`. With `keep`, the next state stays in the engine.
+    /// It has either a token, or a state and the events `since`. The next state stays in the engine under
+    /// the token `keep`.
     Decide {
         r#type: &'a str,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -128,7 +129,7 @@ pub(super) enum Request<'a> {
         #[serde(skip_serializing_if = "Option::is_none")]
         token: Option<u64>,
         #[serde(skip_serializing_if = "Option::is_none")]
-        keep: Option<Keep>,
+        keep: Option<u64>,
         command: &'a str,
         body: &'a RawValue,
         context: &'a ScriptContext<'a>,
@@ -275,14 +276,6 @@ pub(super) fn read_reply<'a, T: Deserialize<'a>>(output: &'a str) -> Result<T, S
     serde_json::from_str(output).map_err(|error| {
         ScriptError::failed(format!("the module's result cannot be read: {error}"))
     })
-}
-
-/// How a state is cached.
-#[derive(Debug, Clone, Copy, Serialize)]
-pub(super) struct Keep {
-    pub(super) token: u64,
-    /// About the size of its JSON.
-    pub(super) bytes: usize,
 }
 
 /// An event on its way to a module.

@@ -34,13 +34,13 @@ class StateCache {
   }
 
   /**
-   * @param {{token: number}} keep
+   * @param {number} keep
    * @param {unknown} state
    */
   set(keep, state) {
     // The state is among the values that this call has sealed. One that exceeds the cache has it to itself.
     const bytes = Math.min(native.largestBytes?.() ?? 0, this.capacity);
-    this.#entries.set(keep.token, { state, bytes });
+    this.#entries.set(keep, { state, bytes });
     this.#bytes += bytes;
     if (this.#bytes <= this.capacity) return;
     for (const token of this.#entries.keys()) {
