@@ -51,7 +51,10 @@ pub(super) fn send_all(site: &Fixture, items: &[Value]) {
     for items in items.chunks(100) {
         let answer = site.ok(&post("/v1/commands", json!({"commands": items})));
         let results = answer["results"].as_array().unwrap();
-        assert!(results.iter().all(|it| it["code"].is_null()), "{answer}");
+        assert!(
+            results.iter().all(|it| it["body"]["code"].is_null()),
+            "{answer}"
+        );
     }
 }
 

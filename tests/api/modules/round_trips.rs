@@ -95,7 +95,7 @@ fn commands_that_wait_together_share_calls_and_keep_their_own_states_and_times()
         for id in 0..40 {
             let aggregate = format!("tally/{id}");
             assert_eq!(site.state(&aggregate)["total"], 11 * id);
-            for event in site.history(&aggregate)["events"].as_array().unwrap() {
+            for event in site.history(&aggregate).as_array().unwrap() {
                 let time: jiff::Timestamp = text(&event["time"]).parse().unwrap();
                 assert_eq!(event["data"]["now"], time.as_millisecond());
             }
@@ -116,7 +116,11 @@ fn a_command_that_fails_or_ends_its_engine_fails_no_neighbour() {
         let answer = site.ok(&post("/v1/commands", json!({"commands": items})));
         for id in 0..20 {
             let code = (name(id) != "Count").then_some("module-failed");
-            assert_eq!(answer["results"][id]["code"], json!(code), "{answer}");
+            assert_eq!(
+                answer["results"][id]["body"]["code"],
+                json!(code),
+                "{answer}"
+            );
         }
     }
     assert_eq!(site.state("faulty/9")["count"], faults.len());
