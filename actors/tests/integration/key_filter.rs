@@ -128,6 +128,8 @@ pub(crate) async fn gets_filter(world: &World, id: &str) -> bool {
 async fn a_key_is_known_whether_it_was_indexed_pending_or_unused_at_the_scan() {
     for how in USES {
         let world = World::new(Options::default()).await;
+        // Every participant of a transaction checks its key.
+        assert!(gets_filter(&world, "b").await);
         soon(send(&world, how, 0, false)).await;
         world.journal.hold_index.store(true, Ordering::Release);
         soon(send(&world, how, 1, false)).await;
