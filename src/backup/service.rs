@@ -83,6 +83,7 @@ impl Backup {
             cluster: settings.cluster.name.clone(),
             timeline: timeline.clone(),
             data_format,
+            compresses_early: false.into(),
             purge_bytes_per_second,
             purge_turn: Mutex::new(()),
             log_throttle: LogThrottle::default(),

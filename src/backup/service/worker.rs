@@ -25,7 +25,7 @@ use super::slot::Slot;
 use super::used_directory::UsedDirectory;
 use crate::error::BackupError;
 use crate::manifest::Manifest;
-use crate::objects::{Encoding, ShardFolder};
+use crate::objects::{COMPRESSED_FORMAT, Encoding, ShardFolder};
 use crate::shipper::Shipper;
 use crate::store::Store;
 use crate::upkeep::Upkeep;
@@ -55,6 +55,8 @@ pub(super) struct Worker {
     pub(super) timeline: Timeline,
     pub(super) leaders: Leaders,
     pub(super) data_format: Arc<AtomicU32>,
+    /// See [`Self::choose_encoding`].
+    pub(super) compresses_early: AtomicBool,
     pub(super) purge_bytes_per_second: u64,
     /// Held by the one shard whose backup is being purged, so that the rate is the node's.
     pub(super) purge_turn: Mutex<()>,
@@ -157,6 +159,7 @@ impl Worker {
         {
             return Ok(shipper);
         }
+        self.choose_encoding().await;
         let (folder, feed) = (self.folder(slot.shard), Arc::clone(&slot.feed));
         let shards = self.leaders.router.shards();
         let shipper = Shipper::resume(folder, feed, &self.cluster, shards).await?;
@@ -241,9 +244,32 @@ impl Worker {
         Ok(())
     }
 
+    /// A single node keeps an older data format as long as it can, so that it can return to the earlier release with
+    /// its backup. A timeline that no such release has written is compressed nevertheless.
+    async fn choose_encoding(&self) {
+        if self.encoding() == Encoding::Compressed {
+            return;
+        }
+        let is_ours = match Manifest::read(&self.store, self.timeline.start()).await {
+            Ok(manifest) => manifest.format >= COMPRESSED_FORMAT,
+            // The shipper meets any other error too, and reports it.
+            Err(error) => matches!(error, BackupError::Missing { .. }),
+        };
+        if is_ours
+            && self
+                .leaders
+                .router
+                .accepts_format(FORMAT_WITH_COMPRESSION)
+                .await
+        {
+            self.compresses_early.store(true, Ordering::Relaxed);
+        }
+    }
+
     pub(super) fn encoding(&self) -> Encoding {
         match self.data_format.load(Ordering::Acquire) {
             FORMAT_WITH_COMPRESSION.. => Encoding::Compressed,
+            _ if self.compresses_early.load(Ordering::Relaxed) => Encoding::Compressed,
             _ => Encoding::Plain,
         }
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Once;
 use std::time::Duration;
 
-use harness::backup::segments::{cut_up, objects};
+use harness::backup::segments::{cut_up, decompressed, lower_format, objects};
 use harness::backup::{balance, point, restore, status_when};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
@@ -57,11 +57,28 @@ fn restored_balance(setup: NodeSetup, url: &str, more: &[&str]) -> i64 {
 }
 
 #[test]
+fn a_single_node_compresses_its_own_timeline_and_not_that_of_an_earlier_release() {
+    let site = Site::new();
+    let setup = one_shard(site.node("a"));
+    let compresses = |name: &str| {
+        let node = setup.start();
+        client::store(&mut node.client(), &client::open(name));
+        point(&mut node.client(), name);
+        let newest = objects(&site.shard(0), "segment").pop().unwrap();
+        decompressed(&fs::read(newest).unwrap()).is_some()
+    };
+    assert!(compresses("new"));
+    assert!(compresses("restarted"));
+    lower_format(&site.store);
+    assert!(!compresses("upgraded"));
+}
+
+#[test]
 fn old_segments_become_a_pack_that_keeps_every_point() {
     let site = Site::new();
     let setup = aged(&site);
     let manifest = || fs::read_to_string(site.store.join("timeline-0/manifest")).unwrap();
-    assert!(manifest().contains(r#""format":1"#));
+    lower_format(&site.store);
     let (node, pack) = merging(&site, &setup);
     assert!(pack.ends_with(format!("{:020}-{:020}.pack", 1, 256)));
     // By this, a release without packs says that a newer one wrote the backup.

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use harness::backup::segments::lower_format;
 use harness::backup::{balance, ended, point, restore, transfer};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
@@ -43,7 +44,10 @@ fn verify(setup: &NodeSetup) {
 #[test]
 fn every_target_and_shard_count_keeps_totals_and_keys() {
     let site = Site::new();
-    let node = site.node("a").start();
+    let setup = site.node("a");
+    point(&mut setup.start().client(), "begun");
+    lower_format(&site.store);
+    let node = setup.start();
     let mut http = node.client();
     let replies = TENANTS.map(|tenant| {
         fund(&mut http, &format!("{tenant}!a"), 100);

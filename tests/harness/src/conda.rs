@@ -24,7 +24,14 @@ pub fn find_or_install(cache: &Path, package: &str, program: &str) -> io::Result
         return Ok(installed);
     }
     let output = Command::new("micromamba")
-        .args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"])
+        .args([
+            "create",
+            "--yes",
+            "--quiet",
+            "--override-channels",
+            "--channel",
+            "conda-forge",
+        ])
         .arg("--prefix")
         .arg(&home)
         .arg(package)

@@ -56,9 +56,18 @@ pub fn cut_up(folder: &Path, records_each: usize) {
             fs::write(folder.join(format!("{first:020}.segment")), new).unwrap();
         }
     }
-    let head = fs::read_to_string(folder.join("head")).unwrap();
-    let mut head: serde_json::Value = serde_json::from_str(head.lines().next().unwrap()).unwrap();
-    head["segment"] = first.into();
-    let sealed = format!("{head}\n{:016x}\n", xxh3_64(head.to_string().as_bytes()));
-    fs::write(folder.join("head"), sealed).unwrap();
+    set_field(&folder.join("head"), "segment", first);
+}
+
+/// Makes the first timeline of a store, which no node is using, look as if an earlier release had begun it.
+pub fn lower_format(store: &Path) {
+    set_field(&store.join("timeline-0/manifest"), "format", 1);
+}
+
+fn set_field(object: &Path, name: &str, value: u64) {
+    let text = fs::read_to_string(object).unwrap();
+    let mut json: serde_json::Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
+    json[name] = value.into();
+    let sealed = format!("{json}\n{:016x}\n", xxh3_64(json.to_string().as_bytes()));
+    fs::write(object, sealed).unwrap();
 }
