@@ -30,16 +30,12 @@ fn open_accounts(http: &mut Client, numbers: std::ops::Range<u32>) {
     }
 }
 
-/// Damages the second block of a shard, which a start does not read.
+/// Damages a block that a start does not read. Raft bisects the log for its terms, at a half, a quarter and so on.
 fn damage_shard(setup: &NodeSetup, shard: u32) {
-    let blocks = log_blocks(&setup.data_dir);
-    damage(
-        blocks
-            .iter()
-            .filter(|it| it.shard == shard)
-            .nth(1)
-            .expect("two blocks"),
-    );
+    let mut blocks = log_blocks(&setup.data_dir);
+    blocks.retain(|block| block.shard == shard);
+    blocks.sort_by_key(|block| block.index);
+    damage(&blocks[blocks.len() * 3 / 8]);
 }
 
 /// Kills a node that has new entries in both shards. Its next start flushes them, and merges them with the files
@@ -48,7 +44,7 @@ fn fail_in_merge(node: &mut Node, setup: &NodeSetup) {
     node.kill();
     let mut node = setup.spawn();
     let ended = wait::until("a write follows the merge", SOON, || {
-        drop(Client::new(setup.address).try_send(&client::deposit(&account(400), 1)));
+        drop(Client::new(setup.address).try_send(&client::deposit(&account(600), 1)));
         node.status()
     });
     assert_eq!(ended.code(), Some(70), "{}", node.log());
@@ -62,11 +58,11 @@ fn a_member_stops_once_and_replaces_only_the_damaged_replica() {
     cluster.set_up(unread);
     cluster.start_ready();
     let mut http = cluster.anywhere();
-    open_accounts(&mut http, 0..400);
+    open_accounts(&mut http, 0..600);
     cluster.wait_same_logs();
     cluster.nodes[2].take().expect("it runs").stop();
     cluster.start(3);
-    open_accounts(&mut http, 400..410);
+    open_accounts(&mut http, 600..610);
     plant(&mut http);
     cluster.wait_same_logs();
     let setup = cluster.setups[2].clone();
@@ -88,7 +84,7 @@ fn a_member_stops_once_and_replaces_only_the_damaged_replica() {
     wait_for_only(&mut http, &PERSON, &[]);
     assert_eq!(places(&setup.data_dir, MARKER), [""; 0]);
     cluster.transfer(1, 3);
-    (0..400).for_each(|n| assert_eq!(balance(&mut http, &account(n)), 0));
+    (0..600).for_each(|n| assert_eq!(balance(&mut http, &account(n)), 0));
 }
 
 #[test]
@@ -97,17 +93,17 @@ fn a_single_node_stops_once_and_serves_until_its_backup_is_restored() {
     let url = file_url(&directory.path().join("store"));
     let setup = unread(NodeSetup::new(directory.path())).set("BACKUP__URL", &url);
     let (mut node, mut http) = (setup.start(), Client::new(setup.address));
-    open_accounts(&mut http, 0..400);
+    open_accounts(&mut http, 0..600);
     point(&mut http, "intact");
     node.stop();
     let mut node = setup.start();
-    open_accounts(&mut http, 400..410);
+    open_accounts(&mut http, 600..610);
     damage_shard(&setup, 1);
     fail_in_merge(&mut node, &setup);
 
     for round in ["first", "second"] {
         let mut node = setup.start();
-        for number in 401..410 {
+        for number in 601..610 {
             client::store(&mut http, &client::deposit(&account(number), 1).key(round));
         }
         point(&mut http, round);
@@ -118,6 +114,6 @@ fn a_single_node_stops_once_and_serves_until_its_backup_is_restored() {
     restore(&restored, &url, &[]).ok();
     let node = restored.start();
     let mut http = node.client();
-    (0..400).for_each(|n| assert_eq!(balance(&mut http, &account(n)), 0));
-    (401..410).for_each(|n| assert_eq!(balance(&mut http, &account(n)), 2));
+    (0..600).for_each(|n| assert_eq!(balance(&mut http, &account(n)), 0));
+    (601..610).for_each(|n| assert_eq!(balance(&mut http, &account(n)), 2));
 }
