@@ -301,7 +301,10 @@ fn a_lost_segment_names_the_way_out_and_only_earlier_targets_are_restored() {
     drop(node);
     fs::remove_file(&lost).unwrap();
 
-    let missing = format!("{} is missing", lost.display());
+    let missing = format!(
+        "{}, or the pack that replaced it, is missing",
+        lost.display()
+    );
     let setup = site.plain("refused");
     for target in [["--to", &within], ["--to", &behind], ["--point", "behind"]] {
         restore(&setup, &site.url, &target).fails(1, &missing);

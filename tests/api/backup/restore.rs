@@ -90,7 +90,10 @@ fn a_missing_or_damaged_segment_is_named_and_leaves_no_directory() {
         }
         phalanx(&["backup", "verify", "--from", &site.url]).fails(1, name);
         fs::remove_file(object).unwrap();
-        restore(&setup, &site.url, &[]).fails(1, &format!("{name} is missing"));
+        restore(&setup, &site.url, &[]).fails(
+            1,
+            &format!("{name}, or the pack that replaced it, is missing"),
+        );
         assert!(!setup.data_dir.exists(), "{name}");
         fs::write(object, whole).unwrap();
     }
@@ -130,7 +133,8 @@ fn a_deposit_is_left_out_when_its_withdrawal_is_not_in_the_backup() {
     fs::write(head, old_head).unwrap();
 
     let setup = site.plain("b");
-    restore(&setup, &site.url, &["--point", "after"]).fails(1, "segment is missing");
+    restore(&setup, &site.url, &["--point", "after"])
+        .fails(1, "segment, or the pack that replaced it, is missing");
     restore(&setup, &site.url, &[]).fails(3, "Left out");
     let node = setup.start();
     let mut http = node.client();
