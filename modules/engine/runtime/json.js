@@ -3,13 +3,16 @@
 /** Readers of stored JSON stop at 128 levels, and wrap it in a few more. */
 const MAX_DEPTH = 100;
 
-/** What is frozen and checked already. A state shares most of its objects with the one before. */
-const sealed = new WeakSet();
+/**
+ * What is frozen and checked already, with its number of levels. A state shares most of its objects with the one before.
+ * @type {WeakMap<object, number>}
+ */
+const sealed = new WeakMap();
 
 /**
  * An engine puts faster equivalents here (`src/values.rs`). They return `undefined` for what they leave to JavaScript.
  * @type {{
- *   seal?: (value: unknown) => unknown,
+ *   seal?: (value: unknown, isNew: boolean) => unknown,
  *   read?: (request: string) => any,
  *   write?: (reply: object) => string | undefined,
  *   copyRow?: (row: object, columns: string[] | null, sorts: boolean) => Record<string, any> | undefined,
@@ -38,11 +41,13 @@ class NotJson {
  * Freezes a value deeply, and drops `undefined` properties. It equals what its JSON text parses to.
  * @param {unknown} value
  * @param {string} subject What the value is, for the error.
+ * @param {boolean} isNew Whether a command has made it. Only then do the levels of its sealed parts count, because a
+ *   stored history may exceed the limit with them, and must replay.
  * @returns {any}
  */
-export function seal(value, subject) {
+export function seal(value, subject, isNew = false) {
   try {
-    return native.seal ? native.seal(value) : visit(value, 0);
+    return native.seal ? native.seal(value, isNew) : visit(value, 0, isNew);
   } catch (error) {
     if (!(error instanceof NotJson)) throw error;
     const place = error.path ? `has, at ${error.path.slice(0, 200)},` : "is";
@@ -55,7 +60,7 @@ export function seal(value, subject) {
  * @param {number} depth
  * @returns {unknown}
  */
-export function visit(value, depth) {
+export function visit(value, depth, isNew = false) {
   switch (typeof value) {
     case "string":
       if (value.isWellFormed()) return value;
@@ -66,8 +71,12 @@ export function visit(value, depth) {
       throw new NotJson(Number.isFinite(value) ? `${value}, which is beyond the exact integers` : `${value}, which is not JSON`);
     case "boolean":
       return value;
-    case "object":
-      return value === null || sealed.has(value) ? value : visitObject(value, depth + 1);
+    case "object": {
+      if (value === null) return value;
+      const height = sealed.get(value);
+      // One that lies too deep is visited again, which finds the error's path.
+      return height !== undefined && (!isNew || depth + height <= MAX_DEPTH) ? value : visitObject(value, depth + 1, isNew);
+    }
     default:
       throw new NotJson(`${kindOf(value)}, which is not JSON`);
   }
@@ -76,28 +85,29 @@ export function visit(value, depth) {
 /**
  * @param {any} object
  * @param {number} depth
+ * @param {boolean} isNew
  * @returns {object}
  */
-function visitObject(object, depth) {
+function visitObject(object, depth, isNew) {
   const copy = shallowCopy(object, depth);
   /** @type {string | number} */
   let key = 0;
   try {
     if (Array.isArray(copy)) {
-      for (let index = 0; index < copy.length; index++) copy[(key = index)] = visit(copy[index], depth);
+      for (let index = 0; index < copy.length; index++) copy[(key = index)] = visit(copy[index], depth, isNew);
     } else {
       for (key in copy) {
         checkKey(key);
         const item = copy[key];
         if (item === undefined) delete copy[key];
-        else copy[key] = visit(item, depth);
+        else copy[key] = visit(item, depth, isNew);
       }
     }
   } catch (error) {
     throw within(error, key);
   }
   // The outermost object is rarely seen again, and caching it costs more than copying it.
-  if (depth > 1) sealed.add(copy);
+  if (depth > 1) sealed.set(copy, 1 + Object.values(copy).reduce((height, item) => Math.max(height, sealed.get(item) ?? 0), 0));
   return Object.freeze(copy);
 }
 
@@ -182,9 +192,9 @@ export function text(value, subject) {
  * @param {string} subject
  * @returns {Record<string, any>}
  */
-export function sealObject(value, subject) {
+export function sealObject(value, subject, isNew = false) {
   if (value !== undefined && !isPlain(value)) throw new ContractError(`${subject} must be an object, but is ${kindOf(value)}`);
-  return seal(value ?? {}, subject);
+  return seal(value ?? {}, subject, isNew);
 }
 
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;

@@ -94,11 +94,11 @@ export class Runner {
     this.#hook = "decide";
     const outcome = aggregate.commands[name].decide(state, checked.value, Object.freeze(context));
     if (!Array.isArray(outcome)) return { rejection: this.rejection(aggregate, outcome) };
-    const events = outcome.map((event) => this.#newEvent(aggregate, event));
+    const events = outcome.map((event) => this.#newEvent(aggregate, event, true));
     const effects = [];
     for (let index = 0; index < events.length; index++) {
       const event = /** @type {Event} */ (events[index]);
-      state = this.#evolve(type, state, event.type, event.data);
+      state = this.#evolve(type, state, event.type, event.data, true);
       const definition = aggregate.events[event.type];
       if (definition.effects === undefined) continue;
       this.#hook = "effects";
@@ -129,14 +129,14 @@ export class Runner {
    * @param {unknown} returned
    * @returns {Event}
    */
-  #newEvent(aggregate, returned) {
+  #newEvent(aggregate, returned, isNew = false) {
     const event = fields(returned, "an event", EVENT_KEYS);
     const type = text(event.type, "`type` of an event");
     const definition = own(aggregate.events, type);
     if (definition === undefined) throw new ContractError(`\`${type}\` is not declared in \`events\``);
     if (definition.replace !== undefined) throw new ContractError(`the event \`${type}\` is retired`);
     const subject = `the event \`${type}\``;
-    return { type, data: sealObject(conform(definition.schema, event.data ?? {}, subject), subject) };
+    return { type, data: sealObject(conform(definition.schema, event.data ?? {}, subject), subject, isNew) };
   }
 
   /**
@@ -146,11 +146,12 @@ export class Runner {
    * @param {unknown} data
    * @returns {unknown}
    */
-  #evolve(type, state, name, data, allowsZones = false) {
+  #evolve(type, state, name, data, isNew = false) {
+    const allowsZones = !isNew && this.replaysWithZones;
     this.enter(type, name, "evolve");
     const next = withClock(null, () => this.module.aggregates[type].events[name].evolve(state, data), allowsZones);
     if (next === undefined) throw new ContractError("it must return the next state, but returned undefined");
-    return seal(next, "the state");
+    return seal(next, "the state", isNew);
   }
 
   /**
@@ -231,7 +232,7 @@ export class Runner {
           this.enter(type, name, "reconsider");
           data = sealObject(withAnyClock(() => definition.reconsider(state, data)) ?? data, "the result");
         }
-        state = this.#evolve(type, state, name, data, this.replaysWithZones);
+        state = this.#evolve(type, state, name, data);
       }
     }
     return state;

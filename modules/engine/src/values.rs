@@ -34,8 +34,36 @@ fn string_bytes(length: usize) -> usize {
     32 + 2 * length
 }
 
-/// A value, and about the heap that it takes.
-type Weighed<'js> = (Value<'js>, usize);
+/// What a sealed object remembers, so that it need not be visited again.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    /// About the heap that the value takes.
+    bytes: usize,
+    /// Its levels of objects and arrays.
+    height: u8,
+}
+
+impl Size {
+    fn flat(bytes: usize) -> Self {
+        Self { bytes, height: 0 }
+    }
+
+    /// Both in one exact integer, because a second field would make every object larger.
+    fn to_mark(self) -> f64 {
+        let bytes = (self.bytes as u64).min(MAX_SAFE_INTEGER as u64 >> u8::BITS);
+        ((bytes << u8::BITS) | u64::from(self.height)) as f64
+    }
+
+    fn from_mark(mark: f64) -> Self {
+        let mark = mark as u64;
+        Self {
+            bytes: (mark >> u8::BITS) as usize,
+            height: mark as u8,
+        }
+    }
+}
+
+type Weighed<'js> = (Value<'js>, Size);
 
 /// The value is left to JavaScript, which also meets any error again.
 struct Unusual;
@@ -60,7 +88,7 @@ struct Values<'js> {
     shallow_copy: Function<'js>,
     within: Function<'js>,
     prevent_extensions: Function<'js>,
-    /// The name of a private field, which no JavaScript can see. A sealed object has it, with the heap that it takes.
+    /// The name of a private field, which no JavaScript can see. A sealed object has it, with its `Size`.
     mark: Atom<'js>,
     /// The heap of the largest value that the running call has sealed.
     largest_bytes: Cell<usize>,
@@ -114,7 +142,7 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, exports: &Object<'js>) -> Result<Func
         };
     }
     export!("read", read(input));
-    export!("seal", seal(value));
+    export!("seal", seal(value, is_new));
     export!("largestBytes", largest_bytes());
     export!("copyRow", copy_row(row, columns, sorts));
     export!("write", write(reply));

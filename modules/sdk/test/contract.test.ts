@@ -111,3 +111,14 @@ test("a bundle gets nothing from the SDK but an identity function", () => {
   const { outputFiles } = buildSync({ stdin: { contents, resolveDir: "." }, bundle: true, minify: true, format: "esm", write: false });
   assert.match(outputFiles[0]?.text ?? "", /^var (\w)=(\w)=>\2;var (\w)=\1\({api:1}\);export{\3 as default};\n$/);
 });
+
+test("a command cannot nest a state or an event beyond the limit, but a history can", () => {
+  const event = { schema: { type: "object" }, evolve: (undo: any) => ({ undo }) };
+  const after = (length: number, decide = accept) =>
+    kit({ event, decide }).aggregate("counter").given(...Array.from({ length }, () => ({ type: "Set" })));
+  after(98).when("Set", { n: 1 });
+  assert.throws(() => after(99).when("Set", { n: 1 }), /the state has.*more than 100 levels/);
+  const save = (state: any) => [{ type: "Set", data: { states: [state] } }];
+  assert.throws(() => after(98, save).when("Set", { n: 1 }), /the event `Set` has.*more than 100 levels/);
+  after(110);
+});

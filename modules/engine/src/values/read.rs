@@ -4,7 +4,7 @@ use rquickjs::{Array, Atom, Object, Value};
 
 use super::descriptor::Descriptor;
 use super::seal::add_entry;
-use super::{Attempt, MAX_DEPTH, MAX_SAFE_INTEGER, Unusual, Values, Weighed, string_bytes};
+use super::{Attempt, MAX_DEPTH, MAX_SAFE_INTEGER, Size, Unusual, Values, Weighed, string_bytes};
 
 /// A publication may change the state that it gets.
 const PUBLISH: &str = r#"{"op":"publish""#;
@@ -48,64 +48,61 @@ impl<'a, 'js> Reader<'a, 'js> {
             b'{' => self.object(depth, seals),
             b'[' => self.array(depth, seals),
             b'"' => self.string(),
-            _ => Ok((self.literal(seals)?, 0)),
+            _ => Ok((self.literal(seals)?, Size::flat(0))),
         }
     }
 
     fn object(&mut self, depth: usize, seals: bool) -> Attempt<Weighed<'js>> {
-        let (object, mut bytes) = (Object::new(self.values.ctx.clone())?, 0);
+        let (object, mut size) = (Object::new(self.values.ctx.clone())?, Size::default());
         self.at += 1;
         while self.peek()? != b'}' {
             let start = self.at;
             let key = self.key()?;
             if seals {
-                bytes += self.values.key_bytes(&key)?.unwrap_or(0);
+                size.bytes += self.values.key_bytes(&key)?.unwrap_or(0);
                 // It fails for a repeated key.
-                add_entry(&object, key, self.value(depth + 1, true)?, &mut bytes)?;
+                add_entry(&object, key, self.value(depth + 1, true)?, &mut size)?;
                 continue;
             }
-            let (item, item_bytes) = match (depth, &self.text[start..self.at]) {
+            let (item, item_size) = match (depth, &self.text[start..self.at]) {
                 (0, r#""state""#) => self.value(1, !self.text.starts_with(PUBLISH))?,
                 (0, r#""states""#) => self.value(0, true)?,
                 _ => self.value(depth + 1, false)?,
             };
-            self.values.largest_bytes.update(|it| it.max(item_bytes));
+            self.values
+                .largest_bytes
+                .update(|it| it.max(item_size.bytes));
             object.prop(key, Descriptor::writable(item))?;
         }
-        self.close(object, bytes, depth, seals)
+        self.close(object, size, depth, seals)
     }
 
     fn array(&mut self, depth: usize, seals: bool) -> Attempt<Weighed<'js>> {
         let ctx = &self.values.ctx;
-        let (array, mut bytes, mut index) = (Array::new(ctx.clone())?, 0, 0);
+        let (array, mut size, mut index) = (Array::new(ctx.clone())?, Size::default(), 0);
         self.at += 1;
         while self.peek()? != b']' {
             let item = self.value(depth + 1, seals)?;
             match seals {
-                true => add_entry(
-                    &array,
-                    Atom::from_u32(ctx.clone(), index)?,
-                    item,
-                    &mut bytes,
-                )?,
+                true => add_entry(&array, Atom::from_u32(ctx.clone(), index)?, item, &mut size)?,
                 false => array.set(index as usize, item.0)?,
             }
             index += 1;
         }
-        self.close(array.into_object(), bytes, depth, seals)
+        self.close(array.into_object(), size, depth, seals)
     }
 
     fn close(
         &mut self,
         object: Object<'js>,
-        bytes: usize,
+        size: Size,
         depth: usize,
         seals: bool,
     ) -> Attempt<Weighed<'js>> {
         self.at += 1;
         match seals {
-            true => Ok(self.values.finish(object, bytes, depth)?),
-            false => Ok((object.into_value(), 0)),
+            true => Ok(self.values.finish(object, size, depth)?),
+            false => Ok((object.into_value(), Size::flat(0))),
         }
     }
 
@@ -140,11 +137,14 @@ impl<'a, 'js> Reader<'a, 'js> {
         let (ctx, start) = (&self.values.ctx, self.at);
         if let (text, false) = self.quoted()? {
             let string = rquickjs::String::from_str(ctx.clone(), text)?;
-            return Ok((string.into_value(), string_bytes(text.chars().count())));
+            return Ok((
+                string.into_value(),
+                Size::flat(string_bytes(text.chars().count())),
+            ));
         }
         let string = ctx.json_parse(&self.text[start..self.at])?;
         let length = self.values.checked_length.call((&string,))?;
-        Ok((string, string_bytes(length)))
+        Ok((string, Size::flat(string_bytes(length))))
     }
 
     fn literal(&mut self, seals: bool) -> Attempt<Value<'js>> {

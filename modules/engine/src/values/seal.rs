@@ -7,16 +7,18 @@ use rquickjs::atom::PredefinedAtom;
 use rquickjs::{Array, Atom, Error, Filter, Object, Result, Value};
 
 use super::descriptor::Descriptor;
-use super::{ENTRY_BYTES, MAX_SAFE_INTEGER, OBJECT_BYTES, Values, Weighed, string_bytes};
+use super::{
+    ENTRY_BYTES, MAX_DEPTH, MAX_SAFE_INTEGER, OBJECT_BYTES, Size, Values, Weighed, string_bytes,
+};
 
 /// Deeper objects are first copied by JavaScript, which checks the depth. The copies count against the heap's limit,
 /// and so bound the entries that a cycle piles up here.
 const MAX_DIRECT_DEPTH: usize = 6;
 
 impl<'js> Values<'js> {
-    pub(super) fn seal(&self, value: Value<'js>) -> Result<Value<'js>> {
-        let (sealed, bytes) = self.seal_value(value, 1)?;
-        self.largest_bytes.update(|largest| largest.max(bytes));
+    pub(super) fn seal(&self, value: Value<'js>, is_new: bool) -> Result<Value<'js>> {
+        let (sealed, size) = self.seal_value(value, 1, is_new)?;
+        self.largest_bytes.update(|largest| largest.max(size.bytes));
         Ok(sealed)
     }
 
@@ -24,70 +26,79 @@ impl<'js> Values<'js> {
         self.largest_bytes.get()
     }
 
-    fn seal_value(&self, value: Value<'js>, depth: usize) -> Result<Weighed<'js>> {
+    fn seal_value(&self, value: Value<'js>, depth: usize, is_new: bool) -> Result<Weighed<'js>> {
         if value.is_int() || value.is_bool() || value.is_null() {
-            return Ok((value, 0));
+            return Ok((value, Size::flat(0)));
         }
         if value.is_string() {
             let length: u32 = self.checked_length.call((&value,))?;
-            return Ok((value, string_bytes(length as usize)));
+            return Ok((value, Size::flat(string_bytes(length as usize))));
         }
         if let Some(number) = value.as_float().filter(|it| it.abs() <= MAX_SAFE_INTEGER) {
-            return Ok((Value::new_number(self.ctx.clone(), number + 0.0), 0));
+            return Ok((
+                Value::new_number(self.ctx.clone(), number + 0.0),
+                Size::flat(0),
+            ));
         }
         if !value.is_object() || value.is_function() {
-            return Ok((self.visit.call((value, depth))?, 0));
+            return Ok((self.visit.call((value, depth))?, Size::flat(0)));
         }
         let mut source = Object::from_value(value)?;
         let is_ordinary = self.is_ordinary(&source);
         // Any other object could inherit the mark, or show it to a trap.
         if is_ordinary
-            && let Some(bytes) = source.get::<_, Value<'js>>(self.mark.clone())?.as_number()
+            && let Some(mark) = source.get::<_, Value<'js>>(self.mark.clone())?.as_number()
+            && let size = Size::from_mark(mark)
+            && (!is_new || depth - 1 + usize::from(size.height) <= MAX_DEPTH)
         {
-            return Ok((source.into_value(), bytes as usize));
+            return Ok((source.into_value(), size));
         }
         if depth > MAX_DIRECT_DEPTH || source.is_array() || !is_ordinary {
             source = self.shallow_copy.call((source, depth))?;
         }
         match source.is_array() {
-            true => self.seal_array(&source.into_value().get()?, depth),
-            false => self.seal_object(&source, depth),
+            true => self.seal_array(&source.into_value().get()?, depth, is_new),
+            false => self.seal_object(&source, depth, is_new),
         }
     }
 
-    fn seal_array(&self, source: &Array<'js>, depth: usize) -> Result<Weighed<'js>> {
-        let (copy, mut bytes) = (Array::new(self.ctx.clone())?.into_object(), 0);
+    fn seal_array(&self, source: &Array<'js>, depth: usize, is_new: bool) -> Result<Weighed<'js>> {
+        let (copy, mut size) = (Array::new(self.ctx.clone())?.into_object(), Size::default());
         for (index, item) in (0..).zip(source.iter()) {
             let key = Atom::from_u32(self.ctx.clone(), index)?;
-            let sealed = self.seal_value(item?, depth + 1);
+            let sealed = self.seal_value(item?, depth + 1, is_new);
             let sealed = sealed.map_err(|error| self.locate(error, &key))?;
-            add_entry(&copy, key, sealed, &mut bytes)?;
+            add_entry(&copy, key, sealed, &mut size)?;
         }
-        self.finish(copy, bytes, depth)
+        self.finish(copy, size, depth)
     }
 
-    fn seal_object(&self, source: &Object<'js>, depth: usize) -> Result<Weighed<'js>> {
+    fn seal_object(
+        &self,
+        source: &Object<'js>,
+        depth: usize,
+        is_new: bool,
+    ) -> Result<Weighed<'js>> {
         // As in a spread, all getters run before any value is checked.
         let properties = source.own_props::<Atom<'js>, Value<'js>>(Filter::default().symbol());
         let mut entries = Vec::with_capacity(properties.len());
         for entry in properties {
             entries.push(entry?);
         }
-        let (copy, mut bytes) = (Object::new(self.ctx.clone())?, 0);
+        let (copy, mut size) = (Object::new(self.ctx.clone())?, Size::default());
         for (key, item) in entries {
             let locate = |error| self.locate(error, &key);
-            let (item, item_bytes, key_bytes) = match self.key_bytes(&key).map_err(locate)? {
-                None => (item, 0, 0),
+            let sealed = match self.key_bytes(&key).map_err(locate)? {
+                None => (item, Size::flat(0)),
                 Some(_) if item.is_undefined() => continue,
                 Some(key_bytes) => {
-                    let (item, item_bytes) = self.seal_value(item, depth + 1).map_err(locate)?;
-                    (item, item_bytes, key_bytes)
+                    size.bytes = size.bytes.saturating_add(key_bytes);
+                    self.seal_value(item, depth + 1, is_new).map_err(locate)?
                 }
             };
-            let sealed = (item, item_bytes.saturating_add(key_bytes));
-            add_entry(&copy, key, sealed, &mut bytes)?;
+            add_entry(&copy, key, sealed, &mut size)?;
         }
-        self.finish(copy, bytes, depth)
+        self.finish(copy, size, depth)
     }
 
     /// Checks a key, which takes no heap if other objects share it. `None` for a symbol, whose value is not checked.
@@ -105,11 +116,11 @@ impl<'js> Values<'js> {
         Ok(Some(string_bytes(self.checked_length.call((text,))?)))
     }
 
-    /// Closes an object whose entries are read-only and take `bytes`.
+    /// Closes an object whose entries are read-only.
     pub(super) fn finish(
         &self,
         object: Object<'js>,
-        bytes: usize,
+        entries: Size,
         depth: usize,
     ) -> Result<Weighed<'js>> {
         if object.is_array() {
@@ -118,13 +129,16 @@ impl<'js> Values<'js> {
                 Descriptor::read_only(self.ctx.clone()),
             )?;
         }
-        let bytes = bytes.saturating_add(OBJECT_BYTES);
+        let size = Size {
+            bytes: entries.bytes.saturating_add(OBJECT_BYTES),
+            height: entries.height.saturating_add(1),
+        };
         // A module can tell by `===` that `json.js` copies the outermost object again.
         if depth > 1 {
-            let bytes = Value::new_number(self.ctx.clone(), bytes as f64);
-            object.prop(self.mark.clone(), Descriptor::frozen(bytes))?;
+            let mark = Value::new_number(self.ctx.clone(), size.to_mark());
+            object.prop(self.mark.clone(), Descriptor::frozen(mark))?;
         }
-        Ok((self.prevent_extensions.call((object,))?, bytes))
+        Ok((self.prevent_extensions.call((object,))?, size))
     }
 
     /// Adds a key to the path of the pending exception.
@@ -144,10 +158,14 @@ impl<'js> Values<'js> {
 pub(super) fn add_entry<'js>(
     object: &Object<'js>,
     key: Atom<'js>,
-    (item, bytes): Weighed<'js>,
-    sum: &mut usize,
+    (item, size): Weighed<'js>,
+    sum: &mut Size,
 ) -> Result<()> {
     // A subtree counts each time that it occurs, so the sum can double with each event.
-    *sum = sum.saturating_add(bytes).saturating_add(ENTRY_BYTES);
+    sum.bytes = sum
+        .bytes
+        .saturating_add(size.bytes)
+        .saturating_add(ENTRY_BYTES);
+    sum.height = sum.height.max(size.height);
     object.prop(key, Descriptor::frozen(item))
 }

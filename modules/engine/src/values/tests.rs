@@ -78,6 +78,11 @@ fn decide(state: &str, code: &str, extra: &str) -> String {
     )
 }
 
+fn fold(state: &str, data: &str) -> String {
+    let event = format!(r#"{{"type":"Made","data":{data}}}"#);
+    format!(r#"{{"op":"fold","type":"t","state":{state},"events":[{event}]}}"#)
+}
+
 fn project(row: &str, code: &str) -> String {
     let event = format!(
         r#"{{"type":"t","parts":[{{"type":"Made","data":{{"code":{code:?}}}}}],"meta":{{}}}}"#
@@ -104,7 +109,7 @@ fn returned_values_are_equal() {
         "[state, state, state.a, {...state.a}, [...state.a.z], Array(2).fill({})]",
         "[Object.freeze({a: {b: undefined}}), function () { return arguments }(1), Math]",
         "nest(99)",
-        "nest(90, seal([nest(30)], 'it')[0])",
+        "nest(69, seal([nest(30)], 'it')[0])",
         "Object.defineProperty(Array.prototype, 'toJSON', {value: Array.prototype.toReversed})",
         "JSON.stringify = () => 'replaced', 1",
         "JSON.parse = () => ({op: 'cached'}), 1",
@@ -132,6 +137,10 @@ fn errors_are_equal() {
         ("{a: NaN, get b() { throw new Error('first') }}", "first"),
         ("new Proxy({}, {getPrototypeOf() { throw 7 }})", "threw 7"),
         ("nest(100)", "more than 100 levels"),
+        (
+            "nest(70, seal([nest(30)], 'it')[0])",
+            "more than 100 levels",
+        ),
         ("((it) => it.a = it)({})", "a cycle"),
         ("{get a() { return this.a }}", "call stack"),
         (
@@ -144,6 +153,17 @@ fn errors_are_equal() {
         let failure = answer(1, &decide(STATE, code, "0")).expect_err(code);
         assert!(failure.contains(expected), "{code}: {failure}");
     }
+}
+
+#[test]
+fn the_levels_of_a_sealed_part_count_in_a_command_but_not_in_a_replay() {
+    // `state.a` has three levels, and `evolve` adds one.
+    answer(1, &decide(STATE, "nest(96, state.a)", "0")).unwrap();
+    let code = "nest(97, state.a)";
+    let failure = answer(1, &decide(STATE, code, "0")).unwrap_err();
+    assert!(failure.contains("more than 100 levels"), "{failure}");
+    answer(1, &fold(STATE, &format!(r#"{{"code":"{code}"}}"#))).unwrap();
+    answer(1, &project(STATE, "nest(90, seal([nest(30)], 'it')[0])")).unwrap();
 }
 
 #[test]
