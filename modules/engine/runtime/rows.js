@@ -1,6 +1,7 @@
 // The rows of a view, as its handlers see them during one call.
 //
 // A row that was put reads back as it would from the store, so that no result depends on how events are batched.
+// With `api: 1` the store sorts keys, and only the handler that has put a row reads it in the order that it gave.
 // A row's *address* is its key, or `[table, key]` in a private table.
 
 import { ContractError, kindOf, native, seal, sealObject } from "./json.js";
@@ -29,7 +30,17 @@ export function nullableColumns(view) {
  * @returns {Row}
  */
 export function storedRow(given, nullable, api) {
-  const row = copyRow(sealObject(given, "a row"), null, api);
+  return completeRow(sealObject(given, "a row"), nullable, api === 1);
+}
+
+/**
+ * @param {Row} sealed
+ * @param {string[]} nullable
+ * @param {boolean} sorts
+ * @returns {Row}
+ */
+function completeRow(sealed, nullable, sorts) {
+  const row = copyRow(sealed, null, sorts);
   for (let at = 0; at < nullable.length; at++) row[/** @type {string} */ (nullable[at])] ??= null;
   return row;
 }
@@ -37,32 +48,40 @@ export function storedRow(given, nullable, api) {
 /**
  * @param {Row} row
  * @param {string[] | null} columns `null` for those that it has.
- * @param {number} api
+ * @param {boolean} sorts
  * @returns {Row}
  */
-function copyRow(row, columns, api) {
-  return native.copyRow?.(row, columns, api === 1) ?? copyKeys(row, columns ?? Object.keys(row), api);
+function copyRow(row, columns, sorts) {
+  return native.copyRow?.(row, columns, sorts) ?? copyKeys(row, columns ?? Object.keys(row), sorts);
 }
 
 /**
  * @param {any} value
- * @param {number} api
+ * @param {boolean} sorts
  * @returns {any}
  */
-function storedCopy(value, api) {
+function storedCopy(value, sorts) {
   if (typeof value !== "object" || value === null) return value;
-  if (Array.isArray(value)) return value.map((item) => storedCopy(item, api));
+  if (Array.isArray(value)) return value.map((item) => storedCopy(item, sorts));
   const keys = Object.keys(value);
-  return copyKeys(value, api === 1 ? keys.sort() : keys, api);
+  return copyKeys(value, sorts ? keys.sort((a, b) => (utf8Rank(a) < utf8Rank(b) ? -1 : 1)) : keys, sorts);
 }
 
 /**
  * @param {Row} object
  * @param {string[]} keys
- * @param {number} api
+ * @param {boolean} sorts
  */
-function copyKeys(object, keys, api) {
-  return Object.fromEntries(keys.map((key) => [key, storedCopy(object[key], api)]));
+function copyKeys(object, keys, sorts) {
+  return Object.fromEntries(keys.map((key) => [key, storedCopy(object[key], sorts)]));
+}
+
+/**
+ * A text that compares as the key does in UTF-8, where surrogate pairs come last.
+ * @param {string} key
+ */
+function utf8Rank(key) {
+  return key.replace(/[\ud800-\uffff]/g, (unit) => (unit < "\ue000" ? "\uffff" : "\ue000") + unit);
 }
 
 /**
@@ -101,9 +120,14 @@ export class Tables {
   #before = [];
   /** @type {unknown[]} */
   #read = [];
+  /**
+   * The sorted rows that the running handler has put, each with what it gave.
+   * @type {Map<Row, Row>}
+   */
+  #unsorted = new Map();
   #id = "";
   #isScoped;
-  #api;
+  #sorts;
 
   /**
    * @param {Record<string, any>} view
@@ -111,7 +135,7 @@ export class Tables {
    */
   constructor(view, api) {
     this.#isScoped = view.scope !== undefined || view.onDemand === true;
-    this.#api = api;
+    this.#sorts = api === 1;
   }
 
   /**
@@ -159,12 +183,15 @@ export class Tables {
           this.lacked ??= { address: addressOf(key) };
           throw ROW_NEEDED;
         }
+        const unsorted = this.#sorts && this.#unsorted.get(row);
         // The handler may change it.
-        return copyRow(row, columns, this.#api);
+        return unsorted ? completeRow(unsorted, nullable, false) : copyRow(row, columns, this.#sorts);
       },
       /** @param {unknown} given */
       put: (given) => {
-        const row = storedRow(given, nullable, this.#api);
+        const sealed = sealObject(given, "a row");
+        const row = completeRow(sealed, nullable, this.#sorts);
+        if (this.#sorts) this.#unsorted.set(row, sealed);
         this.#set(cache, row[table.key], row);
         this.changes.push(name === undefined ? { put: row } : { putIn: [name, row] });
       },
@@ -192,6 +219,7 @@ export class Tables {
     }
     if (this.lacked) throw ROW_NEEDED;
     this.#read.length = 0;
+    if (this.#sorts) this.#unsorted.clear();
   }
 
   /** Rolls back the running event. */

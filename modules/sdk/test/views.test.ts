@@ -5,6 +5,8 @@ import { test } from "node:test";
 
 import { testkit } from "phalanx-sdk/testing";
 
+import { Runner } from "../runtime/runner.js";
+
 function view(parts: object, Touched: (data: any, meta: any, rows: any) => void = () => {}, api = 2) {
   const note = { events: { Touched: { evolve: (state: any) => state } }, erase: () => [] };
   const notes = { key: "id", columns: { id: "text", at: "time" }, on: { note: { Touched } }, ...parts };
@@ -35,4 +37,25 @@ test("what a node refuses of a view is refused", () => {
   assert.throws(() => view({ scope, links: { same: { column: "at", view: "notes" } } }), /key has another type/);
   assert.throws(() => view({ scope, links: { same: { column: "ib", view: "others" } } }), /no column `ib`/);
   assert.throws(() => view({ scope }, (_, { id }, rows) => rows.put({ id, at: Date.UTC(9999, 11, 31) })), /to 9999-12-30T22:00:00Z/);
+});
+
+test("with api 1, a row has sorted keys except for the handler that has put it, in any batch", () => {
+  const given = { j: { z: 1, "😀": 1, "\uff01": 1, a: 1 }, id: "n" };
+  const sorted = { id: "n", j: { a: 1, z: 1, "\uff01": 1, "😀": 1 } };
+  const seen: unknown[] = [];
+  const Touched = (_data: any, _meta: any, rows: any) => {
+    seen.push(rows.get("n"));
+    rows.put(given);
+    seen.push(rows.get("n"));
+  };
+  const check = () => assert.equal(JSON.stringify(seen.splice(0)), JSON.stringify([null, given, sorted, given]));
+  const notes = { key: "id", columns: { id: "text", j: "json" }, on: { note: { Touched } } };
+  view(notes, Touched, 1);
+  check();
+  const part = { type: "Touched", data: {} };
+  const event = { type: "note", parts: [part], meta: { id: "n", time: 0 } };
+  for (const batch of [[event, event], [{ ...event, parts: [part, part] }]]) {
+    new Runner({ api: 1, views: { notes } }).project("notes", batch, [["n", null]], () => true);
+    check();
+  }
 });

@@ -59,7 +59,7 @@ impl<'js> Values<'js> {
             let key = key?;
             keys.push((key.to_js_string()?.to_cstring()?.validate()?, key));
         }
-        keys.sort_unstable_by(|(a, _), (b, _)| a.encode_utf16().cmp(b.encode_utf16()));
+        keys.sort_unstable_by(|(a, _), (b, _)| a.bytes().cmp(b.bytes()));
         self.copy_keys(&source, keys.into_iter().map(|it| Ok(it.1)), sorts, depth)
     }
 }
