@@ -50,7 +50,7 @@ export function seal(value, subject, isNew = false) {
     return native.seal ? native.seal(value, isNew) : visit(value, 0, isNew);
   } catch (error) {
     if (!(error instanceof NotJson)) throw error;
-    const place = error.path ? `has, at ${error.path.slice(0, 200)},` : "is";
+    const place = error.path ? `has, at ${error.path.slice(0, 200).toWellFormed()},` : "is";
     throw new ContractError(`${subject} ${place} ${error.what}`);
   }
 }

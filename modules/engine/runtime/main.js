@@ -131,17 +131,20 @@ export function start(module, cacheBytes, nextEvent) {
     publish: ({ publication, type, event, meta, state }) => ({ event: runner.publish(publication, type, event, meta, state) }),
   };
 
+  let isReading = false;
   return {
     manifest,
     /** @param {string} input */
     call(input) {
       runner.step = 0;
+      isReading = true;
       const request = read(input);
+      isReading = false;
       nextEvent();
       const operation = /** @type {(request: any) => object} */ (operations[request.op]);
       return write(withClock(null, () => operation(request)));
     },
-    place: () => runner.place,
+    place: () => (isReading ? "the module's input" : runner.place),
     step: () => runner.step,
   };
 }

@@ -204,6 +204,7 @@ export class Runner {
   #currentData(type, stored) {
     const definition = this.module.aggregates[type].events[stored.type];
     const current = definition.version ?? 1;
+    this.enter(type, stored.type, "data");
     let data = seal(stored.data, "the event");
     for (let version = stored.version ?? current; version < current; version++) {
       this.enter(type, stored.type, `upcast[${version}]`);

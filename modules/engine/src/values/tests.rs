@@ -133,7 +133,10 @@ fn errors_are_equal() {
         ("new Date(0)", "an instance of Date"),
         ("Object.create(state.a)", "an instance of Object"),
         (r"['\ud800']", "half of a surrogate pair"),
-        (r"{'\ud800': undefined}", "`evolve`"),
+        (
+            r"{'\ud800': undefined}",
+            "a key with half of a surrogate pair (in `evolve`",
+        ),
         ("{a: NaN, get b() { throw new Error('first') }}", "first"),
         ("new Proxy({}, {getPrototypeOf() { throw 7 }})", "threw 7"),
         ("nest(100)", "more than 100 levels"),
@@ -164,6 +167,17 @@ fn the_levels_of_a_sealed_part_count_in_a_command_but_not_in_a_replay() {
     assert!(failure.contains("more than 100 levels"), "{failure}");
     answer(1, &fold(STATE, &format!(r#"{{"code":"{code}"}}"#))).unwrap();
     answer(1, &project(STATE, "nest(90, seal([nest(30)], 'it')[0])")).unwrap();
+}
+
+#[test]
+fn an_unreadable_state_or_event_is_not_blamed_on_a_function() {
+    for (input, place) in [
+        (fold("[1e99]", "{}"), "(in the module's input)"),
+        (fold(STATE, r#"{"n":1e99}"#), "(in `data` of t.Made)"),
+    ] {
+        let failure = answer(1, &input).unwrap_err();
+        assert!(failure.ends_with(place), "{failure}");
+    }
 }
 
 #[test]
