@@ -90,10 +90,8 @@ fn a_missing_or_damaged_segment_is_named_and_leaves_no_directory() {
         }
         phalanx(&["backup", "verify", "--from", &site.url]).fails(1, name);
         fs::remove_file(object).unwrap();
-        restore(&setup, &site.url, &[]).fails(
-            1,
-            &format!("{name}, or the pack that replaced it, is missing"),
-        );
+        let missing = name.replace(".segment", ".segment, or the pack that replaced it,");
+        restore(&setup, &site.url, &[]).fails(1, &format!("{missing} is missing"));
         assert!(!setup.data_dir.exists(), "{name}");
         fs::write(object, whole).unwrap();
     }
