@@ -14,3 +14,6 @@ mod reclaim;
 pub(super) mod rocks;
 mod rocks_options;
 pub(super) mod wal;
+
+/// The folder of RocksDB in a data directory.
+pub(crate) const DATABASE: &str = "db";

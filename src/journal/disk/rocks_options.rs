@@ -24,12 +24,11 @@ use rocksdb::{
     DBCompressionType, DBRecoveryMode, Options, SliceTransform,
 };
 
-use super::damaged_tables;
 use super::expiry_filter::ExpiryFilterFactory;
+use super::{DATABASE, damaged_tables};
 use crate::format::disk::Table;
 use crate::format::rows;
 use crate::format::types::JournalOptions;
-use crate::open::directory::DATABASE;
 
 /// The most shards whose log is compressed. Each flush makes a file for every shard.
 const MAX_SPLIT_SHARDS: u32 = 32;

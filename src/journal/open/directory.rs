@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::quarantine::Quarantine;
+pub(super) use crate::disk::DATABASE;
 use crate::format::mark::{self, Marks};
 use crate::format::types::{Identity, OpenError};
 
@@ -37,7 +38,6 @@ const SCHEMA: u16 = 1;
 const LOCK: &str = "lock";
 pub(super) const FORMAT: &str = "format";
 const FORMAT_DRAFT: &str = "format.new";
-pub(crate) const DATABASE: &str = "db";
 
 /// What the format file says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
