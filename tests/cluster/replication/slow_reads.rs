@@ -13,9 +13,15 @@ fn total(cluster: &Cluster, metric: &str) -> f64 {
     (1..=3).map(of_node).sum()
 }
 
+/// Its event fills a block of the log, so that no other account's read brings it into the cache.
+fn open(id: &str) -> Request {
+    let body = serde_json::json!({"owner": "o".repeat(9_000), "currency": "EUR"});
+    Request::command("account", id, "OpenAccount", body.to_string()).key("open")
+}
+
 /// Reads a key, a stream and a past state, none of which is in memory.
 fn use_account(http: &mut Client, id: &str) {
-    let again = http.send_until_answered(&client::open(id));
+    let again = http.send_until_answered(&open(id));
     assert_eq!(again.header("Idempotent-Replay"), Some("true"), "{id}");
     client::store(http, &client::deposit(id, 5).key("deposit"));
     assert_eq!(client::history(http, id).expect("a history").len(), 2);
@@ -35,7 +41,10 @@ fn loading_many_aggregates_from_a_slow_disk_causes_no_election() {
             .set("RAFT__ELECTION_TIMEOUT_MAX_MS", 1_600)
     });
     cluster.start_ready();
-    let accounts = cluster.open_accounts(ACCOUNTS);
+    let accounts = Vec::from_iter((0..ACCOUNTS).map(|n| format!("a-{n}")));
+    for id in &accounts {
+        client::store(&mut cluster.anywhere(), &open(id));
+    }
     for node in 1..=3 {
         cluster.kill(node);
     }
@@ -47,7 +56,7 @@ fn loading_many_aggregates_from_a_slow_disk_causes_no_election() {
     let elections = total(&cluster, "phalanx_elections_won_total");
     let pooled = total(&cluster, "phalanx_journal_pool_reads_total");
     std::thread::scope(|scope| {
-        for (id, _) in &accounts {
+        for id in &accounts {
             let mut http = Client::anywhere(&cluster.addresses());
             scope.spawn(move || use_account(&mut http, id));
         }
