@@ -285,7 +285,7 @@ fn parse(entry: &Entry, build: &Build, pairs: &Pairs<'_>) -> Result<Selection, V
     })
 }
 
-/// Reads a query for the build that answers, which may still lack a search, a link or an index that the code declares.
+/// Reads a query for the build that answers, which may still lack a column, a search, a link or an index that the code declares.
 pub(super) fn parse_with<T>(
     entry: &Entry,
     build: &Build,
@@ -293,7 +293,7 @@ pub(super) fn parse_with<T>(
 ) -> Result<T, ViewError> {
     parse(view_table(build)?, build.version).map_err(|error| {
         let definition = entry.definition();
-        let declared = (definition.tables.first()).filter(|_| definition.version == build.version);
+        let declared = definition.tables.first();
         if declared.is_some_and(|table| parse(table, build.version).is_ok()) {
             let view = &build.name;
             let reason = format!("the view `{view}` is being rebuilt for this query: {error}");

@@ -77,6 +77,25 @@ fn outdated_rows_follow_under_the_new_handlers_and_never_pass_for_the_new_versio
 }
 
 #[test]
+fn a_query_of_a_new_column_may_be_repeated_until_the_rows_have_it() {
+    let site = Fixture::with(two_shards);
+    site.deploy("tally", &scaled(1, "", ""));
+    assert_eq!(add(&site), 1);
+    site.ok(&Request::new("POST", &format!("{STATUS}/pause")));
+    let extra = "view.columns.extra = {type: 'text', nullable: true}; view.indexes = [['extra']];";
+    site.deploy("tally", &scaled(1, "", extra));
+    let status = |column: &str| {
+        let request = Request::get(&format!("/v1/views/tally_totals?{column}=x"));
+        site.node.send(&request).status
+    };
+    assert_eq!((status("extra"), status("unknown")), (503, 400));
+    site.ok(&Request::new("POST", &format!("{STATUS}/resume")));
+    wait::until("the rows have the column", SOON, || {
+        (status("extra") == 200).then_some(())
+    });
+}
+
+#[test]
 fn kept_rows_are_reported_until_a_rebuild_and_are_not_rebuilt_for_a_skip() {
     on_both_stores(|store| {
         let mut site = Fixture::with(|setup| in_store(two_shards(setup), store));
