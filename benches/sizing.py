@@ -77,7 +77,9 @@ def fill(node: Node, accounts: int) -> None:
             for done in [pool.submit(fill_accounts, node, range(first + at, end, CLIENTS)) for at in range(CLIENTS)]:
                 done.result()
             each = {name: (us - before[name]) / ACTIVE / EVENTS_PER_ACCOUNT for name, us in processor_us(node).items()}
-            print(f"{end * EVENTS_PER_ACCOUNT} events: {each['node']:.1f} us each, {each['rocksdb']:.1f} in RocksDB's threads")
+            print(
+                f"{end * EVENTS_PER_ACCOUNT} events: {each['node']:.1f} us each, {each['rocksdb']:.1f} in RocksDB's threads"
+            )
 
 
 def wait_until(is_done: Callable[[], bool]) -> None:
@@ -102,7 +104,9 @@ def commands(node: Node, accounts: int) -> None:
         began = time.perf_counter()
         node.ask(f"{account(number)}/commands/Deposit", "POST", '{"amount_cents": 1}')
         times.append((time.perf_counter() - began) * 1000)
-    print(f"the first command takes {times[0]:.0f} ms; the first to other accounts {statistics.median(times[1:]):.0f} ms")
+    print(
+        f"the first command takes {times[0]:.0f} ms; the first to other accounts {statistics.median(times[1:]):.0f} ms"
+    )
 
 
 def purge(node: Node, accounts: int) -> None:
@@ -112,7 +116,9 @@ def purge(node: Node, accounts: int) -> None:
         node.ask(f"{account(number)}/commands/CloseAccount", "POST", "{}")
         node.ask(f"{account(number)}/erase", "POST")
     node.ask("/v1/erasures/purge", "POST")
-    wait_until(lambda: node.ask(f"{account(0)}/erasure")["state"] == "purged" and not node.ask("/v1/erasures")["waiting_for"])
+    wait_until(
+        lambda: node.ask(f"{account(0)}/erasure")["state"] == "purged" and not node.ask("/v1/erasures")["waiting_for"]
+    )
 
 
 def files(path: Path) -> list[Path]:
@@ -131,7 +137,12 @@ def peak_mib(node: Node) -> int:
 
 
 def main() -> None:
-    steps: dict[str, Callable[[Node, int], None]] = {"fill": fill, "rebuild": rebuild, "commands": commands, "purge": purge}
+    steps: dict[str, Callable[[Node, int], None]] = {
+        "fill": fill,
+        "rebuild": rebuild,
+        "commands": commands,
+        "purge": purge,
+    }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
     parser.add_argument("directory", type=Path, help="keeps the data, so that a later run can take the next steps")
