@@ -100,7 +100,8 @@ export async function inBrowser(scenario) {
     await scenario(tools);
     assert.deepEqual(errors, []);
   } catch (error) {
-    console.error(page.url(), await page.locator("body").innerText().catch(() => ""), errors);
+    // The cause comes first, because a long report may be cut short.
+    console.error(error, errors, page.url(), await page.locator("body").innerText().catch(() => ""));
     throw error;
   } finally {
     await browser.close();
