@@ -4,8 +4,9 @@
 //! not ready, and never skips, parks or quarantines.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -24,6 +25,9 @@ use crate::format::record::Record;
 
 use crate::runtime::publications::PublicationRegistry;
 use crate::runtime::types::TypeRegistry;
+
+/// How long a running node stays ready while it loads modules. All nodes load a deployment at the same time.
+const LOADING_GRACE: Duration = Duration::from_secs(5);
 
 /// Why modules do not fit together, or not with the program.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -129,6 +133,10 @@ pub struct Revisions {
     installed: watch::Sender<u64>,
     /// The newest revision that is known to exist.
     wanted: AtomicU64,
+    /// When `wanted`, which is written under this lock, last got ahead of `number`.
+    behind_since: Mutex<Option<Instant>>,
+    /// Whether this node has had the newest revision since its start.
+    has_caught_up: AtomicBool,
     /// Unknown types of erased aggregates, whose records name no revision. `true` once it is sure that no
     /// module has the type.
     unknown_types: Mutex<BTreeMap<String, bool>>,
@@ -265,11 +273,18 @@ impl Revisions {
 
     /// Notes that a revision exists. Returns whether it is installed.
     pub fn has(&self, number: u64) -> bool {
-        let has = number <= self.number();
-        if !has && self.wanted.fetch_max(number, Ordering::Relaxed) < number {
+        if number <= self.number() {
+            return true;
+        }
+        let mut behind_since = self.behind_since.lock();
+        let known = self.wanted.fetch_max(number, Ordering::Relaxed);
+        if known <= self.number() {
+            *behind_since = Some(Instant::now());
+        }
+        if known < number {
             self.behind.notify_one();
         }
-        has
+        false
     }
 
     /// The highest number that [`Self::has`] has lacked.
@@ -292,6 +307,17 @@ impl Revisions {
         } else {
             Err(not_installed())
         }
+    }
+
+    /// Whether this node should get traffic. `waiting_term` is the start of its oldest term that cannot
+    /// serve modules yet.
+    pub(crate) fn is_ready(&self, waiting_term: Option<Instant>, now: Instant) -> bool {
+        let behind = self.behind_since.lock().filter(|_| self.check().is_err());
+        let waiting = waiting_term.filter(|_| self.number() > 0);
+        behind
+            .into_iter()
+            .chain(waiting)
+            .all(|since| self.has_caught_up.load(Ordering::Relaxed) && now < since + LOADING_GRACE)
     }
 
     /// Whether this node has the code for a committed record. If not, the reader must wait.
@@ -326,6 +352,7 @@ impl Revisions {
 
     /// Says that the newest revision was installed after these types were met.
     pub fn settle(&self, types: Vec<String>) {
+        self.has_caught_up.store(true, Ordering::Relaxed);
         (self.unknown_types.lock()).extend(types.into_iter().map(|name| (name, true)));
     }
 
@@ -430,4 +457,30 @@ fn missing_sources(module: &Module, types: &TypeRegistry) -> Vec<Conflict> {
         }
     }
     conflicts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_that_has_caught_up_stays_ready_while_it_loads_and_not_for_long() {
+        let revisions = Revisions::default();
+        let began = Instant::now();
+        assert!(!revisions.has(1));
+        assert!(!revisions.is_ready(None, began));
+
+        revisions.number.store(1, Ordering::Release);
+        assert!(revisions.is_ready(None, began));
+        assert!(!revisions.is_ready(Some(began), began));
+        revisions.settle(Vec::new());
+        assert!(revisions.is_ready(Some(began), began));
+        assert!(!revisions.is_ready(Some(began), began + LOADING_GRACE));
+
+        assert!(!revisions.has(2));
+        assert!(revisions.is_ready(None, began));
+        let deadline = Instant::now() + LOADING_GRACE;
+        assert!(!revisions.has(3));
+        assert!(!revisions.is_ready(None, deadline));
+    }
 }

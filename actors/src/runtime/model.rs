@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 
@@ -32,7 +32,7 @@ use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
 use crate::format::effects::BOOKKEEPING_TYPE;
 use crate::format::lasting::Refusal;
-use crate::modules::Revisions;
+use crate::modules::{Revisions, not_installed};
 pub use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 use crate::replay::unverified::Unverified;
 
@@ -301,12 +301,10 @@ impl CommandModel {
     /// The entries of [`Self::readiness`] while this node lacks the code for the stored events.
     #[doc(hidden)]
     pub fn failed_code_checks(&self) -> impl Iterator<Item = (String, Result<(), String>)> {
-        let revisions = self.revisions();
-        let mut terms = self.0.shards.iter().filter_map(ShardHandle::serving);
-        let modules = revisions.check().and_then(|()| match revisions.number() {
-            0 => Ok(()),
-            _ => terms.try_for_each(|term| term.check_revision()),
-        });
+        let terms = self.0.shards.iter().filter_map(ShardHandle::serving);
+        let waiting_term = terms.filter_map(|term| term.lacks_revision_since()).min();
+        let is_ready = self.revisions().is_ready(waiting_term, Instant::now());
+        let modules = is_ready.then_some(()).ok_or_else(not_installed);
         let checks = [
             ("event shapes", self.0.types.shapes().check()),
             ("modules", modules),

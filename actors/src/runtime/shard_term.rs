@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
@@ -226,6 +227,7 @@ pub struct ShardTerm {
     lending: Mutex<()>,
     /// The revision of the shard's marker when the term began, once that has been read.
     pub(crate) marked_revision: OnceLock<u64>,
+    began: Instant,
 }
 
 impl std::fmt::Debug for ShardTerm {
@@ -255,6 +257,7 @@ impl ShardTerm {
             bookkeeping: Mutex::default(),
             lending: Mutex::default(),
             marked_revision: OnceLock::new(),
+            began: Instant::now(),
         })
     }
 
@@ -287,6 +290,11 @@ impl ShardTerm {
             None => !revisions.is_followed() || !journal.is_at_format_3(),
         };
         if has_it { Ok(()) } else { Err(not_installed()) }
+    }
+
+    /// The start of this term, while [`Self::check_revision`] fails.
+    pub(crate) fn lacks_revision_since(&self) -> Option<Instant> {
+        self.check_revision().is_err().then_some(self.began)
     }
 
     /// Whether the stream's actor is in memory.

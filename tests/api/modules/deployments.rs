@@ -3,6 +3,7 @@
 
 mod events;
 mod measurements;
+mod readiness;
 mod rollbacks;
 mod several;
 mod states;
