@@ -161,9 +161,10 @@ impl CleanUp {
         }
         self.stage = match &mut self.stage {
             Stage::Tables(old) => {
+                context.split_flushed()?;
                 let tables = context.db.live_files().map_err(DiskError::io)?;
-                if let Some(file) = tables.into_iter().find(|file| old.contains(&file.name)) {
-                    return Err(DiskError::io(Survivor(file.name)));
+                if let Some(file) = survivor(&tables, old) {
+                    return Err(DiskError::io(Survivor(file.name.clone())));
                 }
                 crash_point!("journal::purge_compacted");
                 let files = reclaim::blob_files(context.db)?.into_iter();
@@ -360,6 +361,15 @@ impl Context<'_> {
         synced.map_err(DiskError::io)?;
         Ok(PurgeStep::Idle)
     }
+}
+
+/// One of the `old` files that may still hold old versions. A compaction can skip a file of the log that lies
+/// between two rewritten rows, and then that overlaps no other.
+fn survivor<'a>(tables: &'a [LiveFile], old: &BTreeSet<String>) -> Option<&'a LiveFile> {
+    let is_of_log = |file: &&LiveFile| file.column_family_name == Table::Log.name();
+    let (log, others): (Vec<_>, Vec<_>) = tables.iter().partition(is_of_log);
+    let mut suspects = overlapping(log).into_iter().flatten().chain(others);
+    suspects.find(|file| old.contains(&file.name))
 }
 
 /// The groups of two or more files whose keys overlap.

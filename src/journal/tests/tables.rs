@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use harness::tables::{damage, log_blocks};
+use rand::distr::{Alphanumeric, SampleString};
 
 use super::erasure::{Log, SHARD};
 use super::kit::{self, Bench, SHARDS, commit, history, read_all, wait};
@@ -173,6 +174,33 @@ fn a_purge_reaches_every_level_and_leaves_old_files_of_other_shards_alone() {
     finish(&journal);
     assert!(journal.has_purged(SHARD, log.position) && !bench.holds(SECRET));
     assert!(fs::exists(&oldest.file).unwrap());
+    assert!(read_all(&journal, SHARD) == log.without(&["a"]));
+}
+
+/// RocksDB leaves the files between the events in place, if it has just rewritten a merge's worth before them.
+#[test]
+fn a_purge_of_events_that_lie_far_apart_needs_no_second_attempt() {
+    const SECRET: &str = "a secret on both sides of a gap";
+    let bench = Bench::rocks();
+    // Files of 1 MiB, and merges of eight.
+    let options = JournalOptions {
+        reserve_free_bytes: 1,
+        ..kit::options(&bench.path())
+    };
+    let (journal, mut log) = (bench.try_open(&options).unwrap(), Log::of(SHARD));
+    for at in 0..200 {
+        let noise = Alphanumeric.sample_string(&mut rand::rng(), 256 << 10);
+        log.commit(&journal, |log| vec![log.event("b", &noise)]);
+        if at < 24 || at == 80 {
+            log.commit(&journal, |log| vec![log.event("a", SECRET)]);
+        }
+    }
+    log.commit(&journal, |log| {
+        vec![log.tombstone("a", Vec::new()), log.purge(&["a"])]
+    });
+    assert!(bench.holds(SECRET));
+    finish(&journal);
+    assert!(journal.has_purged(SHARD, log.position) && !bench.holds(SECRET));
     assert!(read_all(&journal, SHARD) == log.without(&["a"]));
 }
 
