@@ -364,7 +364,7 @@ impl Context<'_> {
 }
 
 /// One of the `old` files that may still hold old versions. A compaction can skip a file of the log that lies
-/// between two rewritten rows, and then that overlaps no other.
+/// between two rewritten rows. Such a file ends up overlapping no other, so it holds only current rows.
 fn survivor<'a>(tables: &'a [LiveFile], old: &BTreeSet<String>) -> Option<&'a LiveFile> {
     let is_of_log = |file: &&LiveFile| file.column_family_name == Table::Log.name();
     let (log, others): (Vec<_>, Vec<_>) = tables.iter().partition(is_of_log);
