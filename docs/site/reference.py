@@ -19,16 +19,16 @@ GLOBAL_OPTION = re.compile(r"^ +--(?:token-file|ca) <FILE> .*\n", re.MULTILINE)
 # The sections of the page of metrics, and the source folders of each.
 AREAS = {
     "Commands and aggregates": ("actors/",),
-    "HTTP and access": ("src/http/", "src/auth/", "src/net/tls/"),
-    "Effects and calls": ("src/cluster/effects/",),
-    "Cluster": ("src/net/", "src/cluster/", "src/replication/"),
-    "Journal": ("src/journal/", "src/node/care/"),
-    "Views": ("src/projection/",),
-    "Subscriptions": ("src/outbox/",),
-    "Modules": ("src/modules/", "modules/"),
-    "Erasure": ("src/erasure/",),
-    "Backup": ("src/backup/",),
-    "Process": ("src/",),
+    "HTTP and access": ("crates/http/", "crates/auth/", "crates/net/src/tls/"),
+    "Effects and calls": ("crates/cluster/src/effects/",),
+    "Cluster": ("crates/net/", "crates/cluster/", "crates/replication/"),
+    "Journal": ("crates/journal/", "src/node/care/"),
+    "Views": ("crates/projection/",),
+    "Subscriptions": ("crates/outbox/",),
+    "Modules": ("crates/modules/", "crates/engine/"),
+    "Erasure": ("crates/erasure/",),
+    "Backup": ("crates/backup/",),
+    "Process": ("src/", "crates/"),
 }
 
 
@@ -117,7 +117,7 @@ def metrics(scraped: str) -> Iterator[str]:
     yield "# Metrics"
     yield "A node serves these at `/metrics`. [Metrics and traces](../metrics.md) sets up scraping and alerts."
     rows: dict[str, list[str]] = {area: [] for area in AREAS}
-    for folder in ("actors", "modules/engine", "src"):
+    for folder in ("actors", "crates", "src"):
         for path in (ROOT / folder).rglob("*.rs"):
             area = next(area for area in AREAS if str(path.relative_to(ROOT)).startswith(AREAS[area]))
             rows[area] += declared_metrics(path)
@@ -186,7 +186,7 @@ def main() -> None:
             ("settings", "config/node.toml", settings()),
             ("commands", "the help texts in src/cli", commands(binary)),
             ("metrics", "the doc comments of the metrics' names", metrics(get(address, "/metrics"))),
-            ("problems", "src/http/response/code.rs", problems(get(address, "/problems"))),
+            ("problems", "crates/http/src/response/code.rs", problems(get(address, "/problems"))),
         ]
     differences: list[str] = []
     for name, source, (title, *paragraphs) in pages:

@@ -1,4 +1,4 @@
-// The sample account of `src/domain/account.rs` and its two views, for a node with `[modules] samples = false`.
+// The sample account of `crates/domain/src/account.rs` and its two views, for a node with `[modules] samples = false`.
 //
 // It answers as the Rust one does, with two differences. Amounts end at 2^53 - 1 cents. And `account_totals` also
 // lists a row for each account, because a module's view has no private table; `?accounts[gt]=0` leaves those out.

@@ -176,7 +176,7 @@ fn dies_at(setup: &NodeSetup, failpoint: &str, rng: &mut StdRng) -> bool {
 fn every_crash_point_of_the_sources_is_visited_here() {
     let _alone = crate::exclusive();
     let mut found = Vec::new();
-    let mut waiting = vec![repository().join("src")];
+    let mut waiting = vec![repository().join("src"), repository().join("crates")];
     while let Some(directory) = waiting.pop() {
         for entry in fs::read_dir(directory).expect("the sources can be read") {
             let path = entry.expect("the sources can be read").path();

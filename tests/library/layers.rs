@@ -10,31 +10,37 @@ use std::path::{Path, PathBuf};
 const MAX_FILES_PER_FOLDER: usize = 20;
 
 /// Modules at the root of a crate that stand above its layers.
-const NOT_LAYERS: &[&str] = &["build", "compat", "facade", "lib", "test_peers", "tests"];
+const NOT_LAYERS: &[&str] = &["compat", "facade", "lib", "test_peers", "tests"];
 
 /// The layers of each crate, lowest first. A module may import its own layer and earlier ones.
 /// Modules joined by `+` are one layer. Between crates, the compiler holds the direction.
 const LAYERS: &[(&str, &str)] = &[
     ("src", "client node verify testkit cli bin"),
-    ("src/base", "util claim_source timeline settings telemetry"),
-    ("actors/src", "api+format+replay runtime+modules testkit"),
-    ("src/journal", "format disk write read purge open"),
     (
-        "src/net",
+        "crates/base/src",
+        "util claim_source timeline settings telemetry",
+    ),
+    ("actors/src", "api+format+replay runtime+modules testkit"),
+    ("crates/journal/src", "format disk write read purge open"),
+    (
+        "crates/net/src",
         "http_client webhook_signature otlp metrics status leader_cache tls handshake rpc",
     ),
-    ("src/replication", "election storage network group"),
+    ("crates/replication/src", "election storage network group"),
     (
-        "src/cluster",
+        "crates/cluster/src",
         "membership protocol routing listing remote manager effects dispatch",
     ),
     (
-        "src/outbox",
+        "crates/outbox/src",
         "error model store restore message sink endpoints calls erasures context metrics delivery registry shard operations",
     ),
-    ("src/projection", "state store pipeline query control"),
     (
-        "src/http",
+        "crates/projection/src",
+        "state store pipeline query control",
+    ),
+    (
+        "crates/http/src",
         "routes metrics response request api docs server",
     ),
 ];
@@ -46,14 +52,26 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "actors/src/runtime/types",
     ),
     ("actors/src/api/request", "actors/src/runtime/admission"),
-    ("src/http/api/app", "src/http/docs/openapi"),
-    ("src/journal/disk/rocks", "src/journal/open/quarantine"),
-    ("src/journal/format/mark", "src/journal/write/shard"),
-    ("src/journal/write/writer/discard", "src/journal/open"),
-    ("src/journal/write/writer/discard", "src/journal/read/log"),
+    ("crates/http/src/api/app", "crates/http/src/docs/openapi"),
     (
-        "src/projection/state/entry",
-        "src/projection/query/lookup_batcher",
+        "crates/journal/src/disk/rocks",
+        "crates/journal/src/open/quarantine",
+    ),
+    (
+        "crates/journal/src/format/mark",
+        "crates/journal/src/write/shard",
+    ),
+    (
+        "crates/journal/src/write/writer/discard",
+        "crates/journal/src/open",
+    ),
+    (
+        "crates/journal/src/write/writer/discard",
+        "crates/journal/src/read/log",
+    ),
+    (
+        "crates/projection/src/state/entry",
+        "crates/projection/src/query/lookup_batcher",
     ),
 ];
 
@@ -73,6 +91,14 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
             files.push(path);
         }
     }
+    files
+}
+
+/// The files in the `src` folders of all crates of the product.
+fn source_files() -> Vec<PathBuf> {
+    let folders = ["src", "actors", "crates"].map(Path::new);
+    let mut files: Vec<_> = folders.into_iter().flat_map(files_below).collect();
+    files.retain(|file| file.iter().any(|part| part == "src"));
     files
 }
 
@@ -152,11 +178,7 @@ fn imports(module: &Path, source: &str) -> Vec<PathBuf> {
 /// Every import as (module, imported path), except those of tests and of [`NOT_LAYERS`].
 fn all_imports() -> Vec<(PathBuf, PathBuf)> {
     let mut all = Vec::new();
-    for file in ["src", "actors/src"]
-        .map(Path::new)
-        .into_iter()
-        .flat_map(files_below)
-    {
+    for file in source_files() {
         let module = file.with_extension("");
         let is_test = module
             .iter()
@@ -234,16 +256,12 @@ fn every_module_of_a_layered_folder_has_a_layer() {
 
 #[test]
 fn no_source_folder_is_too_wide() {
-    let files = [
-        files_below(Path::new("src")),
-        files_below(Path::new("actors/src")),
-    ]
-    .concat();
+    let files = source_files();
     let folders: BTreeSet<&Path> = files.iter().filter_map(|file| file.parent()).collect();
     for folder in folders {
         let count = files
             .iter()
-            .filter(|file| file.parent() == Some(folder) && !repository().join(file).is_symlink())
+            .filter(|file| file.parent() == Some(folder))
             .count();
         assert!(
             count <= MAX_FILES_PER_FOLDER,
@@ -264,17 +282,20 @@ mod tests {
 }
 pub(crate) fn f(&self) { super::super::purge::step(); }
 ";
-    let module = Path::new("src/journal/disk/rocks");
+    let module = Path::new("crates/journal/src/disk/rocks");
     let found = imports(module, source);
     let expected = ["open", "read", "read/log/Entry", "purge/step"];
     assert_eq!(
         found,
-        expected.map(|path| Path::new("src/journal").join(path))
+        expected.map(|path| Path::new("crates/journal/src").join(path))
     );
     assert!(
         found
             .iter()
             .all(|imported| points_upwards(module, imported))
     );
-    assert!(!points_upwards(module, Path::new("src/journal/format")));
+    assert!(!points_upwards(
+        module,
+        Path::new("crates/journal/src/format")
+    ));
 }

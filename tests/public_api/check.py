@@ -40,8 +40,8 @@ def load(directory: Path, crate: str) -> Json:
 
 
 def layers(facade: Json) -> list[str]:
-    """The crates below `src` that `phalanx` is made of."""
-    below = {f"phalanx_{file.parent.name}" for file in HERE.parents[1].glob("src/*/lib.rs")}
+    """The crates below `crates` that `phalanx` is made of."""
+    below = {f"phalanx_{file.parent.name}" for file in HERE.parents[1].glob("crates/*/Cargo.toml")} - {"phalanx_engine"}
     return sorted(below & {crate["name"] for crate in facade["external_crates"].values()})
 
 

@@ -1,4 +1,4 @@
-//! What a module declares, as `modules/engine/runtime/manifest.js` describes it.
+//! What a module declares, as `crates/engine/runtime/manifest.js` describes it.
 //!
 //! A manifest is stored beside its source, so that every node builds the same types without running any code.
 //! It is a stored form: a field that is added needs a default.

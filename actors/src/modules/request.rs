@@ -1,4 +1,4 @@
-//! The port to a module's code, and the requests that `modules/engine/runtime/main.js` answers.
+//! The port to a module's code, and the requests that `crates/engine/runtime/main.js` answers.
 
 use std::fmt::Debug;
 

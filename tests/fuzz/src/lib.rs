@@ -23,7 +23,7 @@ use self::cluster::*;
 use self::http::*;
 use self::net::*;
 
-#[path = "../../../src/cluster"]
+#[path = "../../../crates/cluster/src"]
 mod cluster {
     pub(crate) mod protocol;
     pub(crate) mod membership {
@@ -31,7 +31,7 @@ mod cluster {
     }
 }
 
-#[path = "../../../src/http"]
+#[path = "../../../crates/http/src"]
 mod http {
     pub(crate) mod request {
         pub(crate) mod conditions;
@@ -55,7 +55,7 @@ mod http {
     }
 }
 
-#[path = "../../../src/net"]
+#[path = "../../../crates/net/src"]
 mod net {
     pub(crate) type NodeId = u64;
     pub(crate) use crate::stand_ins as leader_cache;
@@ -72,12 +72,12 @@ mod net {
     }
 }
 
-#[path = "../../../src/base/util"]
+#[path = "../../../crates/base/src/util"]
 mod util {
     pub(crate) mod duration;
 }
 
-#[path = "../../../src/base/settings"]
+#[path = "../../../crates/base/src/settings"]
 mod settings {
     pub(crate) use self::sections::http::HttpSettings;
     mod sections {

@@ -1,6 +1,6 @@
 //! Timers that repeat by a cron expression in a time zone.
 //!
-//! The dialect is a part of croner's, and the same as that of `modules/engine/runtime/cron.js`.
+//! The dialect is a part of croner's, and the same as that of `crates/engine/runtime/cron.js`.
 
 use std::cmp::Ordering;
 

@@ -13,7 +13,7 @@ import { ERASED, nameOf } from "./journal.js";
 /** @typedef {import("./agenda.js").Cause} Cause */
 /** @typedef {import("../../../runtime/inboxes.js").InboxSend} InboxSend */
 
-/** The headers that a node hides from a mapping, as in `src/http/api/inbox/mapping.rs`. */
+/** The headers that a node hides from a mapping, as in `crates/http/src/api/inbox/mapping.rs`. */
 const CREDENTIALS = /authorization|cookie|signature|hmac|token|secret|password|jwt|api-?key/;
 const RETRYABLE = "retryable-rejection";
 
