@@ -91,9 +91,9 @@ test-full: ## Run every test at full counts, and lint the build without Kafka an
 	.ci/test
 	$(CARGO) clippy --release --package phalanx --no-default-features -- -D warnings
 
-# SEEDS says how many, FIRST where to begin. A seed that fails is printed with its replay.
+# SEEDS says how many, FIRST where to begin; by default at fresh seeds. A seed that fails is printed with its replay.
 SEEDS ?= 2000
-FIRST ?= 1
+FIRST := $(shell date +%s)
 ORACLE_SEEDS ?= 50
 .PHONY: soak
 soak: setup ## Simulate many more clusters, and check the views of real ones: make soak SEEDS=20000 ORACLE_SEEDS=200 FIRST=1

@@ -252,7 +252,7 @@ fn a_node_without_a_quorum_or_disk_space_says_so_in_its_metrics() {
             (cluster.node(1).metric(name) == Some(value)).then_some(())
         });
     };
-    cluster.start_ready();
+    cluster.start_all();
     becomes(&cluster, "phalanx_ready", 1.0);
     becomes(&cluster, "phalanx_shards", 4.0);
     becomes(&cluster, "phalanx_disk_full", 0.0);

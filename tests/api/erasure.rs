@@ -66,7 +66,7 @@ fn register(http: &mut Client, id: &str) -> Value {
 
 /// Purges, and waits until the status of the aggregate says so.
 fn purge(http: &mut Client, aggregate: &str) {
-    let started = http.send_until_answered(&Request::new("POST", "/v1/erasures/purge"));
+    let started = http.send(&Request::new("POST", "/v1/erasures/purge"));
     assert_eq!(started.status, 202, "{}", started.text());
     let purged = json!({"state": "purged", "waiting_for": []});
     wait::until("the aggregate is purged", SOON, || {
@@ -79,7 +79,7 @@ fn lasting(http: &mut Client, item: &Value) -> Value {
     let body = json!({"keys": "lasting", "commands": [item]}).to_string();
     let batch = Request::post("/v1/commands", body);
     wait::until("the command is answered", SOON, || {
-        let result = ok(&http.send_until_answered(&batch))["results"][0].take();
+        let result = ok(&http.send(&batch))["results"][0].take();
         (result["status"] != 503 && result["status"] != 504).then_some(result)
     })
 }

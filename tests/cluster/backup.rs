@@ -42,19 +42,19 @@ fn a_cluster_is_restored_from_a_directory_and_grows_again() {
         cluster.start(node as u64);
         let join = Request::post("/v1/nodes", join.to_string());
         wait::until("a node has joined", SOON, || {
-            (cluster.ask(1, &join).status == 200).then_some(())
+            (cluster.send(1, &join).status == 200).then_some(())
         });
     }
     wait::until("every shard has three voters", SOON, || {
-        let shards = cluster.ask(1, &Request::get("/v1/shards")).json();
+        let shards = cluster.send(1, &Request::get("/v1/shards")).json();
         let is_whole =
             |shard: &serde_json::Value| shard["voters"].as_array().map(Vec::len) == Some(3);
-        let moves = cluster.ask(1, &Request::get("/v1/cluster")).json()["pending_moves"].take();
+        let moves = cluster.send(1, &Request::get("/v1/cluster")).json()["pending_moves"].take();
         (moves == 0 && shards["shards"].as_array()?.iter().all(is_whole)).then_some(())
     });
     let timeline = |node| {
         cluster
-            .ask(node, &Request::get("/livez"))
+            .send(node, &Request::get("/livez"))
             .header("Phalanx-Timeline")
             .map(str::to_owned)
     };
@@ -102,7 +102,7 @@ fn drill(directory: &Path, url: &str, reach: impl Fn(NodeSetup) -> NodeSetup) ->
             .set("BACKUP__URL", url)
             .set("BACKUP__INTERVAL_S", 1)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = cluster.anywhere();
     for id in (0..ACCOUNTS).map(account) {
         client::store(&mut http, &client::open(&id));
@@ -198,7 +198,7 @@ fn a_restored_node_and_the_original_nodes_refuse_each_other() {
     let url = file_url(&directory.path().join("store"));
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| load::patient(setup).set("BACKUP__URL", &url));
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = cluster.anywhere();
     client::store(&mut http, &client::open("a-1"));
     point(&mut http, "p");

@@ -212,7 +212,7 @@ fn more_members_than_shards_are_a_finding() {
             .set("CLUSTER__SHARDS", 1)
             .set("CLUSTER__REPLICATION_FACTOR", 1)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let run = || Ran::asking(cluster.address(3), &["doctor", "--json"]);
     let found = wait_findings(
         run,

@@ -22,7 +22,7 @@ fn state(http: &mut Client, kind: &str, id: &str) -> Value {
 #[test]
 fn a_hundred_parallel_registrations_of_one_address_give_one_customer() {
     let directory = temp_dir();
-    let cluster = Cluster::start_all(directory.path());
+    let cluster = Cluster::started(directory.path());
     let addresses = cluster.addresses();
     let start = std::sync::Barrier::new(100);
     std::thread::scope(|scope| {
@@ -33,7 +33,7 @@ fn a_hundred_parallel_registrations_of_one_address_give_one_customer() {
                 let body = json!({"name": "n", "email": email});
                 let request = command("customer", &number.to_string(), "RegisterCustomer", &body);
                 start.wait();
-                let reply = Client::new(address).send_until_answered(&request.key("k"));
+                let reply = Client::new(address).send(&request.key("k"));
                 assert_eq!(reply.status, 201, "{}", reply.text());
             });
         }

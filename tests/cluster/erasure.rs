@@ -34,7 +34,7 @@ fn backed_up(directory: &Path) -> Cluster {
 
 /// Starts the nodes and plants the marker. Afterwards each has it in its log, and knows that all can erase.
 fn start_and_plant(cluster: &mut Cluster) {
-    cluster.start_ready();
+    cluster.start_all();
     plant_everywhere(cluster);
 }
 
@@ -54,7 +54,7 @@ fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
     let directory = temp_dir();
     let backup = directory.path().join("backup");
     let mut cluster = backed_up(directory.path());
-    cluster.start_ready();
+    cluster.start_all();
     // From then on the backup is compressed.
     (1..=3).for_each(|node| cluster.wait_log(node, "is at format 4"));
     plant_everywhere(&cluster);
@@ -145,7 +145,7 @@ fn an_export_from_a_follower_omits_what_was_just_erased() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("CLUSTER__SHARDS", 1));
-    cluster.start_ready();
+    cluster.start_all();
     for (round, node) in (1..=3).cycle().take(18).enumerate() {
         let account = format!("account/{round}-gone");
         for (command, body) in [

@@ -37,7 +37,7 @@ const ACCOUNTS: usize = 12;
 fn three(directory: &Path) -> Cluster {
     let mut cluster = Cluster::new(directory);
     cluster.set_up(|setup| harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS));
-    cluster.start_ready();
+    cluster.start_all();
     cluster
 }
 

@@ -55,7 +55,7 @@ impl Site {
 
     /// The quiet account also gets so many pairs of events that cancel out.
     fn start_with(directory: &Path, rng: &mut StdRng, pairs: u32) -> Self {
-        let cluster = Cluster::start_all(directory);
+        let cluster = Cluster::started(directory);
         for node in 1..=3 {
             cluster.wait_ready(node);
         }
@@ -171,7 +171,7 @@ fn join_new_node(cluster: &mut Cluster, directory: &Path, member: u64, shards: u
 
 fn change_members(cluster: &Cluster, at: u64, request: &Request) {
     let accepted = wait::poll(SOON, || {
-        matches!(cluster.ask(at, request).status, 200 | 202).then_some(())
+        matches!(cluster.send(at, request).status, 200 | 202).then_some(())
     });
     assert!(accepted.is_some(), "{request:?}\n{}", cluster.logs());
 }

@@ -39,7 +39,7 @@ fn patient_cluster(directory: &Path) -> Cluster {
 }
 
 fn ready(mut cluster: Cluster) -> Cluster {
-    cluster.start_ready();
+    cluster.start_all();
     wait::until("leaders are spread", SOON, || {
         let seen = [1, 2, 3].map(|node| leaders(&cluster, node));
         let all = (1..=3).all(|node| seen[0].contains(&node));

@@ -45,7 +45,7 @@ fn as_conduit(setup: NodeSetup) -> NodeSetup {
 fn three_nodes(directory: &Path) -> Cluster {
     let mut cluster = Cluster::new(directory);
     cluster.set_up(as_conduit);
-    cluster.start_ready();
+    cluster.start_all();
     cluster
 }
 

@@ -316,7 +316,7 @@ fn a_json_inbox_applies_each_id_once() {
         ("5", "{}", 500),
     ] {
         let request = Request::post("/v1/inbox/plain", body).header("X-Delivery", id);
-        assert_eq!(http.send_until_answered(&request).status, status, "{body}");
+        assert_eq!(http.send(&request).status, status, "{body}");
     }
     assert_eq!(amounts(&mut http, "a"), [1, 2]);
 }

@@ -47,7 +47,7 @@ fn as_recorded(event: &Value) -> Value {
 
 fn events(http: &mut Client, id: &str) -> Vec<Value> {
     let answer =
-        http.send_until_answered(&Request::get(&format!("/v1/aggregates/course/{id}/events")));
+        http.send(&Request::get(&format!("/v1/aggregates/course/{id}/events")));
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer
         .json()
@@ -201,7 +201,7 @@ fn a_rolling_deployment_of_harmless_edits_disturbs_no_member_and_a_bad_one_stops
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| built_as(&setup, "original"));
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = cluster.anywhere();
     let mut courses = Vec::new();
     let mut add_courses = |http: &mut Client| {
@@ -253,13 +253,13 @@ fn a_rolling_deployment_of_harmless_edits_disturbs_no_member_and_a_bad_one_stops
             let request = Request::get(&format!(
                 "/v1/views/followers/{who}?after={position}&wait=9s"
             ));
-            cluster.ask(node, &request).json()["follows"].clone()
+            cluster.send(node, &request).json()["follows"].clone()
         };
         assert_eq!(row("grace"), 1, "node {node}");
         wait::until("ada no longer follows", SOON, || {
             (row("ada") == 0).then_some(())
         });
-        let letters = cluster.ask(
+        let letters = cluster.send(
             node,
             &Request::get("/v1/projections/followers/dead-letters"),
         );

@@ -122,7 +122,7 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
     cluster.setups[2] = cluster.setups[2]
         .clone()
         .set("NODE__ROLES", "command,gateway");
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = Client::new(cluster.address(3));
     let drain = by("ops", Request::new("POST", "/v1/nodes/3/drain"));
     wait::until("node 3 leads nothing", SOON, || {
@@ -142,23 +142,23 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
         }
     }
     let get = |target: &str| by("grace", Request::get(target));
-    let page = http.send_until_answered(&get("/v1/views/accounts"));
+    let page = http.send(&get("/v1/views/accounts"));
     assert_eq!(ids(&page), ["g-1"]);
     let known = get("/v1/views/accounts").header("If-None-Match", page.header("ETag").unwrap());
-    assert_eq!(http.send_until_answered(&known).status, 304);
+    assert_eq!(http.send(&known).status, 304);
     assert_eq!(
-        http.send_until_answered(&get("/v1/views/accounts/ada"))
+        http.send(&get("/v1/views/accounts/ada"))
             .status,
         404
     );
 
     let deposit = client::deposit("ada", 5).key("k");
     client::store(&mut http, &by("till-1", deposit.clone()));
-    let replayed = http.send_until_answered(&by("till-2", deposit));
+    let replayed = http.send(&by("till-2", deposit));
     assert_problem(&replayed, 422, "idempotency-key-reused");
     let history = by("audit", Request::get("/v1/aggregates/account/ada/events"));
     assert_eq!(
-        http.send_until_answered(&history).json()[1]["authid"],
+        http.send(&history).json()[1]["authid"],
         "till-1"
     );
 
@@ -223,10 +223,10 @@ fn a_member_whose_view_has_not_caught_up_shows_a_caller_only_their_own_rows() {
     let policy = write_policy(directory.path());
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("AUTH__POLICY_FILE", policy.display()));
-    cluster.start_ready();
+    cluster.start_all();
     let pause = |cluster: &Cluster, node| {
         let request = Request::post("/v1/projections/accounts/pause", "");
-        assert_eq!(cluster.ask(node, &by("ops", request)).status, 200);
+        assert_eq!(cluster.send(node, &by("ops", request)).status, 200);
     };
     let store = |cluster: &Cluster, id, owner, nodes: &[u64]| {
         let position = client::store(&mut cluster.anywhere(), &open_account(id, owner));
@@ -250,9 +250,9 @@ fn a_member_whose_view_has_not_caught_up_shows_a_caller_only_their_own_rows() {
         )
     };
     let mut http = Client::new(cluster.address(3));
-    assert_eq!(http.send_until_answered(&get("/g-1")).status, 200);
-    assert_eq!(ids(&http.send_until_answered(&get(""))), ["g-1"]);
-    assert_eq!(http.send_until_answered(&get("/ada")).status, 404);
+    assert_eq!(http.send(&get("/g-1")).status, 200);
+    assert_eq!(ids(&http.send(&get(""))), ["g-1"]);
+    assert_eq!(http.send(&get("/ada")).status, 404);
     assert_eq!(http.get("/v1/views/accounts/g-1").status, 401);
 
     // Only old rows are left. Their refusal must not tell a foreign row from a missing one.

@@ -71,7 +71,7 @@ fn node_with_accounts(directory: &Path) -> Node {
 }
 
 fn get(http: &mut Client, principal: &str, target: &str) -> Response {
-    http.send_until_answered(&by(principal, Request::get(target)))
+    http.send(&by(principal, Request::get(target)))
 }
 
 /// The ids of all pages of a list, whose target has a query.
@@ -220,7 +220,7 @@ fn cluster_with_accounts(directory: &Path, change: impl Fn(NodeSetup) -> NodeSet
     cluster.setups[2] = gateway
         .set("AUTH__POLICY_FILE", policy.display())
         .set("NODE__ROLES", "command,gateway");
-    cluster.start_ready();
+    cluster.start_all();
     for (id, owner) in ACCOUNTS {
         project(&cluster, &open_account(id, owner));
     }

@@ -86,7 +86,7 @@ fn reports_show_a_caller_the_same_own_rows_at_every_node() {
     for setup in &mut cluster.setups[1..] {
         *setup = setup.clone().set("NODE__ROLES", "command,gateway");
     }
-    cluster.start_ready();
+    cluster.start_all();
     let http = &mut Client::new(cluster.address(1));
     deploy(http);
     // A chain, of which the fourth link is somebody else's.
@@ -125,7 +125,7 @@ fn reports_show_a_caller_the_same_own_rows_at_every_node() {
             "id,next,owner,cents,note\r\n"
         );
         assert_problem(
-            &http.send_until_answered(&csv(caller, "?group[by]=secret")),
+            &http.send(&csv(caller, "?group[by]=secret")),
             400,
             "invalid-query",
         );
@@ -239,7 +239,7 @@ fn a_bound_on_the_lag_refuses_old_rows_and_those_with_dead_letters() {
         });
         assert_problem(&answer, 504, "view-behind");
         assert!(matches!(
-            http.send_until_answered(&within("1h", request)).status,
+            http.send(&within("1h", request)).status,
             200 | 404
         ));
     }

@@ -126,7 +126,7 @@ fn a_ticket_works_on_every_member_while_its_issuer_runs() {
     cluster.setups[2] = cluster.setups[2]
         .clone()
         .set("NODE__ROLES", "command,gateway");
-    cluster.start_ready();
+    cluster.start_all();
     store(&mut cluster.anywhere(), &open_account("ada", "ada"));
     let ticket = ticket_of(&cluster.node(3).send(&by("ada", ask())));
 

@@ -170,7 +170,7 @@ fn a_position_that_was_left_out_is_refused_and_those_behind_it_stay_valid() {
         for (after, status) in [(&stalled.dependent, 409), (&stalled.independent, 200)] {
             let view = Request::get(&format!("/v1/views/accounts/{payee}?after={after}"));
             for request in [client::fresh_after(payee, after), view] {
-                let answer = http.send_until_answered(&request);
+                let answer = http.send(&request);
                 assert_eq!(answer.status, status, "{after}: {}", answer.text());
             }
         }

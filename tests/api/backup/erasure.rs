@@ -52,18 +52,18 @@ fn erase_ada(http: &mut Client) {
 
 fn is_ada_erased(http: &mut Client) -> bool {
     let read = Request::get(&format!("{ADA}?as_of=2200-01-01T00:00:00Z"));
-    let answer = http.send_until_answered(&read);
+    let answer = http.send(&read);
     assert!(matches!(answer.status, 200 | 410), "{}", answer.text());
     answer.status == 410
 }
 
 fn purge(http: &mut Client) {
-    let answer = http.send_until_answered(&Request::new("POST", "/v1/erasures/purge"));
+    let answer = http.send(&Request::new("POST", "/v1/erasures/purge"));
     assert_eq!(answer.status, 202, "{}", answer.text());
 }
 
 fn waiting_for(http: &mut Client) -> Value {
-    let answer = http.send_until_answered(&Request::get(&format!("{ADA}/erasure")));
+    let answer = http.send(&Request::get(&format!("{ADA}/erasure")));
     answer.json()["waiting_for"].clone()
 }
 
@@ -268,7 +268,7 @@ fn a_drill_leaves_the_backup_alone_across_restarts() {
         status_when(&mut http, |it| it["state"] == "off" && it["drill"] == true);
         let point = Request::post("/v1/backup/points", r#"{"name":"x"}"#);
         assert_eq!(
-            http.send_until_answered(&point).json()["rejection"],
+            http.send(&point).json()["rejection"],
             "backup-off"
         );
         node.stop();
@@ -284,7 +284,7 @@ fn schedules_do_not_count_as_aggregates_after_a_restore_into_more_shards() {
     let mut http = node.client();
     let later = format!("{ADA}/commands/RegisterCustomer?delay=30d");
     let later = Request::post(&later, r#"{"name": "a", "email": "a@example.com"}"#);
-    assert_eq!(http.send_until_answered(&later).status, 202);
+    assert_eq!(http.send(&later).status, 202);
     erase_ada(&mut http);
     purge(&mut http);
     wait_for_only(&mut http, &[]);
@@ -293,7 +293,7 @@ fn schedules_do_not_count_as_aggregates_after_a_restore_into_more_shards() {
     let setup = small(site.plain("b")).set("CLUSTER__SHARDS", 3);
     restored(&setup, &site, &["--shards", "3"]);
     let node = setup.start();
-    let progress = (node.client()).send_until_answered(&Request::get("/v1/erasures"));
+    let progress = (node.client()).send(&Request::get("/v1/erasures"));
     assert_eq!(progress.json()["erased"], 1);
 }
 

@@ -112,7 +112,7 @@ fn an_export_warns_of_the_timers_claims_and_commands_that_it_drops() {
             &Request::command(kind, id, name, body.to_string()),
         );
         wait::until("its effects end", Duration::from_secs(90), || {
-            let effects = http.send_until_answered(&Request::get("/v1/effects"));
+            let effects = http.send(&Request::get("/v1/effects"));
             (effects.json()["totals"]["commands"] == 0).then_some(())
         });
     };

@@ -295,7 +295,7 @@ fn a_subscription_starts_paused_and_then_misses_nothing() {
         restore(&setup, &site.url, &["--shards", shards]).ok();
         let node = setup.start();
         let mut http = node.client();
-        let status = http.send_until_answered(&Request::get("/v1/subscriptions/s"));
+        let status = http.send(&Request::get("/v1/subscriptions/s"));
         assert_eq!(status.json()["state"], "paused", "{}", status.text());
         fund(&mut http, "a-9", 9);
         post(&mut http, "resume", String::new());

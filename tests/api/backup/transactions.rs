@@ -122,7 +122,7 @@ fn one_shard_to_several_splits_the_transactions_without_a_partition_and_warns() 
     assert_eq!(restored["split_transactions"], 5);
     let mut node = setup.start();
     let mut http = node.client();
-    let again = http.send_until_answered(&move_money("a-0", "a-1", 5));
+    let again = http.send(&move_money("a-0", "a-1", 5));
     assert_eq!((again.status, &*again.code()), (400, "cross-partition"));
     let again = client::expect_success(&mut http, &move_within("acme", 5));
     assert_eq!(again.header("Idempotent-Replay"), Some("true"));

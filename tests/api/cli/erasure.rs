@@ -82,7 +82,7 @@ fn a_refusal_or_a_wrong_argument_erases_nothing_and_says_why() {
         "{text}"
     );
     let schedules = http
-        .send_until_answered(&Request::get("/v1/scheduled"))
+        .send(&Request::get("/v1/scheduled"))
         .json();
     let id = schedules["schedules"][0]["schedule_id"].as_str().unwrap();
     assert!(text.contains(id), "{text}");

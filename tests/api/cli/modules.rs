@@ -36,7 +36,7 @@ export default {{
 
 fn send(address: SocketAddr, command: &str, body: &str) -> Response {
     let request = Request::command("door", "front", command, body);
-    Client::new(address).send_until_answered(&request.header("Prefer", "return=representation"))
+    Client::new(address).send(&request.header("Prefer", "return=representation"))
 }
 
 /// What the active version of [`greeter`] says.

@@ -36,7 +36,7 @@ fn the_recipe_writes_every_event_to_parquet() {
     ];
     for (index, (command, body)) in commands.into_iter().enumerate() {
         let request = Request::command("account", "a-1", command, body).key(&format!("k-{index}"));
-        let response = client.send_until_answered(&request);
+        let response = client.send(&request);
         assert!(response.status < 300, "{}", response.text());
     }
 

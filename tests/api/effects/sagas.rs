@@ -138,13 +138,12 @@ fn a_parked_step_and_a_discarded_one_show() {
 #[test]
 fn every_member_finds_a_saga_and_counts_the_commands_of_all() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     let mut http = Client::new(cluster.address(1));
     for account in 0..12 {
-        http.send_until_answered(&client::open(&format!("a-{account}")));
+        http.send(&client::open(&format!("a-{account}")));
     }
-    http.send_until_answered(&transfer("t", "b", ""));
+    http.send(&transfer("t", "b", ""));
     for node in 1..=3 {
         let mut http = Client::new(cluster.address(node));
         wait::until("the failed transfer is found", SOON, || {

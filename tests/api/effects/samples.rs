@@ -94,7 +94,7 @@ fn commands_for_effects_are_neither_described_nor_reachable() {
     );
     let in_list = |item: Value| {
         let list = crate::transactions::list("", &[item]);
-        fixture.node.client().send_until_answered(&list)
+        fixture.node.client().send(&list)
     };
     assert_problem(&in_list(step), 404, "unknown-command");
     for hidden in ["_call", "_claim", "_schedule", "_effects"] {

@@ -42,7 +42,7 @@ fn lists_searches_exports_and_views_omit_it() {
         let row = Request::get(&format!(
             "/v1/views/accounts/gone-1?after={position}&wait=5s"
         ));
-        assert_problem(&http.send_until_answered(&row), 404, "row-not-found");
+        assert_problem(&http.send(&row), 404, "row-not-found");
         for target in targets {
             let text = pages(http, target);
             assert!(text.contains("kept-1"), "{target}: {text}");

@@ -47,7 +47,7 @@ fn assert_gone(http: &mut Client, id: &str) {
         deposit("?delay=1h").key("later"),
         Request::post("/v1/transactions", list),
     ] {
-        let answer = http.send_until_answered(&request);
+        let answer = http.send(&request);
         assert_eq!(answer.status, 410, "{request:?}: {}", answer.text());
         assert_problem(&answer, 410, "aggregate-erased");
         assert!(!answer.text().contains(MARKER), "{request:?}");
@@ -59,7 +59,7 @@ fn an_erased_aggregate_is_gone_before_and_after_a_restart_and_a_purge() {
     let mut fixture = Fixture::new();
     let mut http = fixture.node.client();
     closed_account(&mut http, "a");
-    let first = http.send_until_answered(&erase("account/a", ""));
+    let first = http.send(&erase("account/a", ""));
     let position = first.header("Phalanx-Position").unwrap();
     let expected = json!({"aggregate_type": "account", "aggregate_id": "a", "position": position});
     assert_eq!(ok(&first), expected);
@@ -67,7 +67,7 @@ fn an_erased_aggregate_is_gone_before_and_after_a_restart_and_a_purge() {
     let check = |http: &mut Client| {
         assert_gone(http, "a");
         for repeat in [erase("account/a", ""), erase("account/a", "").key("other")] {
-            let again = http.send_until_answered(&repeat);
+            let again = http.send(&repeat);
             assert_eq!(ok(&again), expected);
             assert_eq!(again.header("Idempotent-Replay"), Some("true"));
         }
@@ -83,8 +83,7 @@ fn an_erased_aggregate_is_gone_before_and_after_a_restart_and_a_purge() {
 #[test]
 fn every_member_erases_and_answers_410() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     for node in 1..=3 {
         erased_account(
             &mut Client::new(cluster.address(node)),
@@ -212,7 +211,7 @@ fn waiting_for_an_erasure_waits_until_its_claim_is_free() {
     assert_eq!(register(&mut http, "first"), "registered");
     assert_eq!(register(&mut http, "second"), "rejected");
     ok(&http.send(&Request::new("POST", "/v1/effects/pause")));
-    let paused = ok(&http.send_until_answered(&erase("customer/first", "?wait=200ms")));
+    let paused = ok(&http.send(&erase("customer/first", "?wait=200ms")));
     assert_eq!(paused["settled"], false);
     ok(&http.send(&Request::new("POST", "/v1/effects/resume")));
     let resumed = ok(&http.send(&erase("customer/first", "?wait=9s")));

@@ -40,13 +40,13 @@ fn only_a_request_under_an_unused_key_is_called_not_applied() {
         Request::post(&later, "{}"),
     ];
     for (index, request) in requests.iter().enumerate() {
-        let stored = http.send_until_answered(&request.clone().key(&index.to_string()));
+        let stored = http.send(&request.clone().key(&index.to_string()));
         assert!(stored.status < 300, "{}", stored.text());
     }
     check_after_erasure(fixture, |http| {
         for (index, request) in requests.iter().enumerate() {
             for (key, outcome) in [(&*index.to_string(), "unknown"), ("new", "not_applied")] {
-                let problem = http.send_until_answered(&request.clone().key(key)).json();
+                let problem = http.send(&request.clone().key(key)).json();
                 assert_eq!(
                     [&problem["code"], &problem["outcome"]],
                     ["aggregate-erased", outcome],
@@ -67,7 +67,7 @@ fn what_a_lasting_key_has_accepted_stays_accepted() {
     let payment = Request::new("POST", "/v1/inbox/payments")
         .header("Content-Type", "application/cloudevents-batch+json")
         .body(json!([payment]).to_string());
-    ok(&http.send_until_answered(&payment));
+    ok(&http.send(&payment));
     let withdraw = |http: &mut Client, key: &str| {
         let mut item = item(GONE, "Withdraw", 5);
         item["idempotency_key"] = key.into();
@@ -87,7 +87,7 @@ fn what_a_lasting_key_has_accepted_stays_accepted() {
                 ["aggregate-erased", "not_applied"]
             );
         }
-        let paid = ok(&http.send_until_answered(&payment));
+        let paid = ok(&http.send(&payment));
         assert_eq!(paid["results"][0]["commands"][0]["outcome"], "accepted");
     });
 }

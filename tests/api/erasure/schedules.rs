@@ -9,7 +9,7 @@ use crate::cases::{Fixture, assert_problem};
 
 /// Returns the schedule's path.
 fn schedule(http: &mut Client, request: &Request) -> String {
-    let created = http.send_until_answered(request);
+    let created = http.send(request);
     assert_eq!(created.status, 202, "{}", created.text());
     created.header("Location").unwrap().to_owned()
 }
@@ -84,7 +84,7 @@ fn an_erasure_that_can_never_succeed_is_not_scheduled() {
         ("account/none", 404, "aggregate-not-found"),
         ("transfer/t", 409, "erasure-refused"),
     ] {
-        let answer = http.send_until_answered(&erase(aggregate, "?delay=1d"));
+        let answer = http.send(&erase(aggregate, "?delay=1d"));
         assert_problem(&answer, status, code);
     }
     assert_eq!(ok(&http.get("/v1/scheduled"))["schedules"], json!([]));

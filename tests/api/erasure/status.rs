@@ -41,7 +41,7 @@ fn the_status_names_effects_that_have_not_settled() {
     let mut http = fixture.node.client();
     assert_eq!(register(&mut http, "c"), "registered");
     ok(&http.send(&Request::new("POST", "/v1/effects/pause")));
-    ok(&http.send_until_answered(&erase("customer/c", "")));
+    ok(&http.send(&erase("customer/c", "")));
     assert_eq!(
         http.send(&Request::new("POST", "/v1/erasures/purge"))
             .status,

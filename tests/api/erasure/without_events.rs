@@ -19,12 +19,12 @@ fn an_id_with_only_a_schedule_is_erased_and_leaves_no_byte() {
     let [cancelled, _] = aggregates.map(|aggregate| {
         let target = format!("/v1/aggregates/{aggregate}/commands/OpenAccount?delay=1d");
         let body = json!({"owner": MARKER, "currency": "EUR"}).to_string();
-        let created = http.send_until_answered(&Request::post(&target, body));
+        let created = http.send(&Request::post(&target, body));
         created.header("Location").unwrap().to_owned()
     });
-    ok(&http.send_until_answered(&Request::new("DELETE", &cancelled)));
+    ok(&http.send(&Request::new("DELETE", &cancelled)));
     wait_found(backup.path(), "segment");
-    let unused = http.send_until_answered(&erase("account/acme!unused", ""));
+    let unused = http.send(&erase("account/acme!unused", ""));
     assert_problem(&unused, 404, "aggregate-not-found");
 
     erase_and_start_purge(&mut http, &aggregates);
@@ -36,7 +36,7 @@ fn an_id_with_only_a_schedule_is_erased_and_leaves_no_byte() {
     let opened = fixture
         .node
         .client()
-        .send_until_answered(&open("cancelled"));
+        .send(&open("cancelled"));
     assert_problem(&opened, 410, "aggregate-erased");
 }
 
@@ -52,6 +52,6 @@ fn an_id_with_only_a_stored_rejection_is_erased_if_its_type_is_erasable() {
         assert_eq!(super::lasting(&mut http, &item)["status"], 422);
     }
     client::store(&mut http, &erase("account/a", ""));
-    let refused = http.send_until_answered(&erase("order/a", ""));
+    let refused = http.send(&erase("order/a", ""));
     assert_problem(&refused, 409, "erasure-refused");
 }

@@ -25,8 +25,8 @@ fn two_clusters_apply_each_payment_once_under_kills() {
         let sink = sink.replace("https://ledger.example.com", &format!("http://{address}"));
         *setup = load::patient(setup.clone().with_config(&sink));
     }
-    receiver.start_ready();
-    sender.start_ready();
+    receiver.start_all();
+    sender.start_all();
     receiver.open_accounts(12);
     let accounts: Vec<String> = sender
         .open_accounts(12)
@@ -58,7 +58,7 @@ fn two_clusters_apply_each_payment_once_under_kills() {
     let mut assert_applied_once = |here: &mut harness::http::Client| {
         let status = wait::until("the subscription catches up", SOON, || {
             let status = here
-                .send_until_answered(&Request::get("/v1/subscriptions/ledger"))
+                .send(&Request::get("/v1/subscriptions/ledger"))
                 .json();
             let is_done = status["lag"]["events"] == 0 && status["unavailable_shards"] == json!([]);
             is_done.then_some(status)
@@ -88,7 +88,7 @@ fn without_a_quorum_an_event_is_not_acknowledged_and_its_repeat_applies_it_once(
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("HTTP__REQUEST_TIMEOUT_MS", 3000));
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(4);
     let payments = accounts.iter().map(|(id, _)| payment(id, id, 5));
     let batch = structured(&payments.collect());

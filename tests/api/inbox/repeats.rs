@@ -45,7 +45,7 @@ fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
     );
     client::store(&mut http, &client::open("late"));
     let assert_repeat = |http: &mut Client| {
-        let reply = http.send_until_answered(&batch);
+        let reply = http.send(&batch);
         assert_eq!(
             outcomes(&reply),
             ["accepted again", "account-not-open again"]
@@ -62,7 +62,7 @@ fn outcomes_outlast_the_key_retention_a_crash_and_a_restore() {
     node = original.start();
     http = node.client();
     wait::until("an ordinary key expires", SOON, || {
-        (http.send_until_answered(&ordinary).status == 422).then_some(())
+        (http.send(&ordinary).status == 422).then_some(())
     });
     assert_repeat(&mut http);
 

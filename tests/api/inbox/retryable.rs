@@ -11,7 +11,7 @@ use crate::cases::assert_problem;
 /// Repeats a request until the account has decided it.
 fn decided(cluster: &Cluster, node: u64, request: &Request) -> Response {
     wait::until("the account decides", SOON, || {
-        let reply = cluster.ask(node, request);
+        let reply = cluster.send(node, request);
         let is_busy = matches!(reply.status, 503 | 504);
         (!is_busy || reply.text().contains("account-not-open")).then_some(reply)
     })
@@ -69,7 +69,7 @@ fn an_early_payment_is_applied_by_its_repeat_during_and_after_an_upgrade() {
         Some(binary) => upgraded.clone().built_as(&binary),
         None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-8)"),
     };
-    cluster.start_ready();
+    cluster.start_all();
     cluster.transfer(0, 3);
     assert_early_payments_wait(&cluster, "during");
 

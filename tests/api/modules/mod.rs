@@ -263,7 +263,7 @@ trait Modules {
 
 impl Modules for harness::node::Node {
     fn answer(&self, request: &Request) -> Response {
-        self.client().send_until_answered(request)
+        self.client().send(request)
     }
 }
 

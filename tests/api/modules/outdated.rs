@@ -154,7 +154,7 @@ fn standby_nodes_serve_and_report_old_rows_and_abandoned_builds_are_dropped() {
     let mut cluster = Cluster::new(directory.path());
     cluster
         .set_up(|setup| in_store(setup, &server.url(&database)).set("MODULES__VERIFY_SAMPLE", 0));
-    cluster.start_ready();
+    cluster.start_all();
     let nodes = [1, 2, 3].map(|id| cluster.node(id));
     let wait_for = |pointer, wanted: Value| {
         for node in nodes {

@@ -56,7 +56,7 @@ impl Pair {
     #[track_caller]
     fn ask(&mut self, request: &Request) -> Value {
         let [rust, module] = [0, 1].map(|side| {
-            let response = self.clients[side].send_until_answered(request);
+            let response = self.clients[side].send(request);
             if let Some(position) = response.header("Phalanx-Position") {
                 let (shard, number) = position.split_once(':').unwrap();
                 let end = self.ends[side].entry(shard.to_owned()).or_default();

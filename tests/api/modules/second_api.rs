@@ -207,7 +207,7 @@ fn it_waits_for_the_upgrade_of_every_member_and_so_does_a_cron_timer() {
     cluster.set_up(|setup| load::patient(setup).set("CLUSTER__SHARDS", 1));
     let upgraded = cluster.setups[2].clone();
     cluster.setups[2] = (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-8)");
-    cluster.start_ready();
+    cluster.start_all();
     cluster.transfer(0, 1);
     cluster.store_at(1, &put("script", fixture("script")));
     let timer = json!({"timer": "t", "cron": "0 3 29 2 *", "command": "Ignore"});
@@ -217,7 +217,7 @@ fn it_waits_for_the_upgrade_of_every_member_and_so_does_a_cron_timer() {
     ];
     for request in &gated {
         wait::until("the gate is named", SOON, || {
-            let refused = cluster.ask(1, request);
+            let refused = cluster.send(1, request);
             assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
             refused.text().contains("format 4").then_some(())
         });

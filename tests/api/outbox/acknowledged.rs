@@ -76,9 +76,9 @@ fn the_backlog_of_one_aggregate_holds_up_no_other_and_survives_a_crash() {
 fn one_shard_cluster(directory: &std::path::Path, config: &str) -> (Cluster, u64) {
     let mut cluster = Cluster::new(directory);
     cluster.set_up(|setup| setup.with_config(config).set("CLUSTER__SHARDS", 1));
-    cluster.start_ready();
+    cluster.start_all();
     let leader = wait::until("a leader", SOON, || {
-        let shards = cluster.ask(1, &Request::get("/v1/shards")).json();
+        let shards = cluster.send(1, &Request::get("/v1/shards")).json();
         shards["shards"][0]["leader"].as_u64()
     });
     (cluster, leader)
@@ -98,7 +98,7 @@ fn a_leader_transfer_repeats_nothing() {
     receiver.wait_accepted(300);
     let to = json!({"to": leader % 3 + 1}).to_string();
     wait::until("the transfer", SOON, || {
-        let moved = cluster.ask(1, &Request::post("/v1/shards/0/transfer", to.clone()));
+        let moved = cluster.send(1, &Request::post("/v1/shards/0/transfer", to.clone()));
         (moved.status == 200).then_some(())
     });
     client::store(&mut http, &client::deposit("a", 301));

@@ -32,7 +32,7 @@ fn erase(site: &mut Site, id: &str) {
 
 fn purge(site: &mut Site, id: &str) {
     let request = Request::new("POST", "/v1/erasures/purge");
-    assert_eq!(site.http.send_until_answered(&request).status, 202);
+    assert_eq!(site.http.send(&request).status, 202);
     wait_state(site, id, "purged");
 }
 

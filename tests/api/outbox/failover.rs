@@ -26,7 +26,7 @@ fn run_with_kills(
 ) -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::new(directory);
     cluster.set_up(|setup| load::patient(setup.with_config(config)));
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(24).into_iter();
     let accounts: Vec<String> = accounts.map(|(id, _)| id).collect();
     let mut http = cluster.anywhere();
@@ -120,7 +120,7 @@ fn a_webhook_nats_and_a_pull_consumer_get_every_event() {
         let batch = client::expect_success(&mut cluster.node(1).client(), &pull).json();
         pulled.extend_from_slice(batch["events"].as_array().unwrap());
         let ack = json!({"ack_token": batch["ack_token"]}).to_string();
-        cluster.ask(2, &Request::post("/v1/subscriptions/pulled/ack", ack));
+        cluster.send(2, &Request::post("/v1/subscriptions/pulled/ack", ack));
     }
     assert_complete(&mut http, &accounts, &pulled);
 }

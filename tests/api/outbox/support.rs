@@ -91,7 +91,7 @@ impl Site {
 
     pub(super) fn letters(&mut self) -> Vec<Value> {
         let request = Request::get("/v1/subscriptions/s/dead-letters");
-        let letters = self.http.send_until_answered(&request).json();
+        let letters = self.http.send(&request).json();
         letters["dead_letters"].as_array().unwrap().clone()
     }
 
@@ -109,7 +109,7 @@ pub(super) fn put(name: &str, body: &Value) -> Request {
 
 pub(super) fn subscribe(http: &mut Client, name: &str, sink: Option<&str>) {
     let request = put(name, &json!({"publication": "payments", "sink": sink}));
-    let response = http.send_until_answered(&request);
+    let response = http.send(&request);
     assert!(matches!(response.status, 200 | 201), "{}", response.text());
 }
 
@@ -118,7 +118,7 @@ pub(super) fn wait_status(http: &mut Client, name: &str, holds: impl Fn(&Value) 
     let mut status = Value::Null;
     let reached = wait::poll(SOON, || {
         wait::let_pass(Duration::from_millis(40));
-        status = http.send_until_answered(&request).json();
+        status = http.send(&request).json();
         (status["unavailable_shards"] == json!([]) && holds(&status)).then_some(())
     });
     assert!(reached.is_some(), "the status stays {status}");

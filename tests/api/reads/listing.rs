@@ -44,8 +44,7 @@ fn pages(http: &mut Client, target: &str) -> Vec<Vec<u64>> {
 #[test]
 fn every_node_lists_all_shards_in_order_and_reads_histories_backwards() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     let mut ids: Vec<String> = (0..12).map(|n| format!("a-{n}")).collect();
     ids.extend(["a", "a+b", "A", "b", "..x"].map(str::to_owned));
     ids.sort();

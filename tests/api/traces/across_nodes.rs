@@ -28,7 +28,7 @@ fn start_cluster(directory: &Path, endpoint: &str, webhook: &Recorder) -> Cluste
             .set("TRACING__SAMPLE_ONE_IN", 0)
             .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
-    cluster.start_ready();
+    cluster.start_all();
     cluster
 }
 
@@ -61,7 +61,7 @@ fn follow_a_transfer(endpoint: &str, recorder: &Recorder) -> Vec<Span> {
     let subscribe = Request::new("PUT", "/v1/subscriptions/s")
         .header("Content-Type", "application/json")
         .body(json!({"publication": "payments", "sink": "hook"}).to_string());
-    assert!(http.send_until_answered(&subscribe).status < 300);
+    assert!(http.send(&subscribe).status < 300);
     cluster.drain(1, 1);
 
     webhook.answer(Some(503));

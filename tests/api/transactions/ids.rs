@@ -70,7 +70,7 @@ fn a_command_for_a_partition_can_be_scheduled() {
     let mut schedule = |delay: &str| {
         let target = format!("/v1/aggregates/account/acme!b/commands/Deposit?delay={delay}");
         let request = Request::post(&target, r#"{"amount_cents":5}"#).key(delay);
-        let answer = http.send_until_answered(&request);
+        let answer = http.send(&request);
         assert_eq!(answer.status, 202, "{}", answer.text());
         Request::get(answer.header("Location").unwrap())
     };

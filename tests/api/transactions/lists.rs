@@ -255,7 +255,7 @@ fn a_retry_gets_the_first_reply_also_after_a_crash() {
         }
         // The key belongs to the first aggregate, whatever else is sent to it.
         for other in [list("", &transfer(11)), client::deposit("acme!a", 1)] {
-            let reused = http.send_until_answered(&other.key("k"));
+            let reused = http.send(&other.key("k"));
             assert_problem(&reused, 422, "idempotency-key-reused");
         }
     }
@@ -286,7 +286,7 @@ fn the_same_items_in_another_order_are_refused_under_their_key() {
             let spaced = serde_json::to_string_pretty(&json!({"commands": items})).unwrap();
             let reversed = Request::post("/v1/transactions", spaced).key(&key);
             assert_problem(
-                &http.send_until_answered(&reversed),
+                &http.send(&reversed),
                 422,
                 "idempotency-key-reused",
             );

@@ -16,7 +16,7 @@ fn funded(directory: &Path) -> (Cluster, String) {
     let url = file_url(&directory.join("store"));
     let mut cluster = Cluster::new(directory);
     cluster.set_up(|setup| load::patient(setup).set("BACKUP__URL", &url));
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = cluster.anywhere();
     client::store(&mut http, &client::open("a-1"));
     client::store(&mut http, &client::deposit("a-1", 5).key("fund"));
@@ -35,7 +35,7 @@ fn lose_volumes(cluster: &mut Cluster, nodes: &[u64]) {
 /// Waits until a node is unready for a reason with these words.
 fn assert_refuses(cluster: &Cluster, node: u64, words: &str) {
     wait::until("the node refuses", SOON, || {
-        let ready = cluster.ask(node, &Request::get("/readyz?verbose"));
+        let ready = cluster.send(node, &Request::get("/readyz?verbose"));
         assert_eq!(ready.status, 503, "node {node} has founded a cluster");
         ready.text().contains(words).then_some(())
     });
@@ -48,7 +48,7 @@ fn assert_others_join(cluster: &Cluster) {
         let join = json!({"id": node, "address": address}).to_string();
         wait::until("a node has joined", SOON, || {
             (cluster
-                .ask(1, &Request::post("/v1/nodes", join.clone()))
+                .send(1, &Request::post("/v1/nodes", join.clone()))
                 .status
                 == 200)
                 .then_some(())
@@ -193,7 +193,7 @@ fn unused_lone_nodes_that_share_a_backup_form_a_cluster_with_a_backup() {
         setups: all.iter().map(after_running_alone).collect(),
         nodes: vec![None, None, None],
     };
-    cluster.start_ready();
+    cluster.start_all();
     let ids: Vec<String> = (cluster.open_accounts(12).into_iter())
         .map(|(id, _)| id)
         .collect();

@@ -26,7 +26,7 @@ fn segments_are_merged_only_after_the_last_member_is_upgraded() {
     let upgraded = cluster.setups[2].clone();
     let older = "cluster::protocol=return(5-7)";
     cluster.setups[2] = upgraded.clone().variable("FAILPOINTS", older);
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = cluster.anywhere();
     client::store(&mut http, &client::open("a-1"));
     for n in 0..260 {
@@ -36,7 +36,7 @@ fn segments_are_merged_only_after_the_last_member_is_upgraded() {
     (1..=3).for_each(|node| cluster.kill(node));
     cut_up(&folder, 1);
 
-    cluster.start_ready();
+    cluster.start_all();
     point(&mut cluster.anywhere(), "still-mixed");
     wait::let_pass(Duration::from_secs(2));
     assert!(objects(&folder, "pack").is_empty());
@@ -67,7 +67,7 @@ fn segments_are_compressed_only_after_the_last_member_is_upgraded() {
     cluster.setups[2] = upgraded
         .clone()
         .variable("FAILPOINTS", "cluster::protocol=return(5-8)");
-    cluster.start_ready();
+    cluster.start_all();
     (1..=2).for_each(|node| cluster.wait_log(node, "is at format 3"));
     cluster.transfer(0, 1);
     let is_compressed = || {

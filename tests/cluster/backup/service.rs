@@ -23,7 +23,7 @@ fn a_leader_without_a_backup_url_counts_as_lag_and_as_failing() {
             .set("BACKUP__INTERVAL_S", 1)
             .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = Client::new(cluster.address(1));
     let position = client::store(&mut http, &client::open("a-1"));
     let shard: usize = position.split(':').next().unwrap().parse().unwrap();
@@ -66,7 +66,7 @@ fn members_with_one_url_and_a_store_each_fail_until_they_share_one() {
             .set("BACKUP__URL", store.url())
             .set("BACKUP__INTERVAL_S", 1);
     }
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = Client::new(cluster.address(1));
     client::store(&mut http, &client::open("a-1"));
     client::store(&mut http, &client::deposit("a-1", 5).key("fund"));
@@ -123,7 +123,7 @@ fn a_full_copy_under_the_same_url_fails_the_backup_and_holds_the_purge() {
         });
         give_node_2(folder);
     };
-    cluster.start_ready();
+    cluster.start_all();
     cluster.transfer(0, 1);
     let mut http = Client::new(cluster.address(1));
     let ada = "/v1/aggregates/customer/ada";
@@ -139,12 +139,12 @@ fn a_full_copy_under_the_same_url_fails_the_backup_and_holds_the_purge() {
     );
     point(&mut http, "erased");
     let erasure = Request::get(&format!("{ada}/erasure"));
-    let is_purged = || cluster.ask(1, &erasure).json()["waiting_for"] == json!([]);
+    let is_purged = || cluster.send(1, &erasure).json()["waiting_for"] == json!([]);
     let is_noticed =
         |status: &serde_json::Value| status.to_string().contains("not one shared place");
 
     stray("before-purge");
-    http.send_until_answered(&Request::new("POST", "/v1/erasures/purge"));
+    http.send(&Request::new("POST", "/v1/erasures/purge"));
     status_when(&mut http, |status| {
         assert!(!is_purged(), "the stray copy still has Ada");
         is_noticed(status) && path("shared/timeline-0/shard-0/purged").exists()
@@ -155,7 +155,7 @@ fn a_full_copy_under_the_same_url_fails_the_backup_and_holds_the_purge() {
 
     cluster.set_up(|setup| setup.set("BACKUP__INTERVAL_S", 1));
     (1..=3).for_each(|node| cluster.kill(node));
-    cluster.start_ready();
+    cluster.start_all();
     cluster.transfer(0, 1);
     point(&mut http, "idle");
     stray("idle");
@@ -173,7 +173,7 @@ fn members_that_stop_together_complete_the_backup() {
             .set("BACKUP__URL", &url)
             .set("BACKUP__INTERVAL_S", 3600)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = cluster.anywhere();
     let ids: Vec<String> = (0..12).map(|n| format!("a-{n}")).collect();
     for id in &ids {
@@ -209,7 +209,7 @@ fn a_member_that_has_lost_its_quorum_completes_the_backup_when_it_stops() {
             .set("BACKUP__INTERVAL_S", 3600)
             .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = Client::new(cluster.address(1));
     let position = client::store(&mut http, &client::open("a-1"));
     cluster.transfer(position.split(':').next().unwrap().parse().unwrap(), 1);

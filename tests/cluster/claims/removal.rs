@@ -147,7 +147,7 @@ fn a_removed_member_loses_everything_also_at_a_node_that_lacks_the_store_has_pau
         cluster.setups[from].looks_for(&cluster.setups[to], relay.address);
         relay
     });
-    cluster.start_ready();
+    cluster.start_all();
     let nodes = cluster.addresses();
     let root = fill(&nodes);
     let open = |name, statuses: [u16; 3]| -> Vec<_> {
@@ -183,7 +183,7 @@ fn a_removed_member_loses_everything_with_postgresql_and_at_a_node_without_views
     cluster.setups[2] = cluster.setups[2]
         .clone()
         .set("NODE__ROLES", "command,gateway");
-    cluster.start_ready();
+    cluster.start_all();
     let nodes = cluster.addresses();
     let root = fill(&nodes);
     remove(

@@ -35,11 +35,11 @@ fn work(mut http: Client, next: &AtomicUsize, stop: &AtomicBool) {
         let (from, to, amount) = transfer(n);
         let body = json!({"from": from.to_string(), "to": to.to_string(), "amount_cents": amount});
         let start = command("transfer", &n.to_string(), "StartTransfer", &body).key("start");
-        assert_eq!(http.send_until_answered(&start).status, 201);
+        assert_eq!(http.send(&start).status, 201);
         let delay = format!("Deposit?delay={}ms", n % 7 * 300);
         let later = command("account", "timers", &delay, &json!({"amount_cents": n + 1}));
         assert_eq!(
-            http.send_until_answered(&later.key(&n.to_string())).status,
+            http.send(&later.key(&n.to_string())).status,
             202
         );
         wait::let_pass(Duration::from_millis(40));
@@ -51,7 +51,7 @@ fn money_is_conserved_and_every_timer_fires_once_under_kills_and_pauses() {
     let rounds = number_from_env("PHALANX_CLUSTER_KILLS", 10);
     let mut rng = seeded("effects under faults");
     let directory = temp_dir();
-    let mut cluster = Cluster::start_all(directory.path());
+    let mut cluster = Cluster::started(directory.path());
     let mut http = cluster.anywhere();
     for id in (0..ACCOUNTS).map(|n| n.to_string()) {
         cluster.store_at(1, &client::open(&id));

@@ -20,7 +20,7 @@ fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
         let setup = setup.set("CLUSTER__REPLICATION_FACTOR", 1);
         setup.set("EFFECTS__MAX_IN_FLIGHT", 8)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(20);
     cluster.wait_spread(&accounts);
     let leaders = cluster.leaders(&accounts);
@@ -46,7 +46,7 @@ fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
         cluster.store_at(1, &transfer(n, &id_in(lost, "account", n), ""));
     }
     let reply = http
-        .send_until_answered(&transfer(STUCK, &payer, "?wait=9s"))
+        .send(&transfer(STUCK, &payer, "?wait=9s"))
         .json();
     assert_eq!(reply["settled"], true, "{reply}");
     for _ in 0..8 {

@@ -20,7 +20,7 @@ fn payments_go_on_and_a_failed_one_is_recorded_once_every_member_can_read_it() {
         Some(binary) => upgraded.clone().built_as(&binary),
         None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
-    cluster.start_ready();
+    cluster.start_all();
     // The older member leads no shard, as it would not check a currency, and reads every event.
     cluster.drain(1, 3);
     let yen = json!({"owner": "yoko", "currency": "JPY"});

@@ -30,7 +30,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     let mut cluster = Cluster::new(directory.path());
     let upgraded = cluster.setups[2].clone();
     cluster.setups[2] = older(&upgraded);
-    cluster.start_ready();
+    cluster.start_all();
     for request in [
         client::open("a"),
         client::open("b"),
@@ -49,7 +49,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
         &json!({"amount_cents": 1}),
     );
     for request in [&transfer, &later] {
-        let refused = cluster.ask(1, request);
+        let refused = cluster.send(1, request);
         assert_eq!(
             (refused.status, &*refused.code()),
             (503, "not-ready"),
@@ -68,7 +68,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     });
     let batch = json!({"keys": "lasting", "commands": [item]}).to_string();
     assert_eq!(
-        cluster.ask(2, &Request::post("/v1/commands", batch)).json()["results"][0]["status"],
+        cluster.send(2, &Request::post("/v1/commands", batch)).json()["results"][0]["status"],
         503
     );
 
@@ -98,7 +98,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     // The gate stays open without that member, also across a restart.
     cluster.kill(1);
     cluster.start(1);
-    assert_eq!(http.send_until_answered(&later.key("later")).status, 202);
+    assert_eq!(http.send(&later.key("later")).status, 202);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
         Some(binary) => upgraded.clone().built_as(&binary),
         None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(12);
     cluster.wait_spread(&accounts);
     let mut http = Client::new(cluster.address(1));
@@ -123,7 +123,7 @@ fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
     for (id, _) in &accounts {
         let body = json!({"from": id, "to": "x", "amount_cents": 1_000_000});
         let start = command("transfer", id, "StartTransfer?wait=9s", &body).key("k");
-        let reply = http.send_until_answered(&start).json();
+        let reply = http.send(&start).json();
         assert_eq!(reply["settled"], true, "{reply}");
         if let Some(outcome) = reply.get("outcome") {
             assert_eq!(outcome["events"], json!([{"type": "TransferFailed"}]));
@@ -136,7 +136,7 @@ fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
             &json!({"amount_cents": 1}),
         )
         .key("later");
-        let scheduled = http.send_until_answered(&later);
+        let scheduled = http.send(&later);
         assert_eq!(scheduled.status, 202, "{}", scheduled.text());
         schedules.push((later, scheduled.header("Location").unwrap().to_owned()));
     }
@@ -161,14 +161,14 @@ fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
         get(http, &format!("/v1/scheduled/{id}"))["status"].take()
     };
     for request in [Request::get("/v1/scheduled"), action(0, "reject")] {
-        let refused = cluster.ask(1, &request);
+        let refused = cluster.send(1, &request);
         assert!(
             refused.status == 503 && refused.text().contains("data format 3"),
             "{}",
             refused.text()
         );
     }
-    assert_eq!(http.send_until_answered(&action(0, "discard")).status, 200);
+    assert_eq!(http.send(&action(0, "discard")).status, 200);
     assert_eq!(status(&mut http, 0), "cancelled");
 
     cluster.kill(3);
@@ -179,12 +179,12 @@ fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
     assert_eq!(listed.as_array().unwrap().len(), accounts.len() - 1);
     for (request, path) in &schedules {
         assert_eq!(
-            http.send_until_answered(request).header("Location"),
+            http.send(request).header("Location"),
             Some(&**path)
         );
     }
     for (n, name, ended) in [(1, "reject", "rejected"), (2, "retry", "done")] {
-        assert_eq!(http.send_until_answered(&action(n, name)).status, 200);
+        assert_eq!(http.send(&action(n, name)).status, 200);
         wait::until("the schedule ends", SETTLED_WITHIN, || {
             (status(&mut http, n) == ended).then_some(())
         });

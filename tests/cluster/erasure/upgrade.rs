@@ -23,7 +23,7 @@ fn erasing_waits_for_the_last_upgrade_and_then_purges_what_the_older_member_stor
         Some(binary) => upgraded.clone().built_as(&binary),
         None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
-    cluster.start_ready();
+    cluster.start_all();
     plant(&mut Client::new(cluster.address(3)));
     wait_found(&upgraded.data_dir.join("db"), ".log");
 
@@ -45,7 +45,7 @@ fn erasing_waits_for_the_last_upgrade_and_then_purges_what_the_older_member_stor
         }
         for (node, request) in requests.iter().flat_map(|it| [(1, it), (2, it)]) {
             wait::until("the gate refuses, and no election", SOON, || {
-                let refused = cluster.ask(node, request);
+                let refused = cluster.send(node, request);
                 assert!(
                     matches!(refused.status, 503 | 504),
                     "{request:?}: {}",
@@ -55,9 +55,9 @@ fn erasing_waits_for_the_last_upgrade_and_then_purges_what_the_older_member_stor
             });
         }
     }
-    let refused = cluster.ask(1, &erase(""));
+    let refused = cluster.send(1, &erase(""));
     assert!(refused.text().contains("node 3"), "{}", refused.text());
-    let refused = cluster.ask(1, &erase("?delay=0"));
+    let refused = cluster.send(1, &erase("?delay=0"));
     assert!(refused.text().contains("format 3"), "{}", refused.text());
     for aggregate in PERSON {
         let history = Request::get(&format!("/v1/aggregates/{aggregate}/events"));
@@ -69,7 +69,7 @@ fn erasing_waits_for_the_last_upgrade_and_then_purges_what_the_older_member_stor
     cluster.start(3);
     cluster.wait_ready(3);
     let mut http = cluster.anywhere();
-    let status = http.send_until_answered(&status_request("account/ada"));
+    let status = http.send(&status_request("account/ada"));
     assert_eq!(status.code(), "not-erased", "{}", status.text());
     erase_and_start_purge(&mut http, &PERSON);
     wait_for_only(&mut http, &PERSON, &[]);

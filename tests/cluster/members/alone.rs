@@ -61,7 +61,7 @@ fn assert_one_cluster(cluster: &Cluster) {
 fn nodes_that_have_stored_nothing_form_the_cluster() {
     let directory = temp_dir();
     let mut cluster = after_running_alone(directory.path(), &[]);
-    cluster.start_ready();
+    cluster.start_all();
     assert_one_cluster(&cluster);
 }
 

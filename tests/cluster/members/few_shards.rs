@@ -14,7 +14,7 @@ fn status_and_join_say_when_a_member_can_lead_nothing() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS));
-    cluster.start_ready();
+    cluster.start_all();
     let run = |cluster: &Cluster, arguments: &[&str]| finish(cluster, cli(cluster, 1, arguments));
     let join = |cluster: &mut Cluster, roles: &str| {
         let (id, setup) = newcomer_setup(cluster, directory.path(), &[1, 2]);
@@ -44,7 +44,7 @@ fn status_and_join_say_when_a_member_can_lead_nothing() {
 
     run(&cluster, &["leave", "--id", "5", "--no-wait"]);
     wait::until("a member that leaves is not counted", SOON, || {
-        let status = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        let status = cluster.send(1, &Request::get("/v1/cluster")).json();
         (status["shards"] == SHARDS && status["advice"].is_null()).then_some(())
     });
 }

@@ -31,7 +31,7 @@ fn plain(setup: NodeSetup, shards: usize) -> NodeSetup {
 fn three_plain(directory: &Path, shards: usize) -> Cluster {
     let mut cluster = Cluster::new(directory);
     cluster.set_up(|setup| plain(setup, shards));
-    cluster.start_ready();
+    cluster.start_all();
     cluster
 }
 
@@ -42,7 +42,7 @@ fn grow(cluster: &mut Cluster, directory: &Path, set_up: impl Fn(NodeSetup) -> N
     start_newcomer(cluster, id, set_up(setup));
     let add = Request::post("/v1/nodes", body);
     wait::until("the node is added", SOON, || {
-        matches!(cluster.ask(1, &add).status, 200 | 202).then_some(())
+        matches!(cluster.send(1, &add).status, 200 | 202).then_some(())
     });
     wait::until("the node has joined", CHANGE, || {
         // Each look asks every member.
@@ -55,7 +55,7 @@ fn grow(cluster: &mut Cluster, directory: &Path, set_up: impl Fn(NodeSetup) -> N
 
 /// The values above 0 of a metric with one label, by that label's value.
 fn series(cluster: &Cluster, node: u64, name: &str) -> BTreeMap<String, f64> {
-    let text = cluster.ask(node, &Request::get("/metrics")).text();
+    let text = cluster.send(node, &Request::get("/metrics")).text();
     let sample = |line: &str| {
         let label = line.strip_prefix(name)?.split('"').nth(1)?;
         let value: f64 = line.rsplit(' ').next()?.parse().ok()?;

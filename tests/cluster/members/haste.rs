@@ -19,10 +19,10 @@ fn joining(directory: &Path) -> Cluster {
         let setup = setup.set("RAFT__ELECTION_TIMEOUT_MAX_MS", 3_000);
         setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let (id, address) = newcomer(&mut cluster, directory);
     let body = json!({"id": id, "address": address.to_string()}).to_string();
-    let added = cluster.ask(1, &Request::post("/v1/nodes", body));
+    let added = cluster.send(1, &Request::post("/v1/nodes", body));
     assert_eq!(added.status, 202, "{}", added.text());
     cluster
 }
@@ -73,7 +73,7 @@ fn a_leader_that_was_moved_is_known_everywhere_and_can_be_moved_on() {
     for (round, to) in (0..16).zip(heirs.iter().cycle()) {
         let body = json!({ "to": to }).to_string();
         let transfer = Request::post(&format!("/v1/shards/{shard}/transfer"), body);
-        let moved = cluster.ask(round % 4 + 1, &transfer);
+        let moved = cluster.send(round % 4 + 1, &transfer);
         assert_eq!(moved.status, 200, "{}", moved.text());
         if round >= 8 {
             assert_eq!(seen_at((round + 1) % 4 + 1)["leader"], *to);

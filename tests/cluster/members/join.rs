@@ -24,7 +24,7 @@ fn a_fourth_node_joins_under_load_and_takes_its_share() {
     let load = Load::start(CLIENTS, &cluster.addresses(), &accounts);
     let (id, address) = newcomer(&mut cluster, directory.path());
     cluster.wait_log(id, "waits to be added to the cluster");
-    let why = cluster.ask(id, &Request::get("/readyz?verbose"));
+    let why = cluster.send(id, &Request::get("/readyz?verbose"));
     assert_eq!(why.status, 503);
     assert!(
         why.text().contains("phalanx cluster join --id 4"),
@@ -233,13 +233,13 @@ fn a_cluster_of_one_says_what_it_needs_to_grow_and_then_grows() {
     assert!(told.contains(advice), "{told}");
     let mut http = Client::new(cluster.address(1));
     let body = json!({"id": 2, "address": address}).to_string();
-    let answer = http.send_until_answered(&Request::post("/v1/nodes", body));
+    let answer = http.send(&Request::post("/v1/nodes", body));
     assert_eq!(
         (answer.status, answer.code()),
         (409, "membership-refused".to_owned())
     );
     assert_eq!(answer.json()["rejection"], "cluster-of-one");
-    let answer = http.send_until_answered(&Request::new("DELETE", "/v1/nodes/2"));
+    let answer = http.send(&Request::new("DELETE", "/v1/nodes/2"));
     assert_eq!(
         (answer.status, answer.code()),
         (404, "unknown-node".to_owned())
@@ -286,7 +286,7 @@ fn nodes_that_a_cluster_does_not_know_found_none_beside_it() {
     }
     for node in [2, 3] {
         cluster.wait_log(node, "founds no cluster");
-        let why = cluster.ask(node, &Request::get("/readyz?verbose"));
+        let why = cluster.send(node, &Request::get("/readyz?verbose"));
         let advice = format!("phalanx cluster join --id {node}");
         assert_eq!(why.status, 503);
         assert!(why.text().contains(&advice), "{}", why.text());
@@ -321,7 +321,7 @@ fn one_founder_that_wants_a_single_copy_does_not_get_its_way() {
     cluster.setups[2] = cluster.setups[2]
         .clone()
         .set("CLUSTER__REPLICATION_FACTOR", 1);
-    cluster.start_ready();
+    cluster.start_all();
     assert_eq!(accounts(&cluster).len(), ACCOUNTS);
     for node in 1..=3 {
         assert_spread(&cluster, node, &[1, 2, 3], 3);
@@ -343,7 +343,7 @@ fn copies_of_a_shard_go_to_different_zones() {
     for (setup, zone) in cluster.setups.iter_mut().zip(["east", "east", "west"]) {
         *setup = setup.clone().set("NODE__ZONE", zone);
     }
-    cluster.start_ready();
+    cluster.start_all();
     let mut last = String::new();
     let spread = wait::poll(CHANGE, || {
         let shards = shards(&cluster, 1)?;

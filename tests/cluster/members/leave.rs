@@ -69,7 +69,7 @@ fn a_member_leaves_under_load_its_copies_are_rebuilt_and_it_disturbs_nobody() {
     }
     cluster.wait_log(1, "was removed from the cluster");
     let why = wait::until("the node says what it is", SOON, || {
-        let answer = cluster.ask(1, &Request::get("/readyz?verbose")).text();
+        let answer = cluster.send(1, &Request::get("/readyz?verbose")).text();
         answer.contains("no member any more").then_some(answer)
     });
     assert!(why.contains("stop it"), "{why}");
@@ -91,12 +91,12 @@ fn a_member_leaves_under_load_its_copies_are_rebuilt_and_it_disturbs_nobody() {
     // Its id is used up.
     let body = json!({"id": 1, "address": "127.0.0.1:9"}).to_string();
     let mut second = Client::new(cluster.address(2));
-    let again = second.send_until_answered(&Request::post("/v1/nodes", body));
+    let again = second.send(&Request::post("/v1/nodes", body));
     assert_eq!(
         (again.status, &again.json()["rejection"]),
         (409, &json!("id-used"))
     );
-    let gone = second.send_until_answered(&Request::new("DELETE", "/v1/nodes/1"));
+    let gone = second.send(&Request::new("DELETE", "/v1/nodes/1"));
     assert_eq!(
         (gone.status, &gone.json()["standing"]),
         (200, &json!("removed"))
@@ -211,7 +211,7 @@ fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
     assert_unharmed(&deposits, 200);
     audit(Client::new(cluster.address(1)), &deposits);
     wait::until("it says why it serves no more", SOON, || {
-        let answer = cluster.ask(id, &client::deposit(&accounts[0], 1)).text();
+        let answer = cluster.send(id, &client::deposit(&accounts[0], 1)).text();
         answer.contains("removed from the cluster").then_some(())
     });
     // Neither rows that grow older without a sign, nor a reason that sends the reader to look at the network.
@@ -225,7 +225,7 @@ fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
     ];
     let reads = reads.iter().map(|target| Request::get(target));
     for request in reads.chain([client::deposit(&accounts[0], 1)]) {
-        let answer = cluster.ask(id, &request);
+        let answer = cluster.send(id, &request);
         let text = answer.text();
         assert!(text.contains("removed from the cluster"), "{text}");
         assert_eq!(answer.json()["code"], "not-ready", "{text}");

@@ -87,7 +87,7 @@ fn nothing_is_founded_while_a_shard_would_have_no_founder() {
     for node in 1..=3 {
         cluster.kill(node);
     }
-    cluster.start_ready();
+    cluster.start_all();
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn restart(cluster: &mut Cluster) {
     for node in &mut cluster.nodes[..3] {
         node.take().expect("the node runs").stop();
     }
-    cluster.start_ready();
+    cluster.start_all();
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn replicas_that_moved_free_their_space_and_can_move_back() {
             .set("CLUSTER__SHARDS", SHARDS)
             .set("JOURNAL__KEEP_MOVED_REPLICAS_S", 1)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = accounts(&cluster);
     let mut http = cluster.anywhere();
     let fillers: Vec<String> = (0..800).map(|n| format!("filler-{n}")).collect();
@@ -60,7 +60,7 @@ fn replicas_that_moved_free_their_space_and_can_move_back() {
         let log = cluster.node(node).log();
         assert!(!log.contains("damaged"), "{log}");
         assert!(!log.contains("the shard is refused"), "{log}");
-        assert_eq!(cluster.ask(node, &Request::get("/readyz")).status, 200);
+        assert_eq!(cluster.send(node, &Request::get("/readyz")).status, 200);
     }
     // Initial members must not bootstrap the groups of their empty logs again.
     restart(&mut cluster);

@@ -35,10 +35,10 @@ fn leaders_go_to_the_best_healthy_zone_that_most_members_name() {
             .set("CLUSTER__SHARDS", 4)
             .set("CLUSTER__BALANCE_INTERVAL_MS", 200);
     }
-    cluster.start_ready();
+    cluster.start_all();
     wait_leading(&cluster, &[(3, 4)]);
     wait::until("the zones are shown", SOON, || {
-        let status = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        let status = cluster.send(1, &Request::get("/v1/cluster")).json();
         let zones: Value = status["members"]
             .as_array()?
             .iter()

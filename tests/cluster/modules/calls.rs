@@ -19,7 +19,7 @@ fn calls_and_cron_timers_survive_a_failover_and_a_member_without_the_endpoint() 
     for setup in &mut cluster.setups[..2] {
         *setup = setup.clone().with_config(&section);
     }
-    cluster.start_ready();
+    cluster.start_all();
     let calls = "api: 1, calls: {mail: {endpoint: 'mail', schema: {}, request: (json) => ({json}), response: () => ({output: 'sent'})}},";
     let module = source("tests/api/modules/js/script.js").replace("api: 1,", calls);
     wait::until("the deployment names the member", SOON, || {

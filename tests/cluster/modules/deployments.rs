@@ -15,7 +15,7 @@ use super::{assert_decided_by, deploy, get, put, source, tally, three};
 fn after_each_success_every_node_decides_by_that_version_also_among_concurrent_ones() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
-    cluster.start_ready();
+    cluster.start_all();
     for at in 1..=3 {
         assert_eq!(
             deploy(&cluster, at, "tally", &tally("tally", at, ""))["version"],
@@ -45,7 +45,7 @@ fn after_each_success_every_node_decides_by_that_version_also_among_concurrent_o
                 deploy(cluster, node, &own, &tally(&own, node, ""));
                 let contest = put(&format!("rival{node}"), &tally("contested", node, ""));
                 let answer = wait::until("the deployment is decided", SOON, || {
-                    Some(cluster.ask(node, &contest)).filter(|it| !matches!(it.status, 503 | 504))
+                    Some(cluster.send(node, &contest)).filter(|it| !matches!(it.status, 503 | 504))
                 });
                 (node, version.expect("a version"), answer)
             })
@@ -87,7 +87,7 @@ fn no_command_fails_during_deployments_under_load() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
     cluster.set_up(|setup| setup.set("MODULES__SAMPLES", false));
-    cluster.start_ready();
+    cluster.start_all();
     let account = source("modules/examples/account.js");
     deploy(&cluster, 1, "account", &account);
     let opened = cluster.open_accounts(6);
@@ -150,7 +150,7 @@ fn looping_commands_cause_no_election() {
             .set("HTTP__REQUEST_TIMEOUT_MS", 18_000)
             .variable("TOKIO_WORKER_THREADS", "2")
     });
-    cluster.start_ready();
+    cluster.start_all();
     deploy(
         &cluster,
         1,
@@ -165,7 +165,7 @@ fn looping_commands_cause_no_election() {
         let codes = std::thread::scope(|scope| {
             let loops = [(1, "Loop"), (2, "Loop"), (3, "Sort")].map(|(node, name)| {
                 let request = Request::command("faulty", &node.to_string(), name, "{}");
-                scope.spawn(move || cluster.ask(node, &request).code())
+                scope.spawn(move || cluster.send(node, &request).code())
             });
             loops.map(|it| it.join().expect("it is answered"))
         });
@@ -186,7 +186,7 @@ fn looping_commands_cause_no_election() {
 fn a_put_that_hung_at_a_stopped_node_does_not_revive_a_withdrawn_version() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
-    cluster.start_ready();
+    cluster.start_all();
     deploy(&cluster, 3, "tally", &tally("tally", 1, ""));
     let (second, address) = (put("tally", &tally("tally", 2, "")), cluster.address(3));
     cluster.node(3).freeze();

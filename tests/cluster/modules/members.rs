@@ -91,7 +91,7 @@ pub(super) fn pull(cluster: &Cluster, node: u64, name: &str, count: usize) -> Ve
             events.extend(batch["events"].as_array()?.iter().cloned());
             // If it fails, the batch comes again.
             let token = json!({"ack_token": batch["ack_token"]});
-            cluster.ask(
+            cluster.send(
                 node,
                 &Request::post(&format!("{target}/ack"), token.to_string()),
             );
@@ -108,7 +108,7 @@ pub(super) fn pull(cluster: &Cluster, node: u64, name: &str, count: usize) -> Ve
 fn a_node_that_was_away_skips_no_event_and_takes_over_with_the_new_version() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
-    cluster.start_ready();
+    cluster.start_all();
     deploy(&cluster, 3, "tally", &tally("tally", 1, ""));
     subscribe(&cluster, "tally");
     let positions = assert_decided_by(&cluster, 3, "tally", 1);
@@ -175,7 +175,7 @@ fn a_node_that_was_away_skips_no_event_and_takes_over_with_the_new_version() {
 fn a_leader_that_stood_still_during_a_deployment_does_not_revive_the_old_version() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
-    cluster.start_ready();
+    cluster.start_all();
     deploy(&cluster, 1, "tally", &tally("tally", 1, ""));
     for shard in 0..SHARDS {
         cluster.transfer(shard, 3);
@@ -193,7 +193,7 @@ fn a_leader_that_stood_still_during_a_deployment_does_not_revive_the_old_version
     // Without a quorum, nothing is deployed.
     cluster.kill(1);
     cluster.kill(2);
-    let refused = cluster.ask(3, &put("tally", &tally("tally", 3, "")));
+    let refused = cluster.send(3, &put("tally", &tally("tally", 3, "")));
     assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
     cluster.start(1);
     assert_eq!(
@@ -207,7 +207,7 @@ fn a_leader_that_stood_still_during_a_deployment_does_not_revive_the_old_version
 fn a_node_that_joins_gets_the_modules() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
-    cluster.start_ready();
+    cluster.start_all();
     deploy(&cluster, 1, "tally", &tally("tally", 1, ""));
     assert_decided_by(&cluster, 1, "tally", 1);
     let second = tally("tally", 2, DOUBLING);
@@ -228,7 +228,7 @@ fn a_node_that_joins_gets_the_modules() {
         json!({"id": 4, "address": address.to_string()}).to_string(),
     );
     wait::until("the node has joined", SOON, || {
-        (cluster.ask(1, &join).status == 200).then_some(())
+        (cluster.send(1, &join).status == 200).then_some(())
     });
     cluster.wait_ready(4);
 
@@ -261,7 +261,7 @@ fn deploying_waits_for_the_last_upgrade() {
         Some(binary) => upgraded.clone().built_as(&binary),
         None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
-    cluster.start_ready();
+    cluster.start_all();
     let module = tally("tally", 1, "");
     // Under leaders of each release.
     for leader in [3, 1] {
@@ -270,7 +270,7 @@ fn deploying_waits_for_the_last_upgrade() {
         }
         for node in [1, 2] {
             let refused = wait::until("the gate refuses, and no election", SOON, || {
-                let refused = cluster.ask(node, &put("tally", &module));
+                let refused = cluster.send(node, &put("tally", &module));
                 assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
                 (refused.code() == "not-ready").then_some(refused)
             });

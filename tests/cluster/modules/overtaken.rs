@@ -100,7 +100,7 @@ fn one_revision_decides_a_forwarded_transaction() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
     cluster.set_up(|setup| tolerant(setup).set("CLUSTER__SHARDS", 1));
-    cluster.start_ready();
+    cluster.start_all();
     cluster.transfer(0, 1);
     deploy(&cluster, 2, "one", &charging("one", 1));
     assert_one_revision_decides(cluster.address(2));
@@ -110,7 +110,7 @@ fn one_revision_decides_a_forwarded_transaction() {
 fn a_new_leader_retries_what_replaced_code_has_parked() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
-    cluster.start_ready();
+    cluster.start_all();
     deploy(&cluster, 1, "tally", &tally("tally", 1, ""));
     cluster.store_at(
         1,
@@ -123,7 +123,7 @@ fn a_new_leader_retries_what_replaced_code_has_parked() {
     (0..SHARDS).for_each(|shard| cluster.transfer(shard, 3));
     subscribe(&cluster, "tally");
     let schedule = Request::command("tally", "b", "Add?delay=1s", r#"{"amount": 0}"#).key("b");
-    let scheduled = cluster.anywhere().send_until_answered(&schedule);
+    let scheduled = cluster.anywhere().send(&schedule);
     assert_eq!(scheduled.status, 202, "{}", scheduled.text());
     wait::until("both are parked", SOON, || {
         let effects = get(&cluster, 1, "/v1/effects")["totals"].take();

@@ -15,7 +15,7 @@ fn a_view_moves_between_the_stores_of_two_members_while_every_node_answers() {
             .set("STORES__NEAR__NODES", 1)
             .set("STORES__FAR__NODES", 3)
     });
-    cluster.start_ready();
+    cluster.start_all();
     deploy(
         &cluster,
         2,

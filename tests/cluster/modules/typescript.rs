@@ -167,7 +167,7 @@ impl Payment {
         let [from, to] = self.wallets();
         let body = json!({"from": from, "to": to, "cents": self.cents()});
         let request = Request::command("payment", &self.id(), "Start", body.to_string());
-        let answer = http.send_until_answered(&request.key("start"));
+        let answer = http.send(&request.key("start"));
         assert_eq!(answer.status, 201, "{}", answer.text());
     }
 }
@@ -290,7 +290,7 @@ fn a_saga_is_installed_tested_deployed_upcast_under_kills_and_restored() {
     let store = backup::file_url(&directory.path().join("backup"));
     let mut cluster = super::three(directory.path());
     cluster.set_up(|setup| machine.installed(setup).set("BACKUP__URL", &store));
-    cluster.start_ready();
+    cluster.start_all();
     let addresses = cluster.addresses();
     machine.deploy(addresses[0], 1);
     for n in 0..WALLETS {

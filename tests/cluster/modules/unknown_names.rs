@@ -72,7 +72,7 @@ fn requests() -> Vec<Request> {
 /// Sends all at once. Returns how many have succeeded; the others must be worth repeating.
 fn served(cluster: &Cluster, node: u64) -> usize {
     let is_served = |request: Request| {
-        let response = cluster.ask(node, &request);
+        let response = cluster.send(node, &request);
         let status = match response.text().starts_with(r#"{"results""#) {
             true => response.json()["results"][0]["status"].as_u64(),
             false => None,
@@ -98,7 +98,7 @@ fn served(cluster: &Cluster, node: u64) -> usize {
 
 fn wait_for_final_refusal(cluster: &Cluster, node: u64) {
     wait::until("an unknown type is refused for good", SOON, || {
-        (cluster.ask(node, &add("nothing")).code() == "unknown-aggregate-type").then_some(())
+        (cluster.send(node, &add("nothing")).code() == "unknown-aggregate-type").then_some(())
     });
 }
 
@@ -120,7 +120,7 @@ fn deploy_more(cluster: &Cluster) {
 fn a_returning_node_is_not_ready_for_what_it_has_missed() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
-    cluster.start_ready();
+    cluster.start_all();
     deploy(&cluster, 3, "tally", &tally("tally", 1, OUTDATED));
     cluster.kill(3);
     deploy_more(&cluster);
@@ -128,7 +128,7 @@ fn a_returning_node_is_not_ready_for_what_it_has_missed() {
     cluster.kill(2);
     cluster.start(3);
     assert_eq!(served(&cluster, 3), 0);
-    assert_eq!(cluster.ask(3, &add("late")).code(), "not-ready");
+    assert_eq!(cluster.send(3, &add("late")).code(), "not-ready");
     cluster.start(1);
     cluster.start(2);
     wait_served(&cluster, 3);
@@ -138,7 +138,7 @@ fn a_returning_node_is_not_ready_for_what_it_has_missed() {
 fn a_joining_node_is_not_ready_until_it_has_the_modules() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
-    cluster.start_ready();
+    cluster.start_all();
     deploy_more(&cluster);
     let address = ports::free_address();
     let known = [(1, cluster.setups[0].cluster_address), (4, address)];
@@ -156,7 +156,7 @@ fn a_joining_node_is_not_ready_until_it_has_the_modules() {
     std::thread::scope(|scope| {
         scope.spawn(|| wait_served(&cluster, 4));
         wait::until("the node has joined", SOON, || {
-            (cluster.ask(1, &join).status == 200).then_some(())
+            (cluster.send(1, &join).status == 200).then_some(())
         });
     });
 }
@@ -173,7 +173,7 @@ fn unknown_names_are_final_beside_a_release_without_modules() {
         Some(binary) => setup.built_as(&binary),
         None => setup.variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
-    cluster.start_ready();
+    cluster.start_all();
     (0..SHARDS).for_each(|shard| cluster.transfer(shard, 3));
     wait_for_final_refusal(&cluster, 1);
 

@@ -21,7 +21,7 @@ fn copy(from: &Path, to: &Path) {
 /// A stopped cluster in which only nodes 1 and 3 stored a deposit, and node 3 was then put back to before it.
 fn with_forgotten_deposit(directory: &Path) -> Cluster {
     let mut cluster = cluster_of(directory, 3, 1);
-    cluster.start_ready();
+    cluster.start_all();
     client::store(&mut cluster.anywhere(), &client::open("a"));
     cluster.wait_same_logs();
     cluster.transfer(0, 1);
@@ -44,7 +44,7 @@ fn assert_waits_for_node_1(cluster: &mut Cluster) {
     // Several election timeouts.
     wait::let_pass(Duration::from_secs(6));
     for node in [2, ILL] {
-        let answer = cluster.ask(node, &client::deposit("a", 1).key("too-early"));
+        let answer = cluster.send(node, &client::deposit("a", 1).key("too-early"));
         assert_eq!(answer.status, 503, "{}", answer.text());
     }
     start_ready(cluster, &[1]);
@@ -83,7 +83,7 @@ fn a_cluster_whose_directories_were_all_copied_starts_from_the_longest_log() {
         copy(&setup.data_dir, &moved);
         setup.data_in(&moved)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let stored = cluster.store_at(2, &client::deposit("a", 1).key("afterwards"));
     assert_eq!(stored.json()["sequence_number"], 3);
 }

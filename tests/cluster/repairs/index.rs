@@ -90,7 +90,7 @@ fn a_member_that_the_quorum_needs_rebuilds_its_index() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 3, 1);
     cluster.set_up(|setup| setup.set("JOURNAL__SCRUB_INTERVAL_S", 1));
-    cluster.start_ready();
+    cluster.start_all();
     store_old_events(&mut cluster.anywhere());
     cluster.nodes[2].take().expect("it runs").stop();
     cluster.kill(2);

@@ -16,7 +16,7 @@ fn too_large_a_state_gets_one_answer_on_every_node() {
             .set("RAFT__MAX_BATCH_BYTES", 1 << 20)
             .set("PROJECTIONS__ENABLED", false)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let command = |name: &str, key: &str, body: serde_json::Value| {
         let request = Request::command("order", "large", name, body.to_string()).key(key);
         client::store(&mut cluster.anywhere(), &request)
@@ -31,7 +31,7 @@ fn too_large_a_state_gets_one_answer_on_every_node() {
     for node in 1..=3 {
         let read = |query: &str| {
             let request = Request::get(&format!("/v1/aggregates/order/large?{query}"));
-            cluster.node(node).client().send_until_answered(&request)
+            cluster.node(node).client().send(&request)
         };
         for query in [&format!("after={position}"), "at_sequence=6"] {
             let answer = read(query);

@@ -56,7 +56,7 @@ fn a_member_stops_once_and_replaces_only_the_damaged_replica() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 3, SHARDS);
     cluster.set_up(unread);
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = cluster.anywhere();
     open_accounts(&mut http, 0..600);
     cluster.wait_same_logs();

@@ -13,14 +13,14 @@ use super::{
 };
 
 fn readiness(cluster: &Cluster, node: u64) -> u16 {
-    cluster.ask(node, &Request::get("/readyz")).status
+    cluster.send(node, &Request::get("/readyz")).status
 }
 
 #[test]
 fn a_flipped_bit_on_the_leader_and_a_dead_follower_leave_the_shard_available() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 3, 1);
-    cluster.start_ready();
+    cluster.start_all();
     store_old_events(&mut cluster.anywhere());
     // More entries than a new replica may lack when it gets its vote.
     let mut http = cluster.anywhere();
@@ -60,7 +60,7 @@ fn a_flipped_bit_on_the_leader_and_a_dead_follower_leave_the_shard_available() {
 fn a_connected_voter_that_cannot_vote_makes_nobody_ready() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 3, 1);
-    cluster.start_ready();
+    cluster.start_all();
     store_old_events(&mut cluster.anywhere());
     cluster.transfer(0, 2);
     cluster.nodes[2].take().expect("it runs").stop();

@@ -45,7 +45,7 @@ fn assert_all_continue(cluster: &Cluster, node: u64, accounts: &[(String, String
 fn the_survivor_of_a_lost_quorum_serves_again_and_grows_to_a_cluster() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 3, 4);
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(12);
     cluster.wait_same_logs();
     let survivor = cluster.setups[0].clone();
@@ -77,7 +77,7 @@ fn the_survivor_of_a_lost_quorum_serves_again_and_grows_to_a_cluster() {
     cluster.start(2);
     cluster.start(3);
     assert_all_continue(&cluster, 1, &accounts);
-    let stale = cluster.ask(1, &client::fresh_after("a-0", &lost));
+    let stale = cluster.send(1, &client::fresh_after("a-0", &lost));
     assert_eq!(
         (stale.status, stale.code().as_str()),
         (409, "position-unknown")
@@ -90,7 +90,7 @@ fn the_survivor_of_a_lost_quorum_serves_again_and_grows_to_a_cluster() {
     }
     wait_voters(&cluster, 1, &[1, 4, 5]);
     wait::until("the lost members are removed", SOON, || {
-        let gone = cluster.ask(4, &Request::get("/v1/cluster")).json();
+        let gone = cluster.send(4, &Request::get("/v1/cluster")).json();
         (gone["members"].as_array()?.len() == 3).then_some(())
     });
     cluster.kill(1);

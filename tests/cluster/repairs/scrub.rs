@@ -15,7 +15,7 @@ fn damage_on_a_follower_is_repaired_as_soon_as_the_others_can_stand_in() {
     cluster.set_up(|setup| setup.set("JOURNAL__SCRUB_INTERVAL_S", 1));
     // A view that catches up after the restart could read the damage before the scrub does.
     cluster.set_up(|setup| setup.set("PROJECTIONS__ENABLED", false));
-    cluster.start_ready();
+    cluster.start_all();
     store_old_events(&mut cluster.anywhere());
     cluster.nodes[2].take().expect("it runs").stop();
     start_ready(&mut cluster, &[ILL]);

@@ -94,7 +94,7 @@ fn a_follower_whose_directory_was_put_back_gets_again_what_it_had_confirmed() {
     let mut cluster = Cluster::new(directory.path());
     // A new leader would not know what it had confirmed.
     cluster.set_up(|setup| setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0));
-    cluster.start_ready();
+    cluster.start_all();
     cluster.kill(ILL);
     let (data, backup) = (
         cluster.setups[2].data_dir.clone(),
@@ -128,8 +128,7 @@ fn a_follower_whose_directory_was_put_back_gets_again_what_it_had_confirmed() {
 #[test]
 fn a_member_whose_small_files_are_damaged_mends_them_and_counts_again() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     let accounts = cluster.open_accounts(8);
     cluster.kill(ILL);
     for name in ["format", "members", "peers"] {

@@ -68,13 +68,13 @@ fn a_leader_that_no_command_reaches_hands_its_shards_over() {
         let (listener, to) = runtime.block_on(cluster.intercept(from, 3));
         runtime.spawn(proxy(listener, to, is_blocked.subscribe()));
     }
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(16);
     cluster.wait_spread(&accounts);
     is_blocked.send_replace(true);
     cluster.wait_log(3, "no member reaches it");
     wait::until("the others lead", SOON, || {
-        let view = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        let view = cluster.send(1, &Request::get("/v1/cluster")).json();
         (view["members"][2]["leads"] == 0).then_some(())
     });
     for (id, _) in &accounts {

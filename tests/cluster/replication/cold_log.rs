@@ -12,7 +12,7 @@ fn a_follower_catches_up_from_a_cold_log_without_blocking_a_worker() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("CLUSTER__SHARDS", 1));
-    cluster.start_ready();
+    cluster.start_all();
     cluster.kill(3);
     let mut http = Client::anywhere(&[cluster.address(1), cluster.address(2)]);
     for number in 0..100 {
@@ -21,7 +21,7 @@ fn a_follower_catches_up_from_a_cold_log_without_blocking_a_worker() {
     cluster.kill(1);
     cluster.kill(2);
     cluster.set_up(|setup| setup.variable("FAILPOINTS", "journal::disk_read=sleep(20)"));
-    cluster.start_ready();
+    cluster.start_all();
     cluster.wait_same_logs();
     for node in 1..=3 {
         let reads = cluster.node(node).metric(WORKER_READS);

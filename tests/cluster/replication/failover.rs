@@ -23,7 +23,7 @@ const DEPOSITS_BEFORE_A_KILL: u64 = 60;
 #[test]
 fn a_retry_in_the_moment_of_a_failover_is_called_a_replay() {
     let directory = temp_dir();
-    let cluster = Cluster::start_all(directory.path());
+    let cluster = Cluster::started(directory.path());
     let (id, position) = &cluster.open_accounts(1)[0];
     let leader = cluster
         .served_by(&mut cluster.anywhere(), id, position)
@@ -43,7 +43,7 @@ fn killed_leaders_lose_nothing_and_are_replaced_soon() {
     let kills = number_from_env("PHALANX_CLUSTER_KILLS", 6);
     let mut rng = seeded("cluster kills");
     let directory = temp_dir();
-    let mut cluster = Cluster::start_all(directory.path());
+    let mut cluster = Cluster::started(directory.path());
     let opened = cluster.open_accounts(ACCOUNTS);
     let accounts: Arc<[String]> = opened.iter().map(|(id, _)| id.clone()).collect();
     let mut tellers = Workload::start_anywhere(TELLERS, &cluster.addresses(), &accounts, &mut rng);

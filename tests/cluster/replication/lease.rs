@@ -12,7 +12,7 @@ fn followers_that_restart_with_a_shorter_lease_keep_the_one_they_granted() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("CLUSTER__SHARDS", 1).set(KEY, LEASE.as_millis()));
-    cluster.start_ready();
+    cluster.start_all();
     cluster.transfer(0, 1);
     let granted = Instant::now();
     cluster.store_at(1, &client::open("a"));

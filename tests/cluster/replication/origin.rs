@@ -27,7 +27,7 @@ fn told(id: &str, key: &str) -> Request {
 fn last_event(cluster: &Cluster, node: u64, id: &str) -> Value {
     wait::until("a history is shown", SOON, || {
         let target = format!("/v1/aggregates/account/{id}/events");
-        let page = cluster.ask(node, &Request::get(&target));
+        let page = cluster.send(node, &Request::get(&target));
         let events = (page.status == 200).then(|| page.json())?;
         Some(events.as_array()?.last()?.clone())
     })

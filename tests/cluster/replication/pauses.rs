@@ -18,7 +18,7 @@ const READERS: usize = 8;
 #[test]
 fn a_leader_that_slept_past_its_lease_gives_no_stale_answer() {
     let directory = temp_dir();
-    let cluster = Cluster::start_all(directory.path());
+    let cluster = Cluster::started(directory.path());
     let mut accounts = cluster.open_accounts(8);
     let (mut refused, mut fresh, mut rounds) = (0, 0, 0);
     for round in 0..MOST_ROUNDS {

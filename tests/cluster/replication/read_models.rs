@@ -91,7 +91,7 @@ impl Site {
 
     /// What a node answers, as soon as it says more than that nobody can be asked for now.
     fn ask(&self, node: u64, request: &Request) -> Response {
-        self.http(node).send_until_answered(request)
+        self.http(node).send(request)
     }
 
     fn get(&self, node: u64, target: &str) -> Response {
@@ -499,7 +499,7 @@ fn what_was_set_aside_is_attempted_where_there_is_no_copy_of_its_shard() {
         });
         let post =
             |what: &str| Request::post(&format!("{letters}/{letter}/{what}?node={keeper}"), "");
-        let again = http.send_until_answered(&post("retry"));
+        let again = http.send(&post("retry"));
         assert_eq!(again.status, 200, "{}", again.text());
         let again = again.json();
         assert_eq!(
@@ -509,7 +509,7 @@ fn what_was_set_aside_is_attempted_where_there_is_no_copy_of_its_shard() {
         assert!(again["reason"].to_string().contains("64 bits"), "{again}");
     }
     let skip = Request::post(&format!("{letters}/skip?node=3"), "");
-    let skipped = http.send_until_answered(&skip).json();
+    let skipped = http.send(&skip).json();
     assert_eq!(
         [&skipped["attempted"], &skipped["failed"]],
         [1, 0],

@@ -11,24 +11,24 @@ use serde_json::{Value, json};
 /// Asks the first node to let a member of `/v1/cluster` join.
 fn join(cluster: &Cluster, member: &Value) -> Response {
     let body = json!({"id": member["id"], "address": member["address"]});
-    cluster.ask(1, &Request::post("/v1/nodes", body.to_string()))
+    cluster.send(1, &Request::post("/v1/nodes", body.to_string()))
 }
 
 #[test]
 fn a_node_with_an_emptied_disk_is_refused_under_its_old_id_and_told_what_to_do() {
     let directory = temp_dir();
-    let mut cluster = Cluster::start_all(directory.path());
+    let mut cluster = Cluster::started(directory.path());
     let accounts = cluster.open_accounts(8);
     // The third is known to the others once they have seen who it is.
     cluster.wait_log(3, "connected");
     for node in [1, 2] {
         wait::until("the third is known", SOON, || {
-            let view = cluster.ask(node, &Request::get("/v1/cluster")).json();
+            let view = cluster.send(node, &Request::get("/v1/cluster")).json();
             let third = &view["members"][2];
             (third["state"] == "connected" && third["incarnation"].is_string()).then_some(())
         });
     }
-    let before = cluster.ask(1, &Request::get("/v1/cluster")).json()["members"][2].clone();
+    let before = cluster.send(1, &Request::get("/v1/cluster")).json()["members"][2].clone();
     wait::until("the members are written down", SOON, || {
         (join(&cluster, &before).json()["standing"] == "member").then_some(())
     });
@@ -83,7 +83,7 @@ fn a_node_of_another_cluster_or_with_other_shards_is_refused_by_name() {
         for number in 0..8 {
             let request = client::open(&format!("a-{number}"));
             client::store(&mut http, &request);
-            let alone = cluster.ask(3, &request);
+            let alone = cluster.send(3, &request);
             assert_eq!(alone.status, 503, "{}", alone.text());
         }
     }

@@ -59,13 +59,13 @@ fn the_others_take_the_shards_of_a_member_behind_a_slow_link() {
         let (listener, to) = runtime.block_on(cluster.intercept(from, to));
         runtime.spawn(proxy(listener, to, Arc::clone(&is_slow)));
     }
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(16);
     cluster.wait_spread(&accounts);
     is_slow.store(true, Ordering::Relaxed);
     let began = Instant::now();
     wait::until("the others lead", SOON, || {
-        let view = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        let view = cluster.send(1, &Request::get("/v1/cluster")).json();
         let far = &view["members"][2];
         let is_told = far["reason"].as_str()?.contains("does not answer within");
         (is_told && far["leads"] == 0).then_some(())

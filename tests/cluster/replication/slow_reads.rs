@@ -21,12 +21,12 @@ fn open(id: &str) -> Request {
 
 /// Reads a key, a stream and a past state, none of which is in memory.
 fn use_account(http: &mut Client, id: &str) {
-    let again = http.send_until_answered(&open(id));
+    let again = http.send(&open(id));
     assert_eq!(again.header("Idempotent-Replay"), Some("true"), "{id}");
     client::store(http, &client::deposit(id, 5).key("deposit"));
     assert_eq!(client::history(http, id).expect("a history").len(), 2);
     let past = Request::get(&format!("{}?at_sequence=1", client::account_target(id)));
-    assert_eq!(http.send_until_answered(&past).status, 200, "{id}");
+    assert_eq!(http.send(&past).status, 200, "{id}");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn loading_many_aggregates_from_a_slow_disk_causes_no_election() {
             .set("RAFT__ELECTION_TIMEOUT_MIN_MS", 1_200)
             .set("RAFT__ELECTION_TIMEOUT_MAX_MS", 1_600)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = Vec::from_iter((0..ACCOUNTS).map(|n| format!("a-{n}")));
     for id in &accounts {
         client::store(&mut cluster.anywhere(), &open(id));
@@ -50,7 +50,7 @@ fn loading_many_aggregates_from_a_slow_disk_causes_no_election() {
     }
     // Recovery flushes the memtables, so every old record is on disk only.
     cluster.set_up(|setup| setup.variable("FAILPOINTS", "journal::disk_read=sleep(60)"));
-    cluster.start_ready();
+    cluster.start_all();
     client::store(&mut cluster.anywhere(), &client::open("first"));
 
     let elections = total(&cluster, "phalanx_elections_won_total");
@@ -65,7 +65,7 @@ fn loading_many_aggregates_from_a_slow_disk_causes_no_election() {
     assert_eq!(events.event()["subject"], "a-0");
     let mut http = cluster.anywhere();
     for target in ["/v1/aggregates/account?limit=3", "/v1/export"] {
-        let answer = http.send_until_answered(&Request::get(target));
+        let answer = http.send(&Request::get(target));
         assert_eq!(answer.status, 200, "{target}: {}", answer.text());
     }
 

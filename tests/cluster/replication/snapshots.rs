@@ -69,7 +69,7 @@ fn a_new_leader_replays_only_the_tail_also_if_it_had_to_catch_up() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| one_shard(setup).set("ACTORS__SNAPSHOT_EVERY_EVENTS", INTERVAL));
-    cluster.start_ready();
+    cluster.start_all();
     let (id, position) = &cluster.open_accounts(1)[0];
     let mut http = cluster.anywhere();
     let leader = cluster.served_by(&mut http, id, position).node;
@@ -159,7 +159,7 @@ fn a_million_events_answer_soon_after_a_failover() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| one_shard(setup).set("HTTP__REQUEST_TIMEOUT_MS", 30_000));
-    cluster.start_ready();
+    cluster.start_all();
     // The first id of the load generator.
     let id = "long-00000000";
     let mut http = Client::anywhere(&cluster.addresses()).patient_for(SOON);

@@ -11,7 +11,7 @@ use harness::{ports, temp_dir, wait};
 #[test]
 fn leaders_are_spread_and_commands_are_on_every_disk() {
     let directory = temp_dir();
-    let mut cluster = Cluster::start_all(directory.path());
+    let mut cluster = Cluster::started(directory.path());
     let mut accounts = cluster.open_accounts(32);
     // A node that comes late gets its share in a while.
     wait::until("leaders are spread", SOON, || {
@@ -53,8 +53,7 @@ fn leaders_are_spread_and_commands_are_on_every_disk() {
 #[test]
 fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     let accounts = cluster.open_accounts(16);
     cluster.kill(3);
     for other in &cluster.setups[..2] {
@@ -62,18 +61,18 @@ fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
     }
     cluster.start(3);
     wait::until("the operator is told", SOON, || {
-        let view = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        let view = cluster.send(1, &Request::get("/v1/cluster")).json();
         let reason = view["members"][2]["reason"].as_str()?.to_owned();
         reason.contains("cannot reach node 1, node 2").then_some(())
     });
     let transfer = Request::post("/v1/shards/0/transfer", r#"{"to":3}"#.to_owned());
     wait::until("a transfer is refused", SOON, || {
-        let refusal = cluster.ask(1, &transfer).text();
+        let refusal = cluster.send(1, &transfer).text();
         refusal.contains("too few of its voters").then_some(())
     });
     let drain = Request::post("/v1/nodes/1/drain", String::new());
     wait::until("node 2 leads everything", SOON, || {
-        cluster.ask(1, &drain);
+        cluster.send(1, &drain);
         let mut leaders = cluster.leaders(&accounts).into_values();
         leaders.all(|node| node == 2).then_some(())
     });
@@ -88,8 +87,8 @@ fn a_lost_shard_leaves_nodes_ready_that_have_another() {
             .set("CLUSTER__REPLICATION_FACTOR", 2)
             .set("CLUSTER__SHARDS", 2)
     });
-    cluster.start_ready();
-    let shards = cluster.ask(1, &Request::get("/v1/shards")).json();
+    cluster.start_all();
+    let shards = cluster.send(1, &Request::get("/v1/shards")).json();
     let copies = |node: &u64| {
         let voters = |shard: usize| {
             shards["shards"][shard]["voters"]
@@ -108,7 +107,7 @@ fn a_lost_shard_leaves_nodes_ready_that_have_another() {
     // Otherwise it would be named as the leader for ever.
     cluster.drain(dead, dead);
     cluster.kill(dead);
-    let ready = |node| cluster.ask(node, &Request::get("/readyz?verbose"));
+    let ready = |node| cluster.send(node, &Request::get("/readyz?verbose"));
     wait::until("the lost shard stops counting", SOON, || {
         let answer = ready(partner);
         let counted = (0..2).filter(|shard| answer.text().contains(&format!("shard {shard}")));
@@ -132,7 +131,7 @@ fn keys_end_by_the_clocks_of_those_that_live() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("JOURNAL__IDEMPOTENCY_RETENTION_S", 1));
-    cluster.start_ready();
+    cluster.start_all();
     cluster.store_at(1, &client::open("a"));
     // The two that come back never learn what the third one's clock says.
     (1..=3).for_each(|node| cluster.kill(node));

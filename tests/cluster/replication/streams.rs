@@ -11,8 +11,7 @@ use harness::{client, ports, temp_dir, wait};
 #[test]
 fn a_stream_from_now_on_shows_nothing_that_was_acknowledged_before_at_any_node() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     let (id, _) = &cluster.open_accounts(1)[0];
     for round in 0..18 {
         let (writer, reader) = (round % 3 + 1, round / 3 % 3 + 1);
@@ -28,8 +27,7 @@ fn a_stream_from_now_on_shows_nothing_that_was_acknowledged_before_at_any_node()
 #[test]
 fn a_node_that_nobody_finds_fetches_the_events_itself() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     let (id, _) = &cluster.open_accounts(1)[0];
     cluster.kill(3);
     cluster.store_at(1, &client::deposit(id, 1).key("before"));
@@ -44,11 +42,11 @@ fn a_node_that_nobody_finds_fetches_the_events_itself() {
         let position = position.as_str().expect("a position");
         let row = Request::get(&format!("/v1/views/accounts/{id}?after={position}&wait=2s"));
         wait::until("the view has it", SOON, || {
-            (cluster.ask(3, &row).status == 200).then_some(())
+            (cluster.send(3, &row).status == 200).then_some(())
         });
     }
     wait::until("the operator is told what to change", SOON, || {
-        let view = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        let view = cluster.send(1, &Request::get("/v1/cluster")).json();
         let reason = view["members"][2]["reason"].as_str()?.to_owned();
         reason.contains("[[cluster.peers]] here").then_some(())
     });
@@ -57,7 +55,7 @@ fn a_node_that_nobody_finds_fetches_the_events_itself() {
 /// The status with which a node answers the head of a request, once it answers other than 503.
 fn settled_status(cluster: &Cluster, node: u64, target: &str) -> u16 {
     wait::until("an answer other than 503", SOON, || {
-        let status = cluster.ask(node, &Request::new("HEAD", target)).status;
+        let status = cluster.send(node, &Request::new("HEAD", target)).status;
         (status != 503).then_some(status)
     })
 }
@@ -65,8 +63,7 @@ fn settled_status(cluster: &Cluster, node: u64, target: &str) -> u16 {
 #[test]
 fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     let (id, _) = &cluster.open_accounts(1)[0];
     let copy = |node: u64| directory.path().join(format!("copy-{node}"));
     for (node, setup) in (1..).zip(cluster.setups.clone()) {
@@ -104,7 +101,7 @@ fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
     };
 
     // Node 3 misses the events, and is asked as soon as it listens.
-    cluster.start_ready();
+    cluster.start_all();
     cluster.kill(3);
     let lost = go_on(&cluster, "lost", 5);
     cluster.start(3);
@@ -117,7 +114,7 @@ fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
     }
     // Without a leader, nobody knows whether the position exists.
     cluster.start(3);
-    let alone = cluster.ask(3, &Request::get(&lost[1]));
+    let alone = cluster.send(3, &Request::get(&lost[1]));
     assert_eq!(alone.status, 503, "{}", alone.text());
     cluster.start(1);
     cluster.start(2);
@@ -135,7 +132,7 @@ fn a_lost_shard_outside_the_selection_does_not_disturb_a_stream() {
         let setup = setup.set("CLUSTER__SHARDS", 3);
         setup.set("CLUSTER__REPLICATION_FACTOR", 1)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(16);
     // An account and its shard, whose only replica is on this node.
     let on = |node: u64| {
@@ -154,7 +151,7 @@ fn a_lost_shard_outside_the_selection_does_not_disturb_a_stream() {
     cluster.kill(3);
     for needs_it in [format!("/v1/events?shards={lost}"), "/v1/events".to_owned()] {
         wait::until("a stream of the lost shard is refused", SOON, || {
-            (cluster.ask(1, &Request::new("HEAD", &needs_it)).status == 503).then_some(())
+            (cluster.send(1, &Request::new("HEAD", &needs_it)).status == 503).then_some(())
         });
     }
     let stored = cluster.store_at(1, &client::deposit(&id, 1).key("live"));

@@ -60,7 +60,7 @@ fn three_nodes_with_certificates_serve_and_survive_a_killed_leader() {
     cluster.setups[2] = cluster.setups[2]
         .clone()
         .set("LOG__LEVEL", "trace,h2=info,openraft=info");
-    cluster.start_ready();
+    cluster.start_all();
     for (node, other) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
         wait_connected(&cluster, node, other);
     }
@@ -145,7 +145,7 @@ fn third_is_refused(
     for number in 0..8 {
         let request = client::open(&format!("a-{number}"));
         client::store(&mut http, &request);
-        let alone = cluster.ask(3, &request);
+        let alone = cluster.send(3, &request);
         assert_eq!(alone.status, 503, "{}", alone.text());
     }
 }
@@ -214,7 +214,7 @@ fn the_commands_of_the_manual_make_certificates_that_members_accept() {
         };
         *setup = setup.clone().using(&files);
     }
-    cluster.start_ready();
+    cluster.start_all();
     for (node, other) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
         wait_connected(&cluster, node, other);
     }
@@ -269,7 +269,7 @@ fn changed_files_are_used_by_new_connections_and_broken_ones_are_not() {
     let mut cluster = members(directory.path(), &ca);
     // A busy machine is no reason to give a connection up.
     cluster.set_up(|setup| setup.set("TRANSPORT__KEEPALIVE_TIMEOUT_MS", 30_000));
-    cluster.start_ready();
+    cluster.start_all();
     let (own, other) = (files_of(directory.path(), 1), files_of(directory.path(), 2));
     let address = cluster.setups[0].cluster_address;
     let first = shown(address, &other, "node-1.phalanx");

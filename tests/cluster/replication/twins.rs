@@ -35,7 +35,7 @@ fn patient(setup: NodeSetup) -> NodeSetup {
 fn copied(directory: &Path) -> (Cluster, NodeSetup, Vec<(String, String)>) {
     let mut cluster = Cluster::new(directory);
     cluster.set_up(patient);
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(8);
     cluster.kill(3);
     let members: Vec<(u64, SocketAddr)> = (1..)
@@ -103,7 +103,7 @@ fn whoever_comes_back_and_finds_its_place_taken_by_a_copy_ends() {
     cluster.node(3).freeze();
     for node in [1, 2] {
         wait::until("its connections have ended", SOON, || {
-            let view = cluster.ask(node, &Request::get("/v1/cluster")).json();
+            let view = cluster.send(node, &Request::get("/v1/cluster")).json();
             (view["members"][2]["state"] != "connected").then_some(())
         });
     }

@@ -57,7 +57,7 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
         // They understand one another's answers about how they are, and move leaders.
         for node in 1..=3 {
             wait::until("all are seen to serve", SOON, || {
-                let view = cluster.ask(node, &Request::get("/v1/cluster")).json();
+                let view = cluster.send(node, &Request::get("/v1/cluster")).json();
                 let mut members = view["members"].as_array()?.iter();
                 members.all(|m| m["role"] == "serving").then_some(())
             });
@@ -66,7 +66,7 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
             cluster.drain(asked, drained);
         }
         wait::until("the third one has heard of it", SOON, || {
-            let view = cluster.ask(2, &Request::get("/v1/cluster")).json();
+            let view = cluster.send(2, &Request::get("/v1/cluster")).json();
             let roles = [0, 1, 2].map(|at| view["members"][at]["role"].clone());
             (roles == ["draining", "serving", "draining"]).then_some(())
         });
@@ -97,7 +97,7 @@ fn versions_without_an_overlap_refuse_each_other_with_both_ranges() {
     }
     for (node, other) in [(1, 3), (2, 3), (3, 1), (3, 2)] {
         let reason = wait::until("a member is refused", SOON, || {
-            let view = cluster.ask(node, &Request::get("/v1/cluster")).json();
+            let view = cluster.send(node, &Request::get("/v1/cluster")).json();
             let member = &view["members"][other - 1];
             let reason = member["reason"].as_str().unwrap_or_default();
             (member["state"] == "refused").then(|| reason.to_owned())
@@ -118,10 +118,10 @@ fn an_id_that_an_older_member_cannot_read_waits_for_its_upgrade() {
     let mut cluster = Cluster::new(directory.path());
     let upgraded = cluster.setups[2].clone();
     speaking(&mut cluster, 3, (5, 5));
-    cluster.start_ready();
+    cluster.start_all();
     wait_spoken(&cluster, 1, 3, 5);
     let open = client::open("ada+shop@example.com");
-    let refused = cluster.ask(1, &open);
+    let refused = cluster.send(1, &open);
     assert_eq!((refused.status, &*refused.code()), (503, "not-ready"));
     assert!(refused.text().contains("node 3"), "{}", refused.text());
     cluster.kill(3);

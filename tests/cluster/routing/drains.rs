@@ -24,12 +24,12 @@ const STANDS_IN_WITHIN: Duration = Duration::from_secs(30);
 fn unbalanced(directory: &Path) -> Cluster {
     let mut cluster = Cluster::new(directory);
     cluster.set_up(|setup| setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0));
-    cluster.start_ready();
+    cluster.start_all();
     cluster
 }
 
 fn ask(cluster: &Cluster, at: u64, method: &str, target: &str) -> Response {
-    Client::new(cluster.address(at)).send_until_answered(&Request::new(method, target))
+    Client::new(cluster.address(at)).send(&Request::new(method, target))
 }
 
 /// Waits until a node sees every shard led by these.
@@ -125,7 +125,7 @@ fn a_drain_is_taken_back_and_the_node_gets_its_share() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("CLUSTER__BALANCE_INTERVAL_MS", 300));
-    cluster.start_ready();
+    cluster.start_all();
     cluster.open_accounts(ACCOUNTS);
     cluster.drain(1, 2);
     wait_led_by(&cluster, 1, &[1, 3]);
@@ -238,7 +238,7 @@ fn assert_refused(
         Some(body) => Request::post(target, body.to_owned()),
         None => Request::new(method, target),
     };
-    let answer = Client::new(node).send_until_answered(&request);
+    let answer = Client::new(node).send(&request);
     let what = format!("{method} {target} {body:?}: {}", answer.text());
     assert_eq!((answer.status, answer.code().as_str()), expected, "{what}");
     assert_eq!(

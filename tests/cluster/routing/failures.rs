@@ -130,7 +130,7 @@ fn a_node_that_cannot_finish_what_it_began_answers_it_and_ends_with_code_0() {
             .set("CLUSTER__LEADER_WAIT_MS", 120_000)
             .set("CLUSTER__ISOLATED_WAIT_MS", 120_000)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let opened = cluster.open_accounts(12);
     cluster.kill(2);
     cluster.kill(3);

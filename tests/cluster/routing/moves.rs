@@ -221,7 +221,7 @@ fn a_rolling_upgrade_from_an_older_build_shows_no_client_an_error() {
     let mut cluster = Cluster::new(directory.path());
     let todays = cluster.setups.clone();
     cluster.set_up(|setup| setup.built_as(&older));
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = accounts(&cluster);
     let load = Load::start(CLIENTS, &cluster.addresses(), &accounts);
     let began = Instant::now();

@@ -118,7 +118,7 @@ fn a_hot_aggregate_leaves_room_for_others_while_its_shard_has_no_leader() {
             .set("ACTORS__MAX_IN_FLIGHT_PER_SHARD", OF_SHARD)
             .set("ACTORS__MAX_IN_FLIGHT_PER_AGGREGATE", OF_AGGREGATE)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let accounts = cluster.open_accounts(2);
     cluster.drain(1, 1);
     cluster.kill(2);

@@ -18,7 +18,7 @@ fn partitions_and_transactions_wait_for_the_last_upgrade() {
         Some(binary) => upgraded.clone().built_as(&binary),
         None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
-    cluster.start_ready();
+    cluster.start_all();
     cluster.store_at(1, &client::open("plain"));
 
     let body = json!({"from": "acme!a", "to": "acme!b", "amount_cents": 20});
@@ -30,14 +30,14 @@ fn partitions_and_transactions_wait_for_the_last_upgrade() {
     for node in [1, 2] {
         // A node can be ready before it has spoken to node 3.
         let refused = wait::until("the older member is named", SOON, || {
-            let refused = cluster.ask(node, &transfer);
+            let refused = cluster.send(node, &transfer);
             assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
             let is_named = refused.text().contains("node 3 runs a release");
             is_named.then_some(refused)
         });
         assert_eq!(refused.code(), "not-ready");
         for request in [&open, &read, &history, &transfer, &list] {
-            let refused = cluster.ask(node, request);
+            let refused = cluster.send(node, request);
             assert_eq!(refused.status, 503, "{}", refused.text());
         }
     }
@@ -54,6 +54,6 @@ fn partitions_and_transactions_wait_for_the_last_upgrade() {
         let reply = cluster.store_at(node, &transfer);
         assert_eq!(reply.json()["results"][1]["sequence_number"], 2);
     }
-    let state = cluster.anywhere().send_until_answered(&read).json();
+    let state = cluster.anywhere().send(&read).json();
     assert_eq!(state["state"]["balance_cents"], 30);
 }

@@ -241,7 +241,7 @@ fn start(directory: &std::path::Path, slots: Option<u32>) -> Cluster {
         }
         *setup = changed;
     }
-    cluster.start_ready();
+    cluster.start_all();
     cluster
 }
 

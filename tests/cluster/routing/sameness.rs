@@ -22,7 +22,7 @@ fn every_node_answers_for_every_aggregate_and_says_the_same() {
     let mut nodes: Vec<Client> = cluster.addresses().into_iter().map(Client::new).collect();
     let mut served_by = std::collections::BTreeSet::new();
     for (n, id) in ids().iter().enumerate() {
-        let opened = nodes[n % 3].send_until_answered(&client::open(id));
+        let opened = nodes[n % 3].send(&client::open(id));
         assert_eq!(opened.status, 201, "{}", opened.text());
         let place = format!("/v1/aggregates/account/{id}");
         assert_eq!(opened.header("Location"), Some(&*place));
@@ -30,7 +30,7 @@ fn every_node_answers_for_every_aggregate_and_says_the_same() {
             .key("five")
             .header("Prefer", "return=representation")
             .header("traceparent", TRACE);
-        let paid = nodes[(n + 1) % 3].send_until_answered(&deposit);
+        let paid = nodes[(n + 1) % 3].send(&deposit);
         assert_eq!((paid.status, paid.header("ETag")), (200, Some("\"2\"")));
         assert_eq!(paid.json()["events"][0]["data"], json!({"amount_cents": 5}));
         let position = paid
@@ -39,7 +39,7 @@ fn every_node_answers_for_every_aggregate_and_says_the_same() {
             .to_owned();
 
         for node in &mut nodes {
-            let again = node.send_until_answered(&deposit);
+            let again = node.send(&deposit);
             assert_same_reply(&paid, &again);
             assert_eq!(again.header("Idempotent-Replay"), Some("true"));
         }
@@ -95,7 +95,7 @@ fn every_node_answers_for_every_aggregate_and_says_the_same() {
         assert_eq!(same(&mut nodes, &dry, 200)["sequence_number"], 3);
         let unchanged = client::fresh_after(id, &position).header("If-None-Match", "\"2\"");
         for node in &mut nodes {
-            assert_eq!(node.send_until_answered(&unchanged).status, 304);
+            assert_eq!(node.send(&unchanged).status, 304);
         }
     }
     same(&mut nodes, &client::fresh("nobody"), 404);
@@ -120,7 +120,7 @@ fn same(nodes: &mut [Client], request: &Request, status: u16) -> Value {
 fn try_same(nodes: &mut [Client], request: &Request, status: u16) -> Result<Value, String> {
     let answers: Vec<Response> = nodes
         .iter_mut()
-        .map(|node| node.send_until_answered(request))
+        .map(|node| node.send(request))
         .collect();
     let comparable = |answer: &Response| {
         assert_eq!(answer.status, status, "{request:?}: {}", answer.text());

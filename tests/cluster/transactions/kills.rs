@@ -159,7 +159,7 @@ fn send_transfers(
         };
         let request = transfer.request();
         let answer = match retries {
-            true => Some(anywhere.send_until_answered(&request)),
+            true => Some(anywhere.send(&request)),
             false => singles[transfers.len() % nodes.len()]
                 .try_send(&request)
                 .ok(),
@@ -255,7 +255,7 @@ fn opposed_transfers_are_applied_once_or_not_at_all_and_views_keep_their_total_u
     let mut cluster = Cluster::new(directory.path());
     // Small batches give a view many chances to commit inside a transaction.
     cluster.set_up(|setup| setup.set("PROJECTIONS__BATCH_BYTES", 4096));
-    cluster.start_ready();
+    cluster.start_all();
     let (nodes, mut http) = (cluster.addresses(), cluster.anywhere());
     let positions: Vec<String> = (0..PARTITIONS.len())
         .map(|partition| open(&mut http, partition))

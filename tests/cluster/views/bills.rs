@@ -67,7 +67,7 @@ pub(super) fn rows_after(
     let mut status = Value::Null;
     let is_whole = wait::poll(SOON, || {
         status = cluster
-            .ask(node, &Request::get(&format!("/v1/projections/{view}")))
+            .send(node, &Request::get(&format!("/v1/projections/{view}")))
             .json();
         (status["whole"] == true).then_some(())
     });
@@ -84,7 +84,7 @@ pub(super) fn wait_for_holders(cluster: &Cluster, view: &str, nodes: &[u64]) -> 
     let (status, mut holders) = (Request::get(&format!("/v1/projections/{view}")), Vec::new());
     for node in nodes {
         let is_spread = wait::poll(SOON, || {
-            let shards = cluster.ask(*node, &status).json()["shards"].take();
+            let shards = cluster.send(*node, &status).json()["shards"].take();
             holders = shards
                 .as_array()?
                 .iter()
@@ -127,11 +127,11 @@ pub(super) fn admit(cluster: &mut Cluster, id: u64) {
     );
     wait::until("a node has joined", SOON, || {
         wait::let_pass(POLL_INTERVAL);
-        (cluster.ask(1, &join).status == 200).then_some(())
+        (cluster.send(1, &join).status == 200).then_some(())
     });
     wait::until("all replicas have moved", SOON, || {
         wait::let_pass(POLL_INTERVAL);
-        let status = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        let status = cluster.send(1, &Request::get("/v1/cluster")).json();
         let is_joining = |member: &Value| member["role"] == "joining";
         let is_settled =
             status["pending_moves"] == 0 && !status["members"].as_array()?.iter().any(is_joining);

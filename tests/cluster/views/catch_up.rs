@@ -28,7 +28,7 @@ fn status(address: SocketAddr) -> Value {
 
 fn operate(cluster: &Cluster, node: u64, action: &str) {
     let request = Request::post(&format!("/v1/projections/accounts/{action}"), "");
-    let answer = cluster.ask(node, &request);
+    let answer = cluster.send(node, &request);
     assert_eq!(answer.status, 200, "{}", answer.text());
 }
 
@@ -74,7 +74,7 @@ fn a_new_member_answers_with_the_rows_of_others_until_it_has_its_own() {
     if let Some(older) = build::named_by("PHALANX_OLDER") {
         cluster.set_up(|setup| setup.built_as(&older));
     }
-    cluster.start_ready();
+    cluster.start_all();
     // Node 4 asks this one first.
     operate(&cluster, 2, "pause");
     fill(&cluster, &[1, 3]);
@@ -91,14 +91,14 @@ fn a_new_member_answers_with_the_rows_of_others_until_it_has_its_own() {
     });
     let body = json!({"id": 4, "address": own.to_string()}).to_string();
     wait::until("the node is added", SOON, || {
-        let added = cluster.ask(1, &Request::post("/v1/nodes", body.clone()));
+        let added = cluster.send(1, &Request::post("/v1/nodes", body.clone()));
         matches!(added.status, 200 | 202).then_some(())
     });
     cluster.wait_ready(4);
 
     let new = cluster.address(4);
     assert_whole_or_refused(new, ACCOUNTS);
-    let absent = Client::new(new).send_until_answered(&Request::get(&format!("{PAGE}/nobody")));
+    let absent = Client::new(new).send(&Request::get(&format!("{PAGE}/nobody")));
     assert_eq!(absent.code(), "row-not-found");
     assert_eq!(absent.header("phalanx-whole"), None);
     let mut changes = Stream::open(new, &format!("{PAGE}/changes"), None);
@@ -140,7 +140,7 @@ fn a_new_cluster_answers_its_first_query_also_through_a_node_without_views() {
     let mut cluster = Cluster::new(directory.path());
     let setup = cluster.setups[2].clone();
     cluster.setups[2] = setup.set("NODE__ROLES", "command,gateway");
-    cluster.start_ready();
+    cluster.start_all();
     // Otherwise the first query may come before the members know each other's roles.
     wait::until("node 3 knows who has views", SOON, || {
         (get(cluster.address(3), "/v1/projections").status == 200).then_some(())
@@ -154,8 +154,7 @@ fn a_new_cluster_answers_its_first_query_also_through_a_node_without_views() {
 #[test]
 fn a_member_that_was_down_does_not_answer_from_its_old_rows() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     cluster.kill(3);
     fill(&cluster, &[1, 2]);
     cluster.kill(1);
@@ -172,8 +171,7 @@ fn a_member_that_was_down_does_not_answer_from_its_old_rows() {
 #[test]
 fn a_member_that_was_cut_off_catches_up_again() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     let third = cluster.address(3);
     // An answer proves nothing, because it may be another member's.
     wait::until("its view is whole", SOON, || {
@@ -202,7 +200,7 @@ fn shards_without_a_leader_do_not_keep_the_views_of_a_restarted_member_down() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("CLUSTER__REPLICATION_FACTOR", 2));
-    cluster.start_ready();
+    cluster.start_all();
     fill(&cluster, &[1, 3]);
     cluster.kill(2);
     cluster.nodes[2].take().expect("the node runs").stop();

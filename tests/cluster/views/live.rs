@@ -22,7 +22,7 @@ fn add_one(cluster: &Cluster) -> Value {
 #[test]
 fn a_result_does_not_go_back_at_a_lagging_node_and_a_cut_off_one_reports_its_lag() {
     let directory = temp_dir();
-    let mut cluster = Cluster::start_all(directory.path());
+    let mut cluster = Cluster::started(directory.path());
     cluster.store_at(1, &client::open("a"));
     let [mut first, mut second] = [1, 2].map(|it| Live::open(cluster.address(it), &queries()));
     second.expect("q", BALANCE, 0);
@@ -60,7 +60,7 @@ fn follow_from_a_gateway(store: &str) {
     cluster.setups[2] = cluster.setups[2]
         .clone()
         .set("NODE__ROLES", r#"["command", "gateway"]"#);
-    cluster.start_ready();
+    cluster.start_all();
     cluster.store_at(1, &client::open("a"));
     let mut gateway = Live::open(cluster.address(3), &queries());
     gateway.expect("q", BALANCE, 0);

@@ -18,7 +18,7 @@ fn a_view_that_is_being_read_gets_consecutive_commands_in_their_order() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(load::patient);
-    cluster.start_ready();
+    cluster.start_all();
     deploy(&cluster, "bills", "");
     let columns = "{id: 'text', last: 'integer', count: 'integer'}";
     let view = format!("{{key: 'id', columns: {columns}, on: {{bill: {{{IN_TURN}}}}}}}");
@@ -34,7 +34,7 @@ fn a_view_that_is_being_read_gets_consecutive_commands_in_their_order() {
         let node = amount % 3 + 1;
         cluster.store_at(1, &charge(&format!("b{amount}"), "ada", amount.into()));
         // A view that nobody reads takes its time.
-        cluster.ask(u64::from(node), &Request::get("/v1/views/turns"));
+        cluster.send(u64::from(node), &Request::get("/v1/views/turns"));
     }
     for node in 1..=3 {
         let wanted = json!({"id": "all", "last": 399, "count": 300});

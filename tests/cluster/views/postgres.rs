@@ -144,7 +144,7 @@ fn filled_cluster(directory: &Path, url: &str) -> Cluster {
         let slow = setup.variable("FAILPOINTS", "projection::before_commit=sleep(300)");
         slow.set("PROJECTIONS__STORE", url)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = Client::anywhere(&cluster.addresses());
     let open = |n| client::store(&mut http, &client::open(&format!("a-{n}")));
     let positions: Vec<String> = (0..ACCOUNTS).map(open).collect();
@@ -199,7 +199,7 @@ fn no_member_of_an_emptied_cluster_shows_the_old_rows() {
     for setup in &cluster.setups {
         fs::remove_dir_all(&setup.data_dir).expect("it is removed");
     }
-    cluster.start_ready();
+    cluster.start_all();
     for address in cluster.addresses() {
         wait::until("the member names the way out", SOON, || {
             let page = Client::new(address).get(PAGE);

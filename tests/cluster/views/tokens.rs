@@ -34,7 +34,7 @@ fn with_the_position_of_a_write_no_answer_is_older_than_it() {
                     let began = Instant::now();
                     // A machine may stand still for longer than a query waits.
                     let answer = wait::until("the view answers", SOON, || {
-                        let answer = http.send_until_answered(&Request::get(&target));
+                        let answer = http.send(&Request::get(&target));
                         (answer.code() != "view-behind").then_some(answer)
                     });
                     waits.push(began.elapsed());

@@ -22,8 +22,7 @@ fn account(number: usize) -> String {
 
 /// Three members with replicas, and one that has only views.
 fn start(directory: &std::path::Path) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory);
     let own = ports::free_address();
     let known = [(1, cluster.setups[0].cluster_address), (REMOTE, own)];
     let setup = NodeSetup::member(directory, REMOTE, &known)
@@ -35,7 +34,7 @@ fn start(directory: &std::path::Path) -> Cluster {
     cluster.start(REMOTE);
     let body = json!({"id": REMOTE, "address": own.to_string()}).to_string();
     wait::until("the node is added", SOON, || {
-        let added = cluster.ask(1, &Request::post("/v1/nodes", body.clone()));
+        let added = cluster.send(1, &Request::post("/v1/nodes", body.clone()));
         matches!(added.status, 200 | 202).then_some(())
     });
     cluster.wait_ready(REMOTE);
@@ -99,7 +98,7 @@ fn every_answer_sums_to_one_total_live_in_a_rebuild_and_without_replicas() {
         for round in 0..ROUNDS {
             if round == ROUNDS / 2 {
                 let rebuild = Request::post("/v1/projections/accounts/rebuild", "");
-                let begun = Client::new(remote).send_until_answered(&rebuild);
+                let begun = Client::new(remote).send(&rebuild);
                 assert!(matches!(begun.status, 200 | 202), "{}", begun.text());
             }
             let reply = client::expect_success(&mut http, &transfer(round)).json();
@@ -120,7 +119,7 @@ fn every_answer_sums_to_one_total_live_in_a_rebuild_and_without_replicas() {
     let position = writer.join().expect("the transactions are stored");
     wait::until("the rebuild ends", SOON, || {
         read();
-        let status = cluster.ask(REMOTE, &Request::get("/v1/projections/accounts"));
+        let status = cluster.send(REMOTE, &Request::get("/v1/projections/accounts"));
         (status.status == 200 && status.json()["rebuild"].is_null()).then_some(())
     });
     await_views(&cluster.addresses(), &position, 2 * ACCOUNTS + 100 * ROUNDS);

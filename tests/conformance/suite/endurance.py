@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import math
+import os
 import random
 from collections import Counter
 from typing import Any
@@ -21,6 +22,7 @@ SENDERS = 16
 DEPOSITS_PER_KILL = 500
 # Longer than a library's 30 s of retries and one more attempt.
 PATIENCE_S = 120
+VICTIMS = random.Random(os.environ.get("PHALANX_SEED"))
 
 
 class EveryNth(Fault):
@@ -75,7 +77,7 @@ class Endurance:
     def kill(self) -> None:
         """Kills the node that the client uses and a random one in turns."""
         is_in_use = self.tally["kills"] % 2 == 0 and self.proxy.records
-        number = self.proxy.records[-1]["node"] if is_in_use else random.randint(1, 3)
+        number = self.proxy.records[-1]["node"] if is_in_use else VICTIMS.randint(1, 3)
         self.cluster.kill(self.cluster.nodes[number - 1])
         self.tally["kills"] += 1
         self.restart = asyncio.create_task(self.cluster.start())

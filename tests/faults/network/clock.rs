@@ -231,7 +231,7 @@ fn events(site: &Site, id: &str) -> Vec<Value> {
     let mut target = format!("{}/events?limit=1000", client::account_target(id));
     let mut events = Vec::new();
     loop {
-        let page = http.send_until_answered(&Request::get(&target));
+        let page = http.send(&Request::get(&target));
         assert_eq!(page.status, 200, "events of {id}: {}", page.text());
         let body = page.json();
         events.extend(body.as_array().expect("a list").iter().cloned());

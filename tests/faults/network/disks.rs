@@ -305,7 +305,7 @@ fn hands_over_what_it_leads(site: &Site, load: &Load, disk: &MemoryDisk, ballast
         &format!("/v1/shards/{LED}/transfer"),
         format!("{{\"to\":{ILL}}}"),
     );
-    let refused = Client::new(site.cluster.address(1)).send_until_answered(&back);
+    let refused = Client::new(site.cluster.address(1)).send(&back);
     assert_eq!(refused.status, 409, "{}", refused.text());
     assert!(refused.text().contains("no space"), "{}", refused.text());
     wait::until("a node sees whose disk is full", IN_THE_END, || {

@@ -174,7 +174,7 @@ fn views_and_streams_go_on_at_a_node_that_cannot_hear_the_leader() {
         .store_at(far, &client::deposit("bridged", 7).key("pay"));
     let position = paid.header("Phalanx-Position").expect("a position");
     let query = format!("/v1/views/accounts/bridged?after={position}&wait=8s");
-    let row = site.cluster.ask(far, &Request::get(&query));
+    let row = site.cluster.send_once(far, &Request::get(&query));
     assert_eq!(row.json()["balance_cents"], 7, "{}", row.text());
     assert_eq!(stream.event()["position"], position);
 }
@@ -195,7 +195,7 @@ fn leaders_are_moved_from_a_node_that_does_not_reach_them() {
     site.cluster.wait_log(1, "the connection is lost");
     let done = |request: Request| {
         wait::until("node 1 has it done", SOON, || {
-            let answer = site.cluster.ask(1, &request);
+            let answer = site.cluster.send_once(1, &request);
             (answer.status == 200).then(|| answer.json())
         })
     };

@@ -132,7 +132,7 @@ fn a_node_that_is_cut_off_does_not_call_its_views_up_to_date() {
     };
     let address = site.cluster.address(1);
     let lag = || {
-        let page = Client::new(address).send_until_answered(&Request::get("/v1/views/accounts"));
+        let page = Client::new(address).send(&Request::get("/v1/views/accounts"));
         let seconds = page.json()["lag"]["seconds"].as_f64();
         Duration::from_secs_f64(seconds.expect("a page says its lag"))
     };

@@ -103,10 +103,7 @@ fn check_order(id: &str, entries: &[Entry]) {
 fn check_state(http: &mut Client, id: &str, entries: &[Entry]) {
     let last = entries.last().expect("an opened account has a history");
     let request = client::fresh_after(id, &last.position);
-    let state = wait::until("an answer to a fresh read", Duration::from_secs(60), || {
-        let response = http.try_send(&request).ok()?;
-        (response.status == 200).then(|| response.json())
-    });
+    let state = client::expect_success(http, &request).json();
     assert_eq!(
         state["sequence_number"].as_u64(),
         Some(last.sequence),
@@ -184,7 +181,7 @@ fn check_replay(http: &mut Client, id: &str, promise: &Promise) {
     // older; it can the next time.
     let what = format!("{id}: a reply that says it is a replay: {promise:?}");
     wait::until(&what, Duration::from_secs(20), || {
-        let again = http.send_until_answered(&request);
+        let again = http.send(&request);
         assert_same_reply(&promise.reply, &again);
         (again.header("Idempotent-Replay") == Some("true")).then_some(())
     });

@@ -72,19 +72,13 @@ pub fn restore(setup: &NodeSetup, url: &str, more: &[&str]) -> Ran {
     Ran::of(setup.subcommand(&[&["restore", "--from", url], more].concat()))
 }
 
-/// Makes a point with a new name, retrying as a client would.
+/// Makes a point with a new name.
 pub fn point(http: &mut Client, name: &str) {
     let request = Request::post("/v1/backup/points", json!({"name": name}).to_string());
-    wait::until("a point is made", SOON, || {
-        let answer = http.try_send(&request).ok()?;
-        match answer.status {
-            201 => Some(()),
-            // An attempt without an answer has made it.
-            409 if answer.json()["rejection"] == "name-taken" => Some(()),
-            503 | 504 => None,
-            status => panic!("{status} {}", answer.text()),
-        }
-    });
+    let answer = http.send(&request);
+    // An attempt without an answer may have made it.
+    let is_made = answer.status == 201 || answer.json()["rejection"] == "name-taken";
+    assert!(is_made, "{}", answer.text());
 }
 
 /// Waits until the backup's status satisfies `is_wanted`, and returns it.
@@ -101,7 +95,7 @@ pub fn status_when(http: &mut Client, is_wanted: impl Fn(&Value) -> bool) -> Val
 /// The newest state of an aggregate; `None` if it does not exist.
 pub fn state(http: &mut Client, kind: &str, id: &str) -> Option<Value> {
     let target = format!("/v1/aggregates/{kind}/{id}?as_of=2200-01-01T00:00:00Z");
-    let answer = http.send_until_answered(&Request::get(&target));
+    let answer = http.send(&Request::get(&target));
     assert!(matches!(answer.status, 200 | 404), "{}", answer.text());
     (answer.status == 200).then(|| answer.json()["state"].clone())
 }

@@ -1,9 +1,12 @@
 //! Tables of requests and the answers they must get, and what holds for every problem.
 
+use std::path::Path;
+
 use serde_json::Value;
 
 use crate::http::{Request, Response};
 use crate::node::{Node, NodeSetup};
+use crate::settled::wait_settled;
 use crate::temp_dir;
 
 /// A node with its directory, for tests that need nothing special.
@@ -12,7 +15,7 @@ pub struct Fixture {
     pub node: Node,
     pub setup: NodeSetup,
     // Dropped last, after the process is gone.
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Fixture {
@@ -26,16 +29,30 @@ impl Fixture {
     pub fn with(change: impl FnOnce(NodeSetup) -> NodeSetup) -> Self {
         let directory = temp_dir();
         let setup = change(NodeSetup::new(directory.path()));
+        let node = setup.start();
+        wait_settled(&[(&setup, &node)]);
         Self {
-            node: setup.start(),
+            node,
             setup,
-            _directory: directory,
+            directory,
         }
     }
 
-    /// Sends one request over a connection of its own.
+    /// See [`Node::send`].
+    #[track_caller]
     pub fn send(&self, request: &Request) -> Response {
         self.node.send(request)
+    }
+
+    /// See [`Node::send_once`].
+    #[track_caller]
+    pub fn send_once(&self, request: &Request) -> Response {
+        self.node.send_once(request)
+    }
+
+    /// The directory that holds the node's data, settings and log.
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// Kills the node and starts it again on the same data.

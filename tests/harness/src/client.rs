@@ -3,16 +3,11 @@
 //! Invariant: a history that is returned is complete, from the first event to the last.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::http::{Client, Request, Response};
 use crate::node::SHARDS;
-use crate::wait;
-
-/// For an election, with room for a busy machine.
-const STORED_WITHIN: Duration = Duration::from_secs(60);
 
 /// One event of an account's history, in the order in which it was listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,13 +78,13 @@ pub fn fresh_after(id: &str, position: &str) -> Request {
     Request::get(&format!("{}?after={position}", account_target(id)))
 }
 
-/// The whole history of an account, over as many pages as it takes; the first answer that is no
-/// 200 as an error, if it says more than that there is none for now.
+/// The whole history of an account, over as many pages as it takes; any other final answer than
+/// 200 is the error.
 pub fn history(http: &mut Client, id: &str) -> Result<Vec<Entry>, Response> {
     let mut target = format!("{}/events?limit=1000", account_target(id));
     let mut entries = Vec::new();
     loop {
-        let page = http.send_until_answered(&Request::get(&target));
+        let page = http.send(&Request::get(&target));
         if page.status != 200 {
             return Err(page);
         }
@@ -115,12 +110,10 @@ pub fn next_page(page: &Response) -> Option<String> {
     Some(path.to_owned())
 }
 
-/// Sends until the node is able to decide; for preparations that are not themselves under test.
-///
-/// # Panics
-/// When the answer is no success.
+/// Sends a request that must succeed.
+#[track_caller]
 pub fn expect_success(http: &mut Client, request: &Request) -> Response {
-    let response = http.send_until_answered(request);
+    let response = http.send(request);
     assert!(
         matches!(response.status, 200 | 201),
         "{request:?}: {} {}",
@@ -130,19 +123,12 @@ pub fn expect_success(http: &mut Client, request: &Request) -> Response {
     response
 }
 
-/// Sends a request until it is carried out, to whichever node the client knows; gives its position.
-///
-/// # Panics
-/// When the answer is another one than "later", or it takes too long.
+/// Sends a command that must succeed, and returns its position.
+#[track_caller]
 pub fn store(http: &mut Client, request: &Request) -> String {
-    wait::until("a command is stored", STORED_WITHIN, || {
-        let response = http.try_send(request).ok()?;
-        match response.status {
-            200 | 201 => Some(response.header("Phalanx-Position")?.to_owned()),
-            503 | 504 => None,
-            status => panic!("{request:?}: {status} {}", response.text()),
-        }
-    })
+    let response = expect_success(http, request);
+    let position = response.header("Phalanx-Position");
+    position.expect("a command's reply has it").to_owned()
 }
 
 /// Whether this is one of the answers by which a node tells a client to come again, complete as the
@@ -188,10 +174,10 @@ pub fn command(kind: &str, id: &str, name: &str, body: &Value) -> Request {
     Request::command(kind, id, name, body.to_string())
 }
 
-/// Reads as an operator, and retries until there is an answer.
+/// Reads as an operator.
 pub fn get(http: &mut Client, target: &str) -> Value {
     let request = Request::get(target).header("Phalanx-Justification", "operator");
-    http.send_until_answered(&request).json()
+    http.send(&request).json()
 }
 
 /// The shard of an aggregate whose id has no partition. The hash is part of the stored format.

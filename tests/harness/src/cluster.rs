@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use crate::client;
 use crate::http::{Client, Request, Response};
 use crate::node::{Node, NodeSetup};
-use crate::{ports, wait};
+use crate::{ports, settled, wait};
 
 /// For an election, with room for a busy machine.
 pub const SOON: Duration = Duration::from_secs(60);
@@ -65,14 +65,12 @@ impl Cluster {
         (listener, to.cluster_address)
     }
 
-    /// Starts all three and waits until each says that it is ready.
-    pub fn start_ready(&mut self) {
+    /// Starts all three and waits until they have [settled](Self::wait_settled).
+    pub fn start_all(&mut self) {
         for node in 1..=3 {
             self.start(node);
         }
-        for node in 1..=3 {
-            self.wait_ready(node);
-        }
+        self.wait_settled();
     }
 
     /// Starts a node that does not run; nodes are counted from 1.
@@ -81,13 +79,25 @@ impl Cluster {
         self.nodes[at] = Some(self.setups[at].spawn());
     }
 
-    /// Starts all and waits until every account's shard is served.
-    pub fn start_all(directory: &Path) -> Self {
+    /// Three settled members with the tests' default settings.
+    pub fn started(directory: &Path) -> Self {
+        Self::started_with(directory, |setup| setup)
+    }
+
+    /// Three settled members with other settings.
+    pub fn started_with(directory: &Path, change: impl Fn(NodeSetup) -> NodeSetup) -> Self {
         let mut cluster = Self::new(directory);
-        for node in 1..=3 {
-            cluster.start(node);
-        }
+        cluster.set_up(change);
+        cluster.start_all();
         cluster
+    }
+
+    /// Waits until the nodes that run are ready, agree on every shard's leader, and have whole views.
+    #[track_caller]
+    pub fn wait_settled(&self) {
+        let all = self.setups.iter().zip(&self.nodes);
+        let running = all.filter_map(|(setup, node)| Some((setup, node.as_ref()?)));
+        settled::wait_settled(&running.collect::<Vec<_>>());
     }
 
     pub fn node(&self, node: u64) -> &Node {
@@ -141,20 +151,11 @@ impl Cluster {
     /// Who serves an account, found out by a fresh read.
     pub fn served_by(&self, http: &mut Client, id: &str, position: &str) -> Served {
         let request = client::fresh_after(id, position);
-        wait::until("a fresh read is answered", SOON, || {
-            let response = http.try_send(&request).ok()?;
-            match response.status {
-                200 => {
-                    let served = &response.json()["served_by"];
-                    Some(Served {
-                        node: served["node"].as_u64()?,
-                        shard: served["shard"].as_u64()?,
-                    })
-                }
-                503 | 504 => None,
-                status => panic!("{request:?}: {status} {}", response.text()),
-            }
-        })
+        let served = &client::expect_success(http, &request).json()["served_by"];
+        Served {
+            node: served["node"].as_u64().expect("a node"),
+            shard: served["shard"].as_u64().expect("a shard"),
+        }
     }
 
     /// Which node leads each shard that these accounts lie in.
@@ -166,23 +167,27 @@ impl Cluster {
         served.map(|served| (served.shard, served.node)).collect()
     }
 
-    /// What a node answers, as soon as it listens.
-    pub fn ask(&self, node: u64, request: &Request) -> Response {
-        wait::until("a node listens", SOON, || {
-            Client::new(self.address(node)).try_send(request).ok()
-        })
+    /// A client of one node.
+    pub fn client(&self, node: u64) -> Client {
+        Client::new(self.address(node))
     }
 
-    /// Sends a command to one node until it is stored.
+    /// [`Client::send`] to one node.
+    #[track_caller]
+    pub fn send(&self, node: u64, request: &Request) -> Response {
+        self.client(node).send(request)
+    }
+
+    /// [`Client::send_once`] to one node.
+    #[track_caller]
+    pub fn send_once(&self, node: u64, request: &Request) -> Response {
+        self.client(node).send_once(request)
+    }
+
+    /// Sends one node a command that must succeed.
+    #[track_caller]
     pub fn store_at(&self, node: u64, request: &Request) -> Response {
-        wait::until("a command is stored", SOON, || {
-            let answer = self.ask(node, request);
-            match answer.status {
-                200 | 201 => Some(answer),
-                503 | 504 => None,
-                status => panic!("{request:?}: {status} {}", answer.text()),
-            }
-        })
+        client::expect_success(&mut self.client(node), request)
     }
 
     /// Drains `node`, by asking `at`, until it leads nothing: a copy may lag for a moment and be kept, and who drains
@@ -191,7 +196,7 @@ impl Cluster {
         let drain = Request::new("POST", &format!("/v1/nodes/{node}/drain"));
         let mut moved = 0;
         wait::until("a node is drained", SOON, || {
-            let answer = Client::new(self.address(at)).send_until_answered(&drain);
+            let answer = self.send(at, &drain);
             assert_eq!(answer.status, 200, "{}", answer.text());
             let told = answer.json();
             assert_eq!(told["draining"], true, "{told}");
@@ -201,7 +206,8 @@ impl Cluster {
         moved
     }
 
-    /// Waits until each of the three nodes leads a shard of these accounts.
+    /// Waits until each of the three nodes leads a shard of these accounts. After a failure, that takes
+    /// [`NodeSetup::balancing`].
     pub fn wait_spread(&self, accounts: &[(String, String)]) {
         wait::until("every node leads something", SOON, || {
             let leaders: BTreeSet<u64> = self.leaders(accounts).into_values().collect();

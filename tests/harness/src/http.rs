@@ -1,7 +1,7 @@
 //! A small blocking HTTP/1.1 client with full control over the bytes it sends.
 //!
-//! Refuses to be clever: no redirects, no retries but where a test asks for them by name, no reuse of a
-//! connection that failed. Invariant: a response is only returned when it was received completely.
+//! [`Client::send`] holds the tests' only rule for retries. There are no redirects, and a response is returned
+//! only when it was received completely.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -16,10 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// In which a whole response must have come, however often there is more of it: one that never ends, such
 /// as a stream of events where a refusal was expected, is an error and does not hold a test up for ever.
 const WHOLE: Duration = Duration::from_secs(60);
-/// For elections and connections that come back, with room for a busy machine.
+/// For elections, and for a node that has just been started, with room for a busy machine.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
-/// In which a node that was started listens, on a busy machine as well.
-const LISTENS_WITHIN: Duration = Duration::from_secs(60);
 
 /// A request under construction.
 #[derive(Debug, Clone)]
@@ -76,13 +74,34 @@ impl Request {
         self
     }
 
-    /// Whether it can be sent again although what became of it is unknown. A drain is one, however often it
-    /// is asked for.
+    /// Whether it can be sent again after an unknown outcome. Commands, also through an application's own
+    /// routes, need a key for that.
     fn is_repeatable(&self) -> bool {
-        let reads = matches!(&*self.method, "GET" | "HEAD");
-        reads
-            || self.target.ends_with("/drain")
-            || self.headers.iter().any(|(n, _)| n == "Idempotency-Key")
+        let is_command = self.target.contains("/commands")
+            || self.target.contains("/transactions")
+            || !self.target.starts_with("/v1/");
+        let has_key = self.headers.iter().any(|(n, _)| n == "Idempotency-Key");
+        self.method != "POST" || !is_command || has_key
+    }
+
+    /// Whether a client sends it again after this result. The 503 of a health probe is its answer.
+    pub fn is_retried_after(&self, result: &io::Result<Response>) -> bool {
+        let response = match result {
+            Ok(response) => response,
+            Err(error) => {
+                return error.kind() == io::ErrorKind::ConnectionRefused || self.is_repeatable();
+            }
+        };
+        let is_probe = matches!(
+            self.target.split('?').next(),
+            Some("/livez" | "/readyz" | "/startupz")
+        );
+        if is_probe || !matches!(response.status, 429 | 503 | 504) {
+            return false;
+        }
+        let problem: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        problem["retryable"] == true
+            && (problem["outcome"] == "not_applied" || self.is_repeatable())
     }
 
     /// Sets the idempotency key.
@@ -393,60 +412,52 @@ impl Client {
         Ok(response)
     }
 
-    /// Sends to a node that is expected to answer. One that does not listen yet is waited for: it has been
-    /// started, and has been sent nothing.
+    /// Sends, and retries what is [retryable](Request::is_retried_after). Any request can meet an election or
+    /// a lagging view on a busy machine.
+    ///
+    /// # Panics
+    /// When no other answer comes in time, or a command without a key gets none.
+    #[track_caller]
+    pub fn send(&mut self, request: &Request) -> Response {
+        self.send_while(request, |result| request.is_retried_after(result))
+    }
+
+    /// Returns the node's first answer, for tests of what [`Self::send`] would retry. It waits only for a node
+    /// that does not listen yet.
     ///
     /// # Panics
     /// When no complete response comes.
-    pub fn send(&mut self, request: &Request) -> Response {
-        let answer = wait::poll(LISTENS_WITHIN, || match self.try_send(request) {
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => None,
-            answer => Some(answer),
-        });
-        let answer = answer.unwrap_or_else(|| Err(io::ErrorKind::ConnectionRefused.into()));
-        answer.unwrap_or_else(|error| panic!("no answer to {request:?}: {error}"))
+    #[track_caller]
+    pub fn send_once(&mut self, request: &Request) -> Response {
+        let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+        self.send_while(request, |result| result.as_ref().is_err_and(is_refused))
     }
 
-    /// Sends until the answer says more than that there is none for now: a leader may be lost, and a
-    /// connection as well, on a machine that stands still for a moment. What was refused because too much
-    /// was asked for is not asked for again, except under a limit in a second; what may have been done is
-    /// sent again only if that does no harm.
-    ///
-    /// # Panics
-    /// When there is no such answer, or not in time.
-    pub fn send_until_answered(&mut self, request: &Request) -> Response {
-        let mut last = None;
-        let answer = wait::poll(ANSWERED_WITHIN, || {
-            let answer = match self.try_send(request) {
-                Ok(answer) => answer,
-                Err(error)
-                    if request.is_repeatable()
-                        || error.kind() == io::ErrorKind::ConnectionRefused =>
-                {
-                    last = Some(error.to_string());
-                    return None;
-                }
-                Err(error) => panic!("no answer to {request:?}: {error}"),
-            };
-            let later = match answer.status {
-                429 => true,
-                503 => answer.code() != "overloaded",
-                504 => {
-                    let lost = ["outcome-unknown", "member-unreachable", "transfer-timeout"];
-                    lost.contains(&&*answer.code()) && request.is_repeatable()
-                }
-                _ => false,
-            };
-            if later {
-                last = Some(format!("{} {}", answer.status, answer.text()));
-                return None;
+    #[track_caller]
+    fn send_while(
+        &mut self,
+        request: &Request,
+        is_retried: impl Fn(&io::Result<Response>) -> bool,
+    ) -> Response {
+        let mut last = String::new();
+        let result = wait::poll(ANSWERED_WITHIN, || {
+            let result = self.try_send(request);
+            if !is_retried(&result) {
+                return Some(result);
             }
-            Some(answer)
+            last = result.map_or_else(|error| error.to_string(), |response| response.text());
+            None
         });
-        answer.unwrap_or_else(|| panic!("no other answer to {request:?}: {last:?}"))
+        let (method, target) = (&request.method, &request.target);
+        match result {
+            Some(Ok(response)) => response,
+            Some(Err(error)) => panic!("no answer to {method} {target}: {error}"),
+            None => panic!("{method} {target} still gets, after {ANSWERED_WITHIN:?}: {last}"),
+        }
     }
 
-    /// GETs from a node that is expected to answer.
+    /// [Sends](Self::send) a GET.
+    #[track_caller]
     pub fn get(&mut self, target: &str) -> Response {
         self.send(&Request::get(target))
     }

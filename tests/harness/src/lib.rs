@@ -16,6 +16,7 @@
     reason = "only tests use this crate"
 )]
 
+mod admission;
 pub mod audit;
 pub mod authority;
 pub mod backup;
@@ -41,6 +42,7 @@ pub mod receiver;
 pub mod relay;
 pub mod s3;
 pub mod scratch_disk;
+pub mod settled;
 pub mod sse;
 pub mod tables;
 pub mod tools;
@@ -89,7 +91,7 @@ pub fn number_from_env(variable: &str, default: u64) -> u64 {
     }
 }
 
-/// A random generator whose seed is printed; `PHALANX_SEED` repeats a run.
+/// A random generator whose seed is printed; `PHALANX_SEED` repeats a run, and `make test` sets it.
 pub fn seeded(test: &str) -> StdRng {
     let fresh = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)

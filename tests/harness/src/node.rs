@@ -14,11 +14,20 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub use crate::build::binary;
 use crate::http::{Client, Request, Response};
-use crate::{ports, wait};
+use crate::{admission, ports, wait};
 
 /// The number of shards, unless a test sets another.
 pub const SHARDS: u64 = 4;
 const READY_WITHIN: Duration = Duration::from_secs(60);
+/// The timers of a cluster's members, unless a test asks for those of production. Other tests share the
+/// processors, and a stall of a second or two must start no election and close no connection.
+const CALM_TIMERS: [(&str, u64); 4] = [
+    ("RAFT__ELECTION_TIMEOUT_MIN_MS", 1_000),
+    ("RAFT__ELECTION_TIMEOUT_MAX_MS", 2_000),
+    ("TRANSPORT__KEEPALIVE_TIMEOUT_MS", 3_000),
+    (BALANCE_INTERVAL, 0),
+];
+const BALANCE_INTERVAL: &str = "CLUSTER__BALANCE_INTERVAL_MS";
 
 /// How to start a node. The same value starts it again on the same data and the same address.
 #[derive(Debug, Clone)]
@@ -39,6 +48,7 @@ pub struct NodeSetup {
 impl NodeSetup {
     /// A node with its data in `data/` below this directory and its configuration and log beside.
     pub fn new(directory: &Path) -> Self {
+        admission::reserve(1);
         let config_file = directory.join("node.toml");
         fs::write(&config_file, "[node]\nid = 1\n").expect("the config file can be written");
         Self {
@@ -55,8 +65,10 @@ impl NodeSetup {
     }
 
     /// A member of a cluster, with its data, configuration and log in a directory of its own below
-    /// this one. `members` are all of them with the addresses at which they reach each other.
+    /// this one. `members` are all of them with the addresses at which they reach each other. It has calm
+    /// timers, and moves no leader by itself.
     pub fn member(directory: &Path, id: u64, members: &[(u64, SocketAddr)]) -> Self {
+        admission::reserve(members.len());
         let directory = directory.join(format!("node-{id}"));
         fs::create_dir_all(&directory).expect("a directory can be made");
         let mut setup = Self::new(&directory);
@@ -69,7 +81,33 @@ impl NodeSetup {
             }
         }
         fs::write(&setup.config_file, config).expect("the config file can be written");
-        setup
+        let set = |setup: Self, (key, value): &(&str, u64)| setup.set(key, value);
+        CALM_TIMERS.iter().fold(setup, set)
+    }
+
+    /// Gives it the default timers and leader balancing, for tests of faults and elections. Call it before
+    /// setting any timer.
+    pub fn production_timers(self) -> Self {
+        let unset = |setup: Self, (key, _): &(&str, u64)| setup.unset(key);
+        CALM_TIMERS.iter().fold(self, unset)
+    }
+
+    /// Lets it balance leaders, as in production.
+    pub fn balancing(self) -> Self {
+        self.unset(BALANCE_INTERVAL)
+    }
+
+    fn unset(mut self, key: &str) -> Self {
+        let name = format!("PHALANX__{key}");
+        self.variables.retain(|(n, _)| *n != name);
+        self
+    }
+
+    /// Whether requests need a token.
+    pub(crate) fn has_auth(&self) -> bool {
+        let config = fs::read_to_string(&self.config_file).expect("it was written");
+        let is_auth = |(name, _): &(String, String)| name.starts_with("PHALANX__AUTH__");
+        config.contains("[auth") || self.variables.iter().any(is_auth)
     }
 
     /// Lets it speak TLS with other members.
@@ -240,9 +278,16 @@ impl Node {
         Client::new(self.address)
     }
 
-    /// Sends one request over a connection of its own.
+    /// [`Client::send`] over a connection of its own.
+    #[track_caller]
     pub fn send(&self, request: &Request) -> Response {
         self.client().send(request)
+    }
+
+    /// [`Client::send_once`] over a connection of its own.
+    #[track_caller]
+    pub fn send_once(&self, request: &Request) -> Response {
+        self.client().send_once(request)
     }
 
     /// Waits until `/readyz` says 200.
@@ -254,7 +299,7 @@ impl Node {
             }
             match self.client().try_send(&Request::get("/readyz?verbose")) {
                 Ok(response) if response.status == 200 => Some(Ok(())),
-                Ok(response) if is_settled(&response) => {
+                Ok(response) if is_damaged(&response) => {
                     Some(Err(NotReady::Refuses(response.text())))
                 }
                 Ok(response) => {
@@ -394,7 +439,7 @@ impl Node {
 }
 
 /// Whether waiting longer is in vain: the only checks that fail are of refused shards.
-fn is_settled(readiness: &Response) -> bool {
+fn is_damaged(readiness: &Response) -> bool {
     let body = readiness.json();
     let checks = body["checks"].as_array();
     let failed = checks

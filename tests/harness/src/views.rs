@@ -1,13 +1,11 @@
 //! Reading views in tests: whole lists, page by page, as new as a set of positions.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::client::{self, Entry};
-use crate::http::{Client, Request};
-use crate::wait;
+use crate::http::Client;
 
 /// All rows of a view, which must have taken in these positions.
 pub fn rows(http: &mut Client, view: &str, after: &[String]) -> Vec<Value> {
@@ -15,23 +13,17 @@ pub fn rows(http: &mut Client, view: &str, after: &[String]) -> Vec<Value> {
     let mut found = Vec::new();
     let (mut cursor, mut restarts) = (String::new(), 0);
     loop {
-        let page = wait::until("the view answers", Duration::from_secs(60), || {
-            let target = format!("/v1/views/{view}?limit=100&{fresh}{cursor}");
-            // The node may have been started a moment ago.
-            let page = http.try_send(&Request::get(&target)).ok()?;
-            match page.status {
-                200 => Some(page.json()),
-                503 | 504 => None,
-                // The rows of new code have taken over between two pages.
-                400 if restarts < 2 && page.json()["parameter"] == "cursor" => {
-                    restarts += 1;
-                    cursor.clear();
-                    found.clear();
-                    None
-                }
-                status => panic!("{target}: {status} {}", page.text()),
-            }
-        });
+        let target = format!("/v1/views/{view}?limit=100&{fresh}{cursor}");
+        let answer = http.get(&target);
+        let page = answer.json();
+        // The rows of new code have taken over between two pages.
+        if answer.status == 400 && restarts < 2 && page["parameter"] == "cursor" {
+            restarts += 1;
+            cursor.clear();
+            found.clear();
+            continue;
+        }
+        assert_eq!(answer.status, 200, "{target}: {page}");
         found.extend(page["rows"].as_array().expect("rows").iter().cloned());
         match page["next_cursor"].as_str() {
             Some(next) => cursor = format!("&cursor={next}"),
@@ -51,12 +43,7 @@ pub fn present(http: &mut Client) -> Vec<String> {
 
 /// The histories of accounts, by id.
 pub fn histories(http: &mut Client, accounts: &[String]) -> BTreeMap<String, Vec<Entry>> {
-    let history = |id: &String| {
-        let entries = wait::until("a history", Duration::from_secs(60), || {
-            client::history(http, id).ok()
-        });
-        (id.clone(), entries)
-    };
+    let history = |id: &String| (id.clone(), client::history(http, id).expect("a history"));
     accounts.iter().map(history).collect()
 }
 

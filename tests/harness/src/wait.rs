@@ -2,19 +2,21 @@
 
 use std::time::{Duration, Instant};
 
-const POLL: Duration = Duration::from_millis(4);
+const MIN_INTERVAL: Duration = Duration::from_millis(4);
+const MAX_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Polls until `check` gives a value; `None` when the time is up first.
+/// Polls until `check` gives a value; `None` when the time is up first. The pause is a tenth of the time so
+/// far, so that a long wait leaves the processors to the nodes.
 pub fn poll<T>(within: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + within;
+    let began = Instant::now();
     loop {
         if let Some(value) = check() {
             return Some(value);
         }
-        if Instant::now() >= deadline {
+        if began.elapsed() >= within {
             return None;
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep((began.elapsed() / 10).clamp(MIN_INTERVAL, MAX_INTERVAL));
     }
 }
 
@@ -22,8 +24,12 @@ pub fn poll<T>(within: Duration, mut check: impl FnMut() -> Option<T>) -> Option
 ///
 /// # Panics
 /// When the time is up first.
+#[track_caller]
 pub fn until<T>(what: &str, within: Duration, check: impl FnMut() -> Option<T>) -> T {
-    poll(within, check).unwrap_or_else(|| panic!("waited {within:?} in vain for: {what}"))
+    match poll(within, check) {
+        Some(value) => value,
+        None => panic!("waited {within:?} in vain for: {what}"),
+    }
 }
 
 /// Lets time pass where the passing of time is itself the scenario, such as the random moment of a

@@ -87,7 +87,7 @@ fn status(cluster: &Cluster, id: &str, position: &str) -> Value {
     let read = Request::get(&format!("/v1/aggregates/order/{id}?after={position}"));
     wait::until("the node of the canary answers", SOON, || {
         cluster.transfer(0, CANARY);
-        let order = cluster.ask(CANARY, &read).json();
+        let order = cluster.send(CANARY, &read).json();
         (order["served_by"]["node"] == CANARY).then(|| order["state"]["status"].clone())
     })
 }
@@ -102,7 +102,7 @@ fn a_cancelled_order_stays_cancelled_after_a_rollback() {
             .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
             .set("PROJECTIONS__ENABLED", false)
     });
-    cluster.start_ready();
+    cluster.start_all();
     let stock = cluster.setups.last().expect("there are nodes").clone();
     deploy(&mut cluster, &program::node(stock.clone(), MAIN));
 
@@ -116,7 +116,7 @@ fn a_cancelled_order_stays_cancelled_after_a_rollback() {
     deploy(&mut cluster, &stock);
     for (id, position) in [("followed", followed), ("led", led)] {
         assert_eq!(status(&cluster, id, &position), "cancelled", "{id}");
-        let shipped = cluster.ask(CANARY, &command(id, "Ship", &json!({})));
+        let shipped = cluster.send(CANARY, &command(id, "Ship", &json!({})));
         let answer = shipped.text();
         assert!(answer.contains("order-not-open"), "{id}: {answer}");
     }

@@ -27,11 +27,11 @@ fn three_nodes_serve_the_specification() {
 
     let users = cluster
         .anywhere()
-        .send_until_answered(&Request::get("/v1/views/users"));
+        .send(&Request::get("/v1/views/users"));
     let id = text(&users.json()["rows"][0]["id"]).to_owned();
     tokens(&guest, &id);
     let history = Request::get(&format!("/v1/aggregates/user/{id}/events"));
-    let history = cluster.anywhere().send_until_answered(&history).text();
+    let history = cluster.anywhere().send(&history).text();
     assert!(history.contains("$argon2id$"), "{history}");
     assert!(!history.contains(PASSWORD) && !users.text().contains("argon2"));
 }

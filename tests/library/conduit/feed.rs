@@ -37,7 +37,7 @@ impl Site {
                     let publish = signed(Request::post("/api/articles", body), &author);
                     for key in 0..articles / AUTHORS {
                         let reply =
-                            http.send_until_answered(&publish.clone().key(&key.to_string()));
+                            http.send(&publish.clone().key(&key.to_string()));
                         assert_eq!(reply.status, 201, "{}", reply.text());
                     }
                 });

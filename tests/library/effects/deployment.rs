@@ -178,7 +178,7 @@ fn send(from: &str, to: &str, number: u32) -> Request {
 }
 
 fn post(http: &mut Client, path: &str) -> Value {
-    let answer = http.send_until_answered(&Request::post(path, ""));
+    let answer = http.send(&Request::post(path, ""));
     assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     answer.json()
 }
@@ -218,7 +218,7 @@ fn effects_for_a_type_that_one_node_has_resume_after_the_deployment() {
     wait::until("effects are parked", SETTLED_WITHIN, || {
         for (inbox, sent) in inboxes.iter().zip(&mut sent) {
             number += 1;
-            let answer = http.send_until_answered(&send(&number.to_string(), inbox, number));
+            let answer = http.send(&send(&number.to_string(), inbox, number));
             sent.extend((answer.status == 201).then_some(u64::from(number)));
         }
         let parked = get(&mut http, "/v1/effects?limit=1")["totals"]["parked"].as_u64()?;
@@ -230,7 +230,7 @@ fn effects_for_a_type_that_one_node_has_resume_after_the_deployment() {
         member.run(deployed());
         member
             .client()
-            .send_until_answered(&Request::get("/readyz"));
+            .send(&Request::get("/readyz"));
     }
     rest(&mut http, |parked| parked == 0);
     for (inbox, sent) in inboxes.iter().zip(sent) {
@@ -254,7 +254,7 @@ fn what_a_rollback_parks_resumes_in_order_unless_it_is_rejected() {
         let http = &mut node.client();
         post(http, "/v1/effects/pause");
         for number in 1..=5 {
-            http.send_until_answered(&send("s", "sent", number));
+            http.send(&send("s", "sent", number));
             let name = format!("Put?at=2020-01-0{}T00:00:00Z", 6 - number);
             let body = json!({"number": 6 - number, "urgent": true});
             assert_eq!(

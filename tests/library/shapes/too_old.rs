@@ -66,7 +66,7 @@ fn the_views_of_old_members_are_right_during_a_deployment_and_after_it() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| built_as(&setup, "original"));
-    cluster.start_ready();
+    cluster.start_all();
     let upgrade = |cluster: &mut Cluster, node: u64| {
         let at = usize::try_from(node - 1).unwrap();
         cluster.kill(node);

@@ -101,7 +101,7 @@ impl Tenant {
     }
 
     pub(super) fn send_without_token(&self, request: &Request) -> Response {
-        self.http.borrow_mut().send_until_answered(request)
+        self.http.borrow_mut().send(request)
     }
 
     /// Stores an aggregate of every type under the id `<tenant>!<suffix>`, and a pending schedule.
@@ -162,7 +162,7 @@ impl Site {
         cluster.set_up(|setup| auth.apply(setup).set("CLUSTER__SHARDS", 2));
         let without_views = cluster.setups[2].clone();
         cluster.setups[2] = without_views.set("NODE__ROLES", "command,gateway");
-        cluster.start_ready();
+        cluster.start_all();
         for node in [3, 2] {
             let drain = Request::new("POST", &format!("/v1/nodes/{node}/drain"));
             let (drain, mut http) = (by("root", drain), Client::new(cluster.address(node)));

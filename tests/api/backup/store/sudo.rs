@@ -80,8 +80,7 @@ fn recover_leaves_no_file_to_root_even_when_it_only_plans() {
         return skipped("sudo recover", "only root may change owners");
     }
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.start_ready();
+    let mut cluster = Cluster::started(directory.path());
     fund(&mut cluster.anywhere(), "a-1", 5);
     for node in 1..=3 {
         cluster.kill(node);

@@ -79,6 +79,6 @@ fn the_example_of_the_manual_gives_what_it_says() {
     project.run(&fixture, "deploy plans.js").ok();
     let start = Request::command("plan", "p", quoted[0], quoted[1])
         .header("Prefer", "return=representation");
-    let reply = fixture.node.client().send_until_answered(&start).json();
+    let reply = fixture.node.client().send(&start).json();
     assert_eq!(reply["events"][0]["data"]["renews"], quoted[2]);
 }

@@ -135,7 +135,7 @@ impl Run {
                 .collect(),
         };
         run.cluster.set_up(run.settings());
-        run.cluster.start_ready();
+        run.cluster.start_all();
         deploy(&run.cluster, "bills", "");
         for bill in &run.bills {
             run.cluster.store_at(1, &charge(bill, "ada", 1));
@@ -264,7 +264,7 @@ impl Run {
     fn activate(&mut self, module: &'static str, request: impl Fn(&str) -> Request) {
         let (node, mut query) = (self.any_node(), "");
         let version = wait::until("a version is active", SOON, || {
-            let answer = self.cluster.ask(node, &request(query));
+            let answer = self.cluster.send(node, &request(query));
             if answer.status == 409 && query.is_empty() && answer.text().contains("--refold") {
                 query = "?refold=true";
                 return None;
@@ -308,7 +308,7 @@ impl Run {
         for view in &VIEWS {
             let node = self.any_node();
             let rebuild = Request::new("POST", &format!("/v1/projections/{}/rebuild", view.name));
-            let answer = self.cluster.ask(node, &rebuild);
+            let answer = self.cluster.send(node, &rebuild);
             assert!(
                 matches!(answer.status, 200 | 409 | 503),
                 "{}",
@@ -340,7 +340,7 @@ impl Run {
                     return Some(());
                 };
                 let skip = Request::new("POST", &format!("{target}/{}/skip", letter["id"]));
-                let answer = self.cluster.ask(node, &skip);
+                let answer = self.cluster.send(node, &skip);
                 assert!(
                     matches!(answer.status, 200 | 404 | 503 | 504),
                     "{}",

@@ -96,7 +96,7 @@ impl Cluster {
             Some(running) => format!("--- node {node}\n{}", running.log()),
             None => format!("--- node {node} does not run"),
         };
-        let logs: Vec<String> = NODES.into_iter().zip(&self.nodes).map(log).collect();
+        let logs: Vec<String> = (1..).zip(&self.nodes).map(log).collect();
         logs.join("\n")
     }
 }

@@ -24,12 +24,7 @@ pub fn members(directory: &Path, ca: &Authority) -> Cluster {
 
 /// How a node sees another one.
 pub fn state(cluster: &Cluster, node: u64, other: u64) -> (String, String) {
-    // A node that has just been started does not listen yet.
-    let answer = wait::until("a node says how it sees the others", SOON, || {
-        let mut client = cluster.node(node).client();
-        client.try_send(&Request::get("/v1/cluster")).ok()
-    });
-    let view = answer.json();
+    let view = cluster.send(node, &Request::get("/v1/cluster")).json();
     let members = view["members"].as_array().expect("a list").iter();
     let mut found = members.filter(|member| member["id"] == other);
     let member = found.next().expect("every member is listed");

@@ -57,8 +57,7 @@ pub fn plant(http: &mut Client) {
         client::store(http, &request.key(command));
     }
     let target = "/v1/aggregates/account/ada/commands/Deposit?delay=86400s";
-    let scheduled =
-        http.send_until_answered(&Request::post(target, deposit.to_string()).key("later"));
+    let scheduled = http.send(&Request::post(target, deposit.to_string()).key("later"));
     assert_eq!(scheduled.status, 202, "{}", scheduled.text());
 }
 
@@ -80,15 +79,8 @@ pub fn erase_and_start_purge(http: &mut Client, aggregates: &[&str]) {
     for aggregate in aggregates {
         client::store(http, &erase_request(aggregate));
     }
-    wait::until("a purge starts", PURGED_WITHIN, || {
-        let answer = http.try_send(&purge_request()).ok()?;
-        assert!(
-            matches!(answer.status, 202 | 503 | 504),
-            "{}",
-            answer.text()
-        );
-        (answer.status == 202).then_some(())
-    });
+    let answer = http.send(&purge_request());
+    assert_eq!(answer.status, 202, "{}", answer.text());
 }
 
 /// Waits until the purge of each aggregate waits for exactly these. Without any, it is purged.
@@ -139,7 +131,7 @@ pub fn assert_purged(path: &Path) {
 pub fn assert_erased(http: &mut Client) {
     for aggregate in PERSON {
         let history = Request::get(&format!("/v1/aggregates/{aggregate}/events"));
-        let answer = http.send_until_answered(&history);
+        let answer = http.send(&history);
         assert_eq!(answer.status, 410, "{}", answer.text());
     }
     let other = state(http, "customer", "bob").expect("the other customer");

@@ -64,10 +64,10 @@ fn a_leader_killed_during_a_call_charges_under_one_key() {
             .variable(NODE, &node.to_string())
             .variable(PROVIDER, &address);
     }
-    cluster.start_ready();
+    cluster.start_all();
     let mut http = cluster.anywhere();
     let pay = command("cart", "c-1", "Pay", &json!({"cents": 500})).key("k");
-    let answer = http.send_until_answered(&pay);
+    let answer = http.send(&pay);
     assert_eq!(answer.status, 201, "{}", answer.text());
 
     // The provider has taken the money, and its answer never arrives.
