@@ -11,6 +11,7 @@ RELEASES = {
         Rejected Rejection SagaOutcome SequenceNumber State Stream StreamError UnknownOutcomeError View Worker connect
         connect_async unknown_outcome
     """,
+    "0.4.0": "AsyncLiveQuery Group Groups LiveQuery Snapshot Walk Where",
 }
 
 

@@ -12,3 +12,14 @@ export type {
   Subscription, TokenSource, TransactionItem, TransactionResult, Version, View, ViewChange, ViewOptions, ViewQuery,
   WithBigInt, WorkOptions, WriteOptions,
 } from "phalanx-client";
+
+// 0.4.0
+export { useCommand, useLive, useLiveGroups, useQueue } from "phalanx-client/react";
+export type {
+  CsvQuery, Group, GroupKey, GroupQuery, Groups, LiveGroups, LiveGroupsSnapshot, Measure, Receipt, Walk, WalkQuery,
+  Where,
+} from "phalanx-client";
+export type {
+  UseCommandResult, UseLiveGroupsOptions, UseLiveGroupsResult, UseLiveOptions, UseLiveResult, UseQueueOptions,
+  UseQueueResult,
+} from "phalanx-client/react";

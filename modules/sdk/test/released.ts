@@ -11,9 +11,18 @@ export type {
   Circumstances, Erasure, Given, Outcome, PublicationTest, Reader, Recorded, Stored, TestKit, ViewTest,
 } from "phalanx-sdk/testing";
 
+// 0.4.0
+export { defineCall, defineTransaction } from "phalanx-sdk";
+export { world } from "phalanx-sdk/testing";
+export type {
+  AnyEffect, Call, CallRequest, CallResponse, CallResult, CloudEvent, Transaction, TransactionContext,
+} from "phalanx-sdk";
+export type { Answer, EndpointRequest, EndpointResponse, World } from "phalanx-sdk/testing";
+
 // The declarations are not generated, so they do not prove that the code has these values.
 export { defineAggregate as defineAggregateCode, defineModule as defineModuleCode } from "../src/index.js";
-export { testkit as testkitCode } from "../src/testing.js";
+export { defineCall as defineCallCode, defineTransaction as defineTransactionCode } from "../src/index.js";
+export { testkit as testkitCode, world as worldCode } from "../src/testing.js";
 
 // Uses of 0.3.0 that a wider type would break.
 import type { Effect, Module, Rows } from "phalanx-sdk";
