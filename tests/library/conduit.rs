@@ -14,9 +14,8 @@ mod hs256;
 
 use std::cell::Cell;
 use std::net::SocketAddr;
-use std::path::Path;
 
-use harness::cluster::{Cluster, SOON};
+use harness::cluster::SOON;
 use harness::http::{Client, Request, Response};
 use harness::node::NodeSetup;
 use harness::{repository, wait};
@@ -40,13 +39,6 @@ fn program() {
 
 fn as_conduit(setup: NodeSetup) -> NodeSetup {
     program::node(setup, MAIN).set("APP__JWT_SECRET", SECRET)
-}
-
-fn three_nodes(directory: &Path) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(as_conduit);
-    cluster.start_all();
-    cluster
 }
 
 /// A front end behind a round-robin balancer: each request, and each retry, goes to the next node.
@@ -98,11 +90,11 @@ impl Visitor {
         let answer = wait::poll(SOON, || {
             let turn = self.next.replace(self.next.get() + 1);
             let address = self.addresses[turn % self.addresses.len()];
-            match Client::new(address).try_send(&request) {
-                Ok(answer) if !matches!(answer.status, 429 | 503 | 504) => return Some(answer),
-                Ok(answer) => last = answer.text(),
-                Err(error) => last = error.to_string(),
+            let result = Client::new(address).try_send(&request);
+            if !request.is_retried_after(&result) {
+                return result.ok();
             }
+            last = result.map_or_else(|error| error.to_string(), |answer| answer.text());
             None
         });
         answer.unwrap_or_else(|| panic!("{method} {path} gets no final answer: {last}"))

@@ -6,49 +6,33 @@ mod parcel;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
-use harness::http::Client;
 use harness::tools::{self, copy_programs, run};
-use harness::{skipped, temp_dir, wait};
+use harness::{skipped, temp_dir};
 use phalanx::node::Node;
-use phalanx::settings::Settings;
-use tokio::runtime::Runtime;
+use phalanx::testkit::TestNode;
 
 use self::parcel::Parcel;
 
 /// A node in this process, with the samples and [`Parcel`].
 struct OwnNode {
-    runtime: Runtime,
-    node: Option<Node>,
+    _node: TestNode,
     url: String,
-    /// Holds the node's data, `openapi.json` and what is generated from it.
+    /// Holds `openapi.json` and what is generated from it.
     directory: tempfile::TempDir,
 }
 
 impl OwnNode {
     fn start() -> Self {
         let directory = temp_dir();
-        let mut settings = Settings::default();
-        settings.node.data_dir = directory.path().join("data");
-        settings.http.listen = ([127, 0, 0, 1], 0).into();
-        settings.cluster.shards = 2;
-        settings.journal.reserve_free_bytes = 0;
-        let runtime = Runtime::new().expect("a runtime");
-        let starting = Node::builder().samples().aggregate::<Parcel>();
-        let node = runtime.block_on(Box::pin(starting.start(settings)));
-        let node = node.expect("the node starts");
-        let mut http = Client::new(node.http_address());
-        wait::until("the node is ready", Duration::from_secs(60), || {
-            (http.get("/readyz").status == 200).then_some(())
-        });
-        let document = http.get("/openapi.json").body;
+        let builder = Node::builder().samples().aggregate::<Parcel>();
+        let node = TestNode::start_with(builder, |settings| settings.cluster.shards = 2);
+        let document = node.get("/openapi.json").send().body;
         fs::write(directory.path().join("openapi.json"), document).expect("it is written");
         copy_programs(directory.path());
         Self {
-            runtime,
-            url: format!("http://{}", node.http_address()),
-            node: Some(node),
+            url: node.url(),
+            _node: node,
             directory,
         }
     }
@@ -58,15 +42,6 @@ impl OwnNode {
         command.current_dir(self.directory.path());
         command.env("no_proxy", "127.0.0.1");
         command
-    }
-}
-
-impl Drop for OwnNode {
-    fn drop(&mut self) {
-        if let Some(node) = self.node.take() {
-            // The test has its result already.
-            drop(self.runtime.block_on(Box::pin(node.shutdown())));
-        }
     }
 }
 

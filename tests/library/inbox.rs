@@ -145,7 +145,7 @@ fn start() -> (TestNode, Client) {
 }
 
 fn send(http: &mut Client, events: Value) -> Response {
-    http.send(&Request::post("/v1/inbox/tests", events.to_string()))
+    http.send_once(&Request::post("/v1/inbox/tests", events.to_string()))
 }
 
 fn pay(id: &str, payments: Value) -> Value {

@@ -8,6 +8,7 @@ use phalanx::prelude::*;
 use phalanx::settings::Peer;
 use tempfile::TempDir;
 
+/// They have the calm timers of the harness's members, and move no leader by themselves.
 pub(crate) struct Members {
     directory: TempDir,
     addresses: [SocketAddr; 3],
@@ -32,23 +33,40 @@ impl Members {
         &self,
         configure: impl Fn(&mut Settings) + Copy + Send,
     ) -> [TestNode; 3] {
+        self.start_all_as([self.program; 3], configure)
+    }
+
+    /// Starts each with a program of its own, as during a deployment.
+    pub(crate) fn start_all_as(
+        &self,
+        programs: [fn() -> NodeBuilder; 3],
+        configure: impl Fn(&mut Settings) + Copy + Send,
+    ) -> [TestNode; 3] {
         std::thread::scope(|scope| {
-            let starting = [1, 2, 3].map(|id| scope.spawn(move || self.start_with(id, configure)));
+            let starting = [1_u8, 2, 3].map(|id| {
+                let program = programs[usize::from(id) - 1];
+                scope.spawn(move || self.start_with(id, program(), configure))
+            });
             starting.map(|node| node.join().unwrap())
         })
     }
 
     /// Starts a member, counted from 1, with the data that it had.
     pub(crate) fn start(&self, id: u8) -> TestNode {
-        self.start_with(id, |_| {})
+        self.start_with(id, (self.program)(), |_| {})
     }
 
-    fn start_with(&self, id: u8, configure: impl Fn(&mut Settings)) -> TestNode {
+    fn start_with(
+        &self,
+        id: u8,
+        builder: NodeBuilder,
+        configure: impl Fn(&mut Settings),
+    ) -> TestNode {
         let peer = |(id, address): (u64, &SocketAddr)| Peer {
             id,
             address: address.to_string(),
         };
-        TestNode::start_with((self.program)(), |settings| {
+        TestNode::start_with(builder, |settings| {
             settings.node.id = id.into();
             settings.node.data_dir = self.directory.path().join(id.to_string());
             settings.cluster.shards = 4;
@@ -58,6 +76,12 @@ impl Members {
                 .cluster
                 .peers
                 .retain(|peer| peer.id != u64::from(id));
+            settings.raft.election_timeout_min_ms = 1_000;
+            settings.raft.election_timeout_max_ms = 2_000;
+            settings.transport.keepalive_timeout_ms = 3_000;
+            settings.cluster.balance_interval_ms = 0;
+            // A test node's requests are not retried, so they must outlast an election.
+            settings.cluster.leader_wait_ms = 9_000;
             configure(settings);
         })
     }

@@ -46,8 +46,7 @@ fn as_recorded(event: &Value) -> Value {
 }
 
 fn events(http: &mut Client, id: &str) -> Vec<Value> {
-    let answer =
-        http.send(&Request::get(&format!("/v1/aggregates/course/{id}/events")));
+    let answer = http.send(&Request::get(&format!("/v1/aggregates/course/{id}/events")));
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer
         .json()
@@ -199,9 +198,7 @@ fn a_backup_carries_the_shapes_of_a_directory_that_had_none_before() {
 #[test]
 fn a_rolling_deployment_of_harmless_edits_disturbs_no_member_and_a_bad_one_stops_at_the_first() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| built_as(&setup, "original"));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |it| built_as(&it, "original"));
     let mut http = cluster.anywhere();
     let mut courses = Vec::new();
     let mut add_courses = |http: &mut Client| {

@@ -81,8 +81,8 @@ fn the_launcher_becomes_the_node_of_its_platform_or_names_the_missing_package() 
 
 #[test]
 fn only_a_node_of_this_version_is_packed() {
-    if !has_sdk_tools("packing for npm") {
-        return;
+    if Command::new("npm").arg("--version").output().is_err() {
+        return skipped("packing for npm", "no npm");
     }
     let directory = temp_dir();
     let packages = directory.path().join("packages");

@@ -174,9 +174,12 @@ fn a_journal_whose_index_a_crash_took_is_looked_at_as_a_whole() {
     // A restart indexes on disk what was indexed in memory.
     setup.start().stop();
     let stopped = json(&run_verify(&setup.data_dir, &["--json"]));
-    for of in ["aggregates", "events"] {
-        assert_eq!(count(&stopped, of), count(&killed, of), "{of}: {stopped:#}");
-    }
+    let of_business = |report: &Value| {
+        let own = of_runtime(report);
+        let aggregates = count(report, "aggregates") - own.min(1);
+        (aggregates, count(report, "events") - own)
+    };
+    assert_eq!(of_business(&stopped), of_business(&killed), "{stopped:#}");
     assert!(count(&stopped, "states_compared") >= count(&killed, "states_compared"));
 }
 

@@ -95,14 +95,11 @@ fn status(cluster: &Cluster, id: &str, position: &str) -> Value {
 #[test]
 fn a_cancelled_order_stays_cancelled_after_a_rollback() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         harness::load::patient(setup)
             .set("CLUSTER__SHARDS", 1)
-            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
             .set("PROJECTIONS__ENABLED", false)
     });
-    cluster.start_all();
     let stock = cluster.setups.last().expect("there are nodes").clone();
     deploy(&mut cluster, &program::node(stock.clone(), MAIN));
 

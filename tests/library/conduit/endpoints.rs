@@ -2,19 +2,20 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use harness::cluster::Cluster;
 use harness::http::Request;
 use harness::temp_dir;
 use ring::hmac;
 use serde_json::{Value, json};
 
-use super::{PASSWORD, SECRET, Visitor, article, registration, text, three_nodes};
+use super::{PASSWORD, SECRET, Visitor, article, as_conduit, registration, text};
 
 const NONE: &Value = &Value::Null;
 
 #[test]
 fn three_nodes_serve_the_specification() {
     let directory = temp_dir();
-    let cluster = three_nodes(directory.path());
+    let cluster = Cluster::started_with(directory.path(), as_conduit);
     let guest = Visitor::new(&cluster.addresses());
     let (ada, bob) = (guest.register("ada"), guest.register("bob"));
 
@@ -25,9 +26,7 @@ fn three_nodes_serve_the_specification() {
     lists(&guest, &ada, &bob);
     comments(&guest, &ada, &bob);
 
-    let users = cluster
-        .anywhere()
-        .send(&Request::get("/v1/views/users"));
+    let users = cluster.anywhere().send(&Request::get("/v1/views/users"));
     let id = text(&users.json()["rows"][0]["id"]).to_owned();
     tokens(&guest, &id);
     let history = Request::get(&format!("/v1/aggregates/user/{id}/events"));

@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use harness::cluster::SOON;
+use harness::cluster::{Cluster, SOON};
 use harness::{temp_dir, wait};
 use serde_json::json;
 
-use super::{PASSWORD, Visitor, article, registration, text, three_nodes};
+use super::{PASSWORD, Visitor, article, as_conduit, registration, text};
 
 const WRITERS: [&str; 3] = ["ada", "bob", "cy"];
 const ARTICLES_EACH: usize = 8;
@@ -15,7 +15,8 @@ const ARTICLES_EACH: usize = 8;
 #[test]
 fn a_kill_loses_nothing_and_retries_duplicate_nothing() {
     let directory = temp_dir();
-    let mut cluster = three_nodes(directory.path());
+    let mut cluster =
+        Cluster::started_with(directory.path(), |it| as_conduit(it).production_timers());
     let guest = Visitor::new(&cluster.addresses());
     let register = || guest.send("POST", "/users", &registration("dee"), "sign-up");
     let dee = guest.with_token(text(&register().json()["user"]["token"]));

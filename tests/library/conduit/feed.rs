@@ -2,56 +2,43 @@
 
 use std::time::{Duration, Instant};
 
+use harness::cases::Fixture;
 use harness::http::Request;
-use harness::node::{Node, NodeSetup};
-use harness::{measured, number_from_env, temp_dir};
+use harness::{measured, number_from_env};
 use serde_json::{Value, json};
 
 use super::{Visitor, article, as_conduit, text};
 
 const AUTHORS: u64 = 20;
 
-struct Site {
-    node: Node,
-    feed: Request,
-    _directory: tempfile::TempDir,
-}
-
-impl Site {
-    /// The reader follows half of the authors, so the feed grows with the site.
-    fn with(articles: u64) -> Self {
-        let directory = temp_dir();
-        let node = as_conduit(NodeSetup::new(directory.path())).start();
-        let guest = Visitor::new(&[node.address]);
-        let reader = guest.register("reader");
-        std::thread::scope(|scope| {
-            for number in 0..AUTHORS {
-                let author = guest.register(&format!("author{number}"));
-                if number % 2 == 0 {
-                    let follow = format!("/profiles/author{number}/follow");
-                    reader.call("POST", &follow, &Value::Null, 200);
-                }
-                let mut http = node.client();
-                scope.spawn(move || {
-                    let body = article("A title", &["rust"]).to_string();
-                    let publish = signed(Request::post("/api/articles", body), &author);
-                    for key in 0..articles / AUTHORS {
-                        let reply =
-                            http.send(&publish.clone().key(&key.to_string()));
-                        assert_eq!(reply.status, 201, "{}", reply.text());
-                    }
-                });
+/// A node with so many articles, and the request for a feed. Its reader follows half of the authors.
+fn filled(articles: u64) -> (Fixture, Request) {
+    let fixture = Fixture::with(as_conduit);
+    let node = &fixture.node;
+    let guest = Visitor::new(&[node.address]);
+    let reader = guest.register("reader");
+    std::thread::scope(|scope| {
+        for number in 0..AUTHORS {
+            let author = guest.register(&format!("author{number}"));
+            if number % 2 == 0 {
+                let follow = format!("/profiles/author{number}/follow");
+                reader.call("POST", &follow, &Value::Null, 200);
             }
-        });
-        let page = reader.get("/articles/feed");
-        assert_eq!(page["articlesCount"], json!(articles / 2));
-        assert_eq!(text(&page["articles"][19]["title"]), "A title");
-        Self {
-            node,
-            feed: signed(Request::get("/api/articles/feed"), &reader),
-            _directory: directory,
+            let mut http = node.client();
+            scope.spawn(move || {
+                let body = article("A title", &["rust"]).to_string();
+                let publish = signed(Request::post("/api/articles", body), &author);
+                for key in 0..articles / AUTHORS {
+                    let reply = http.send(&publish.clone().key(&key.to_string()));
+                    assert_eq!(reply.status, 201, "{}", reply.text());
+                }
+            });
         }
-    }
+    });
+    let page = reader.get("/articles/feed");
+    assert_eq!(page["articlesCount"], json!(articles / 2));
+    assert_eq!(text(&page["articles"][19]["title"]), "A title");
+    (fixture, signed(Request::get("/api/articles/feed"), &reader))
 }
 
 fn signed(request: Request, user: &Visitor) -> Request {
@@ -63,14 +50,14 @@ fn signed(request: Request, user: &Visitor) -> Request {
 #[ignore = "a measurement, for an optimised build on a quiet machine: PHALANX_ARTICLES=100000"]
 fn measure_a_page_of_the_feed_at_ten_times_the_articles() {
     let most = number_from_env("PHALANX_ARTICLES", 100_000);
-    let sites = [most / 10, most].map(Site::with);
-    let mut clients = sites.each_ref().map(|site| site.node.client());
+    let sites = [most / 10, most].map(filled);
+    let mut clients = sites.each_ref().map(|(fixture, _)| fixture.node.client());
     let mut times: [Vec<Duration>; 2] = Default::default();
     // In turns, so that both see the same machine.
     for _ in 0..500 {
-        for (at, site) in sites.iter().enumerate() {
+        for (at, (_, feed)) in sites.iter().enumerate() {
             let start = Instant::now();
-            let page = clients[at].send(&site.feed);
+            let page = clients[at].send_once(feed);
             times[at].push(start.elapsed());
             assert_eq!(page.status, 200, "{}", page.text());
         }

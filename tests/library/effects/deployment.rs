@@ -2,19 +2,16 @@
 
 use std::fmt::Debug;
 use std::marker::PhantomData;
-use std::net::SocketAddr;
-use std::path::Path;
 
 use harness::client::{command, get};
 use harness::http::{Client, Request};
-use harness::{ports, temp_dir, wait};
+use harness::{temp_dir, wait};
 use phalanx::prelude::*;
-use phalanx::settings::{Peer, Settings};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::runtime::Runtime;
 
 use super::SETTLED_WITHIN;
+use crate::members::Members;
 
 /// Keeps the numbers that it is sent. Builds differ in its commands.
 #[derive(Debug)]
@@ -111,66 +108,8 @@ fn deployed() -> NodeBuilder {
     without_type().aggregate::<Inbox<NewCommands>>()
 }
 
-/// One member, which can be started with any build.
-struct Member {
-    settings: Settings,
-    running: Option<(Runtime, Node)>,
-}
-
-impl Member {
-    fn all(directory: &Path, count: u64) -> Vec<Self> {
-        let addresses: Vec<(u64, SocketAddr)> =
-            (1..=count).map(|id| (id, ports::free_address())).collect();
-        let member = |(id, address): &(u64, SocketAddr)| {
-            let mut settings = Settings::default();
-            settings.node.id = *id;
-            settings.node.data_dir = directory.join(id.to_string());
-            settings.http.listen = ports::free_address();
-            settings.http.shutdown_linger_ms = 0;
-            settings.cluster.listen = *address;
-            settings.cluster.shards = 3;
-            settings.journal.reserve_free_bytes = 0;
-            let others = addresses.iter().filter(|(other, _)| other != id);
-            let peer = |(id, address): &(u64, SocketAddr)| Peer {
-                id: *id,
-                address: address.to_string(),
-            };
-            settings.cluster.peers = others.map(peer).collect();
-            Self {
-                settings,
-                running: None,
-            }
-        };
-        addresses.iter().map(member).collect()
-    }
-
-    fn run(&mut self, build: NodeBuilder) {
-        self.stop();
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .expect("a runtime");
-        let node = runtime.block_on(Box::pin(build.start(self.settings.clone())));
-        self.running = Some((runtime, node.expect("the node starts")));
-    }
-
-    fn stop(&mut self) {
-        if let Some((runtime, node)) = self.running.take() {
-            drop(runtime.block_on(Box::pin(node.shutdown())));
-        }
-    }
-
-    fn client(&self) -> Client {
-        Client::new(self.settings.http.listen)
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.stop();
-    }
+fn client(node: &TestNode) -> Client {
+    Client::new(node.url().trim_start_matches("http://").parse().unwrap())
 }
 
 fn send(from: &str, to: &str, number: u32) -> Request {
@@ -203,15 +142,12 @@ fn fields(http: &mut Client, name: &str, field: &str) -> Vec<Value> {
 
 #[test]
 fn effects_for_a_type_that_one_node_has_resume_after_the_deployment() {
-    let directory = temp_dir();
-    let mut members = Member::all(directory.path(), 3);
-    for (member, build) in members
-        .iter_mut()
-        .zip([deployed(), without_type(), without_type()])
-    {
-        member.run(build);
-    }
-    let mut http = members[0].client();
+    let members = Members::new(deployed);
+    let programs = [deployed, without_type, without_type];
+    let [first, second, third] = members.start_all_as(programs, |settings| {
+        settings.cluster.balance_interval_ms = 2_000;
+    });
+    let mut http = client(&first);
     let inboxes: Vec<String> = (0..8).map(|n| n.to_string()).collect();
     let (mut number, mut sent) = (0, vec![Vec::new(); inboxes.len()]);
     // Only node 1 takes the commands, for the shards that it leads; and it must not lead all.
@@ -226,12 +162,10 @@ fn effects_for_a_type_that_one_node_has_resume_after_the_deployment() {
     });
     let reason = get(&mut http, "/v1/effects?state=parked")["effects"][0]["reason"].take();
     assert!(reason.to_string().contains("resumes by itself"), "{reason}");
-    for member in &mut members[1..] {
-        member.run(deployed());
-        member
-            .client()
-            .send(&Request::get("/readyz"));
-    }
+    let _deployed = [(2, second), (3, third)].map(|(id, older)| {
+        drop(older);
+        members.start(id)
+    });
     rest(&mut http, |parked| parked == 0);
     for (inbox, sent) in inboxes.iter().zip(sent) {
         let mut received = fields(&mut http, &format!("inbox/{inbox}"), "number");
@@ -248,10 +182,14 @@ fn what_a_rollback_parks_resumes_in_order_unless_it_is_rejected() {
         without_type().aggregate::<Inbox<WithoutField>>(),
     ] {
         let directory = temp_dir();
-        let mut members = Member::all(directory.path(), 1);
-        let node = &mut members[0];
-        node.run(deployed());
-        let http = &mut node.client();
+        let start = |build: NodeBuilder| {
+            TestNode::start_with(build, |settings| {
+                settings.node.data_dir = directory.path().join("data");
+                settings.cluster.shards = 3;
+            })
+        };
+        let node = start(deployed());
+        let http = &mut client(&node);
         post(http, "/v1/effects/pause");
         for number in 1..=5 {
             http.send(&send("s", "sent", number));
@@ -263,7 +201,10 @@ fn what_a_rollback_parks_resumes_in_order_unless_it_is_rejected() {
                 202
             );
         }
-        node.run(older);
+        drop(node);
+
+        let node = start(older);
+        let http = &mut client(&node);
         post(http, "/v1/effects/resume");
         rest(http, |parked| parked == 10);
         assert_eq!(
@@ -272,8 +213,10 @@ fn what_a_rollback_parks_resumes_in_order_unless_it_is_rejected() {
         );
         assert_eq!(fields(http, "sender/s", "reason"), ["given-up"]);
         rest(http, |parked| parked == 9);
+        drop(node);
 
-        node.run(deployed());
+        let node = start(deployed());
+        let http = &mut client(&node);
         rest(http, |parked| parked == 0);
         assert_eq!(fields(http, "inbox/sent", "number"), [2, 3, 4, 5]);
         assert_eq!(fields(http, "inbox/scheduled", "number"), [1, 2, 3, 4, 5]);

@@ -141,7 +141,9 @@ fn the_erasure_waits_for_a_leased_message_which_is_not_parked() {
     bank.open("a", "ada");
     let leased = bank.pull("60s");
     bank.erase("a");
-    assert_eq!(bank.post("pull?wait=300ms", json!({}))["events"], json!([]));
+    // The shard is read in order, so this message comes after the erasure's chance.
+    bank.open("b", "grace");
+    assert_eq!(types(&bank.pull("60s")), ["Named"]);
     bank.refuse(&leased);
     assert_eq!(bank.letters(), json!([]));
     assert_eq!(types(&bank.pull("60s")), ["Erased"]);

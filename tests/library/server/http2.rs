@@ -419,9 +419,8 @@ fn who_takes_nothing_of_a_large_answer_is_cut_off() {
     assert_eq!(events.as_array().unwrap().len(), 150);
     let mut connection = Connection::open(&listener);
     connection.write(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
-    connection.write(HEADERS, END_HEADERS | END_STREAM, 1, &read);
     let credit = frame(WINDOW_UPDATE, 0, 0, &1_u32.to_be_bytes());
-    assert_about(connection.reset_after(1, credit), BODY_MS);
+    assert_about(connection.reset_after(1, &read, credit), BODY_MS);
     // What others have asked for over the same connection goes on.
     let other = request_block("HEAD", "/livez");
     connection.write(HEADERS, END_HEADERS | END_STREAM, 3, &other);
@@ -452,9 +451,10 @@ impl Connection {
         }
     }
 
-    /// Sends this again and again until the server resets a stream; gives how long that took.
-    fn reset_after(&mut self, stream: u32, noise: Vec<u8>) -> Duration {
+    /// Sends a request, and then `noise` until the server resets its stream; gives how long that took.
+    fn reset_after(&mut self, stream: u32, request: &[u8], noise: Vec<u8>) -> Duration {
         let started = Instant::now();
+        self.write(HEADERS, END_HEADERS | END_STREAM, stream, request);
         let mut talking = self.socket.try_clone().unwrap();
         let (stop, stopped) = std::sync::mpsc::channel::<()>();
         let talk = std::thread::spawn(move || {
@@ -550,16 +550,13 @@ fn an_event_stream_that_takes_nothing_is_reset() {
         "/v1/aggregates/probe/{}/commands/Count",
         fresh_id("h2-stall")
     );
-    assert_eq!(
-        listener.connect().post(&path, r#"{"times":10}"#).status,
-        201
-    );
+    let counted = super::probe::connect().post(&path, r#"{"times":10}"#);
+    assert_eq!(counted.status, 201);
     let mut connection = Connection::open(&listener);
     connection.write(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 20]);
     let stream = request_block("GET", "/v1/events?aggregate_type=probe");
-    connection.write(HEADERS, END_HEADERS | END_STREAM, 1, &stream);
     let ping = frame(PING, 0, 0, &[0; 8]);
-    assert_about(connection.reset_after(1, ping), 600);
+    assert_about(connection.reset_after(1, &stream, ping), 600);
 }
 
 #[test]

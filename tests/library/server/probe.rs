@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use harness::{ports, wait};
 use phalanx::http::{HttpApp, HttpLimits};
 use phalanx::node::Node;
 use phalanx::settings::Settings;
@@ -48,11 +49,7 @@ pub(crate) fn wait_until_it_thinks(millis: u64) {
 /// Polls until something holds; the limit is only there so that nothing hangs.
 #[track_caller]
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !holds() {
-        assert!(Instant::now() < deadline, "in vain: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait::until(what, Duration::from_secs(60), || holds().then_some(()));
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -215,9 +212,10 @@ impl Listener {
         let node = &running.node;
         let mut app = HttpApp::new(node.router().clone(), node.steward().clone(), metrics);
         app.feed = events.then(|| node.feed());
-        let bound = tokio::net::TcpListener::bind("127.0.0.1:0");
+        // No other test gets this port, even after the listener has stopped.
+        let address = ports::free_address();
+        let bound = tokio::net::TcpListener::bind(address);
         let listener = running.runtime.block_on(bound).unwrap();
-        let address = listener.local_addr().unwrap();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let ended = running
             .runtime

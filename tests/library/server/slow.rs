@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::probe::{
-    BODY_MS, HEADER_MS, IDLE_MS, Listener, eventually, fresh_id, impatient, wait_until_it_thinks,
+    BODY_MS, HEADER_MS, IDLE_MS, Listener, connect, eventually, fresh_id, impatient,
+    wait_until_it_thinks,
 };
 use super::raw::{RawClient, request};
 use phalanx::http::HttpLimits;
@@ -171,15 +172,14 @@ fn bodies_that_dawdle_share_a_bounded_memory() {
 
 #[test]
 fn a_body_that_breaks_off_stores_nothing() {
-    let listener = strict();
     let path = format!("/v1/aggregates/probe/{}", fresh_id("broken"));
-    let mut client = listener.connect();
+    let mut client = connect();
     let head =
         format!("POST {path}/commands/Count HTTP/1.1\r\nhost: a\r\ncontent-length: 100\r\n\r\n");
     client.write(format!("{head}{{\"times\":1}}").as_bytes());
     client.finish_writing();
     client.read().problem(400, "malformed-request");
-    let events = listener.connect().get(&format!("{path}/events"));
+    let events = connect().get(&format!("{path}/events"));
     events.problem(404, "aggregate-not-found");
 }
 

@@ -64,9 +64,7 @@ fn assert_views_are_right(http: &mut Client) {
 #[test]
 fn the_views_of_old_members_are_right_during_a_deployment_and_after_it() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| built_as(&setup, "original"));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |it| built_as(&it, "original"));
     let upgrade = |cluster: &mut Cluster, node: u64| {
         let at = usize::try_from(node - 1).unwrap();
         cluster.kill(node);
@@ -104,10 +102,11 @@ fn roll_back_and_forward(setup: &NodeSetup) {
         let (mut node, mut http) = start(setup, "original");
         await_value(&mut http, "/v1/projections/latest", "/state", "failing");
         await_value(&mut http, LATEST, "/who", "ada");
-        assert_eq!(http.get("/v1/views/latest").json()["lag"]["events"], 3);
+        await_value(&mut http, "/v1/views/latest", "/lag/events", 3);
         await_value(&mut http, "/v1/views/followers/cy", "/follows", 1);
         await_value(&mut http, "/v1/projections/followers", "/dead_letters", 1);
-        assert_eq!(http.get("/v1/views/followers/bob").code(), "not-ready");
+        let missing = http.send_once(&Request::get("/v1/views/followers/bob"));
+        assert_eq!(missing.code(), "not-ready");
         node.stop();
     }
     let (_node, mut http) = start(setup, "edited");

@@ -59,6 +59,7 @@ fn a_leader_killed_during_a_call_charges_under_one_key() {
     let mut cluster = Cluster::new(directory.path());
     for (node, setup) in (1_u64..).zip(&mut cluster.setups) {
         *setup = harness::load::patient(program::node(setup.clone(), MAIN))
+            .production_timers()
             .set("CLUSTER__SHARDS", 2)
             .set("PROJECTIONS__ENABLED", false)
             .variable(NODE, &node.to_string())
