@@ -35,10 +35,20 @@ fn read(http: &mut Client, target: &str) -> Value {
     response.json()
 }
 
+/// Reads what must answer with 200 at the first attempt.
+fn read_once(http: &mut Client, target: &str) -> Value {
+    let response = http.send_once(&Request::get(target));
+    assert_eq!(response.status, 200, "{target}: {}", response.text());
+    response.json()
+}
+
 /// The row of a key, without the lag, which must be none after a wait.
 fn row_after(http: &mut Client, view: &str, key: &str, position: &str) -> Value {
     let target = format!("/v1/views/{view}/{key}?after={position}&wait=9s");
-    let mut row = read(http, &target);
+    without_lag(read(http, &target))
+}
+
+fn without_lag(mut row: Value) -> Value {
     let lag = row.as_object_mut().and_then(|row| row.remove("lag"));
     let lag = lag.expect("every answer has its lag");
     assert!(lag["events"].is_u64() && lag["seconds"].is_f64(), "{lag}");
@@ -356,8 +366,9 @@ fn a_view_that_is_behind_says_so_and_one_that_catches_up_answers_at_once() {
     assert_eq!(paused.json()["state"], "paused");
     let at = position(&client::expect_success(http, &client::deposit("v-1", 5)));
     let target = format!("/v1/views/accounts/v-1?after={at}");
+    let mut get_once = |target: &str| http.send_once(&Request::get(target));
     let began = Instant::now();
-    let behind = http.get(&format!("{target}&wait=300ms"));
+    let behind = get_once(&format!("{target}&wait=300ms"));
     assert!(began.elapsed() >= Duration::from_millis(300), "it waits");
     assert_eq!(
         (behind.status, behind.code().as_str()),
@@ -368,12 +379,12 @@ fn a_view_that_is_behind_says_so_and_one_that_catches_up_answers_at_once() {
     assert_eq!(problem["outcome"], "not_applied");
     assert_eq!(problem["position"], at);
     assert!(problem["lag"]["events"].as_u64() >= Some(1), "{problem}");
-    let at_once = http.get(&format!("{target}&wait=0s"));
+    let at_once = get_once(&format!("{target}&wait=0s"));
     assert_eq!(at_once.status, 504);
-    let list = http.get(&format!("/v1/views/accounts?after={at}&wait=10ms"));
+    let list = get_once(&format!("/v1/views/accounts?after={at}&wait=10ms"));
     assert_eq!((list.status, list.code().as_str()), (504, "view-behind"));
     // Without a position, the old row comes with its lag.
-    let stale = read(http, "/v1/views/accounts/v-1");
+    let stale = read_once(http, "/v1/views/accounts/v-1");
     assert!(stale["lag"]["events"].as_u64() >= Some(1), "{stale}");
 
     // `Prefer` is the same, in seconds; it is answered as soon as the view is there.
@@ -382,7 +393,7 @@ fn a_view_that_is_behind_says_so_and_one_that_catches_up_answers_at_once() {
         move || {
             let request = Request::get(&target).header("Prefer", "wait=8");
             let began = Instant::now();
-            (Client::new(address).send(&request), began.elapsed())
+            (Client::new(address).send_once(&request), began.elapsed())
         }
     });
     let status = |http: &mut Client| read(http, "/v1/projections/accounts");
@@ -424,12 +435,13 @@ fn projections_are_listed_and_rebuilt_while_they_answer() {
     assert_eq!(names, expected);
     let begun = http.send(&Request::post("/v1/projections/accounts/rebuild", ""));
     assert_eq!(begun.status, 200, "{}", begun.text());
-    wait::until("the rebuild ends", Duration::from_secs(60), || {
-        assert_eq!(row_after(http, "accounts", "v-1", &at), before);
+    let row = format!("/v1/views/accounts/v-1?after={at}&wait=9s");
+    wait::until_closely("the rebuild ends", Duration::from_secs(60), || {
+        assert_eq!(without_lag(read_once(http, &row)), before);
         let status = read(http, "/v1/projections/accounts");
         status["rebuild"].is_null().then_some(())
     });
-    assert_eq!(row_after(http, "accounts", "v-1", &at), before);
+    assert_eq!(without_lag(read_once(http, &row)), before);
     let letters = read(http, "/v1/projections/accounts/dead-letters");
     assert_eq!(letters, json!({"node": 1, "dead_letters": []}));
     let metric = "phalanx_projection_lag_events";
@@ -529,7 +541,7 @@ fn an_event_that_cannot_be_taken_in_is_set_aside_and_the_rest_goes_on() {
     // Whoever made that deposit is not shown a sum without it.
     for (account, at) in &deposits {
         let target = format!("/v1/views/account_totals/EUR?after={at}&wait=20s");
-        let answer = http.send(&Request::get(&target));
+        let answer = http.send_once(&Request::get(&target));
         if letter["aggregate_id"] == *account {
             assert_eq!(answer.status, 504, "{}", answer.text());
             let problem = answer.json();

@@ -56,14 +56,19 @@ fn the_manuals_inbox_takes_a_signed_refund_once_under_auth() {
     let data = json!({"object": {"charge": "ch_1", "amount": 30}});
     let event = json!({"id": "evt_1", "type": "refund.created", "data": data});
     let refund = from_stripe(&event);
-    assert_refused(&site.send(&refund), 503, "not-ready", "deploy the module");
+    assert_refused(
+        &site.send_once(&refund),
+        503,
+        "not-ready",
+        "deploy the module",
+    );
 
     site.ok(&by(
         "root",
         put("billing", documented("modules/webhooks.md", "js")),
     ));
     wait::until("the refund is too early", SOON, || {
-        (site.send(&refund).code() == "retryable-rejection").then_some(())
+        (site.send_once(&refund).code() == "retryable-rejection").then_some(())
     });
     let by_root = |name| by("root", command("charge/ch_1", name, json!({"cents": 100})));
     site.ok(&by_root("Record"));
@@ -247,7 +252,7 @@ fn bad_requests_and_bad_mappings_are_named_and_apply_nothing() {
             "`typo`",
         ),
     ] {
-        assert_refused(&site.send(&request), status, code, words);
+        assert_refused(&site.send_once(&request), status, code, words);
     }
     assert_eq!(
         site.answer(&Request::get("/v1/aggregates/tally/a/events"))
@@ -281,7 +286,7 @@ fn an_inbox_without_id_takes_cloudevents_with_the_retryable_codes_of_its_section
     paid["subject"] = "a".into();
     let batch = post(HOOK, json!([event("0", "other", json!({})), paid]));
     wait::until("the payment is too early", SOON, || {
-        (site.send(&batch).code() == "retryable-rejection").then_some(())
+        (site.send_once(&batch).code() == "retryable-rejection").then_some(())
     });
     fund(&site, "a", 1);
     assert_eq!(

@@ -3,11 +3,10 @@
 use harness::erasure::erase_request;
 use harness::http::Request;
 use harness::live::Live;
-use harness::wait;
 use serde_json::{Value, json};
 
 use super::bills::{attempt_all, billing, charge, on_both_stores, purge, rebuild};
-use super::{Modules as _, SOON, fixture, patched, serving, tally, text};
+use super::{Modules as _, fixture, patched, serving, tally, text};
 
 const EDGES: &str = "m.views.edges = {
     from: 'bill', key: 'id', columns: {id: 'text', person: 'text', total: 'integer', tags: 'list'},
@@ -38,10 +37,7 @@ fn each_kind_of_query_equals_its_get_as_rows_enter_and_leave() {
         let mut compare = |reply: Value| {
             for path in paths {
                 let target = format!("/v1/views/{path}&after={}", text(&reply["position"]));
-                let mut expected = wait::until("the view has the write", SOON, || {
-                    let answer = site.answer(&Request::get(&target));
-                    (answer.status < 503).then(|| answer.json())
-                });
+                let mut expected = site.send(&Request::get(&target)).json();
                 expected.as_object_mut().unwrap().remove("lag");
                 if expected["code"] == "row-not-found" {
                     expected = Value::Null;

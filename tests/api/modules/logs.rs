@@ -124,8 +124,7 @@ fn the_command_follows_across_a_restart_and_escapes_control_characters() {
     assert_eq!(lines_with("first"), 1);
     say(&site, json!({"text": "second"}));
     assert_eq!(lines_with("second"), 2);
-    site.node.kill();
-    site.node = site.setup.start();
+    site.kill_and_restart();
     say(&site, json!({"text": "third"}));
     assert_eq!(lines_with("third"), 3);
 }

@@ -75,7 +75,7 @@ fn requests() -> Vec<Request> {
 
 /// Sends the requests, and starts all that runs in the background. Returns a stream of all events.
 fn work_in_outage(site: &Fixture, is_expected: fn(u16) -> bool) -> Stream {
-    let answers = requests().into_iter().map(|it| site.send(&it));
+    let answers = requests().into_iter().map(|it| site.send_once(&it));
     let wrong = answers.filter(|it| !is_expected(it.status));
     let wrong: Vec<_> = wrong.map(|it| format!("{:.400}", it.text())).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

@@ -86,7 +86,7 @@ fn a_query_of_a_new_column_may_be_repeated_until_the_rows_have_it() {
     site.deploy("tally", &scaled(1, "", extra));
     let status = |column: &str| {
         let request = Request::get(&format!("/v1/views/tally_totals?{column}=x"));
-        site.node.send(&request).status
+        site.send_once(&request).status
     };
     assert_eq!((status("extra"), status("unknown")), (503, 400));
     site.ok(&Request::new("POST", &format!("{STATUS}/resume")));
@@ -151,10 +151,9 @@ fn standby_nodes_serve_and_report_old_rows_and_abandoned_builds_are_dropped() {
         Err(why) => return skipped("outdated rows at standby nodes", &why),
     };
     let (directory, database) = (temp_dir(), server.database());
-    let mut cluster = Cluster::new(directory.path());
-    cluster
-        .set_up(|setup| in_store(setup, &server.url(&database)).set("MODULES__VERIFY_SAMPLE", 0));
-    cluster.start_all();
+    let cluster = Cluster::started_with(directory.path(), |setup| {
+        in_store(setup, &server.url(&database)).set("MODULES__VERIFY_SAMPLE", 0)
+    });
     let nodes = [1, 2, 3].map(|id| cluster.node(id));
     let wait_for = |pointer, wanted: Value| {
         for node in nodes {

@@ -243,7 +243,9 @@ fn the_descriptions_follow_the_active_version() {
 
     site.run("seat/1", "Hold", json!({"guest": "ada"}));
     let read = |reason| {
-        site.send(&Request::get("/v1/aggregates/seat/1").header("Phalanx-Justification", reason))
+        site.send_once(
+            &Request::get("/v1/aggregates/seat/1").header("Phalanx-Justification", reason),
+        )
     };
     assert_problem(&read("operator"), 403, "justification-unknown");
     assert_eq!(read("usher").json()["state"], json!({"guest": "ada"}));

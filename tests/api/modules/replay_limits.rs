@@ -19,11 +19,6 @@ fn limited(setting: &str, limit: usize) -> Fixture {
     })
 }
 
-fn crash(site: &mut Fixture) {
-    site.node.kill();
-    site.node = site.setup.start();
-}
-
 #[test]
 fn each_event_of_a_replay_has_its_own_cpu_limit_and_a_failure_names_its_event() {
     let mut site = limited("MODULES__CPU_LIMIT_MS", 100);
@@ -31,7 +26,7 @@ fn each_event_of_a_replay_has_its_own_cpu_limit_and_a_failure_names_its_event() 
     for amount in 1..=240 {
         site.add("tally/a", amount);
     }
-    crash(&mut site);
+    site.kill_and_restart();
     site.wait_for("/v1/aggregates/tally/a", "/state/total", json!(240));
 
     let looping = "t.events.Added.evolve = (state, data) => { while (data.amount === 100); return copy(state, data); };";
@@ -53,7 +48,7 @@ fn events_that_exceed_the_heap_only_together_replay() {
     for _ in 0..80 {
         site.add("tally/a", 1);
     }
-    crash(&mut site);
+    site.kill_and_restart();
     assert_eq!(site.state("tally/a")["total"], 80);
 }
 

@@ -14,9 +14,9 @@ use super::effects::with_replies;
 use super::{Modules as _, each, fixture};
 
 /// A backup, and room for nodes beside it.
-struct Site(tempfile::TempDir);
+struct BackupHome(tempfile::TempDir);
 
-impl Site {
+impl BackupHome {
     /// With a node that serves `script`, and whose effects are paused.
     fn start() -> (Self, Node) {
         let site = Self(temp_dir());
@@ -67,7 +67,7 @@ fn resolve(node: &Node, id: &str, action: &str) {
 
 #[test]
 fn pending_effects_from_and_to_a_later_erased_aggregate_wait_for_an_operator() {
-    let (site, node) = Site::start();
+    let (site, node) = BackupHome::start();
     node.ok(&client::open("payer"));
     node.ok(&client::deposit("payer", 100));
     let withdraw = json!({"send": "account", "id": "payer", "command": "Withdraw", "body": {"amount_cents": 30}});
@@ -121,7 +121,7 @@ fn pending_effects_from_and_to_a_later_erased_aggregate_wait_for_an_operator() {
 
 #[test]
 fn the_pending_cascade_of_a_later_erasure_runs() {
-    let (site, node) = Site::start();
+    let (site, node) = BackupHome::start();
     let erase = |id: &str| json!({"erase": "script", "id": id});
     for (id, outcome) in [
         (

@@ -70,7 +70,7 @@ fn a_node_without_types_gets_a_module_a_second_version_and_a_rollback() {
     }
 
     site.kill_and_restart();
-    assert_eq!(site.send(&hold).json()["detail"], details[1]);
+    assert_eq!(site.send_once(&hold).json()["detail"], details[1]);
     super::deployments::finished_check(&site, "seats");
     let shown = site.get("/v1/modules/seats");
     assert_eq!(

@@ -116,7 +116,7 @@ fn a_view_that_returns_does_not_answer_with_the_rows_that_it_had() {
         site.deploy("owned", &patched(&fixture("owned"), "// again"));
         site.wait_for("/v1/projections/bill_states", "/state", json!("paused"));
         assert_problem(
-            &site.send(&Request::get("/v1/views/bill_states/a")),
+            &site.send_once(&Request::get("/v1/views/bill_states/a")),
             503,
             "not-ready",
         );

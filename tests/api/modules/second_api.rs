@@ -1,7 +1,5 @@
 //! What `api: 2` changes for replays and views. `cli/modules/libraries.rs` tests its globals.
 
-use std::time::Duration;
-
 use harness::cluster::Cluster;
 use harness::http::Request;
 use harness::postgres::Postgres;
@@ -187,7 +185,14 @@ fn a_schema_that_reads_the_clock_takes_a_valid_body_from_every_sender() {
     let early = json!({"send": "diary", "id": "a", "command": "Note", "body": {"at": 1_i64 << 50}});
     site.run("script/a", "Run", json!({"effects": [early]}));
     site.wait_for("/v1/effects", "/totals/parked", json!(1));
-    wait::let_pass(Duration::from_secs(2));
+    // Each round over the parked effects runs the schema again. When the second does, the first is over.
+    let calls = || site.node.metric("phalanx_module_calls_total");
+    for _ in 0..2 {
+        let before = calls();
+        wait::until("the parked effect is probed", SOON, || {
+            (calls() > before).then_some(())
+        });
+    }
     assert!(!site.node.log().contains("parked effects are resumed"));
 
     let retired = "const {events} = m.aggregates.diary;
@@ -212,12 +217,12 @@ fn it_waits_for_the_upgrade_of_every_member_and_so_does_a_cron_timer() {
     cluster.store_at(1, &put("script", fixture("script")));
     let timer = json!({"timer": "t", "cron": "0 3 29 2 *", "command": "Ignore"});
     let gated = [
-        command("script/a", "Run", json!({"effects": [timer]})),
+        command("script/a", "Run", json!({"effects": [timer]})).key("timer"),
         put("bills", bills("m.api = 2; delete m.views;")),
     ];
     for request in &gated {
         wait::until("the gate is named", SOON, || {
-            let refused = cluster.send(1, request);
+            let refused = cluster.send_once(1, request);
             assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
             refused.text().contains("format 4").then_some(())
         });

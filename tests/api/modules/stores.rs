@@ -73,7 +73,7 @@ fn a_view_answers_from_its_old_store_until_the_new_one_is_whole() {
         ["default", "reports"]
     );
     assert_problem(
-        &site.node.send(&Request::get("/v1/views/added")),
+        &site.send_once(&Request::get("/v1/views/added")),
         503,
         "not-ready",
     );
@@ -88,9 +88,9 @@ fn a_view_answers_from_its_old_store_until_the_new_one_is_whole() {
     });
 
     fs::remove_dir(&file).unwrap();
-    wait::until("the view has moved", SOON, || {
+    wait::until_closely("the view has moved", SOON, || {
         let has_moved = site.get(STATUS)["store"] == "reports";
-        let row = site.node.send(&Request::get("/v1/views/person_totals/ada"));
+        let row = site.send_once(&Request::get("/v1/views/person_totals/ada"));
         assert_eq!(row.json()["total"], 3, "{}", row.text());
         has_moved.then_some(())
     });
@@ -258,8 +258,7 @@ fn a_store_that_no_member_keeps_is_named() {
     });
     site.deploy("bills", &bills(IN_REPORTS));
     let refusal = site
-        .node
-        .send(&Request::get("/v1/views/person_totals"))
+        .send_once(&Request::get("/v1/views/person_totals"))
         .text();
     assert!(
         refusal.contains("`stores.reports.nodes` = [3]"),

@@ -203,9 +203,9 @@ fn a_changed_definition_rebuilds_a_view_while_queries_and_change_streams_go_on()
     let (is_done, mut sum) = (AtomicBool::new(false), 1);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            wait::until("the deployments are over", SOON, || {
+            wait::until_closely("the deployments are over", SOON, || {
                 for row in ["accounts/a", "tally_totals/a"] {
-                    let answer = site.send(&Request::get(&format!("/v1/views/{row}?wait=9s")));
+                    let answer = site.send_once(&Request::get(&format!("/v1/views/{row}?wait=9s")));
                     assert_eq!(answer.status, 200, "{row}: {}", answer.text());
                 }
                 is_done.load(Ordering::Relaxed).then_some(())

@@ -10,9 +10,7 @@ use harness::{client, temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::healing::{deposit_many, one_shard};
-use super::support::{
-    SOON, amounts, assert_complete, is_caught_up, subscribe, wait_status, webhook,
-};
+use super::support::{amounts, assert_complete, is_caught_up, subscribe, wait_status, webhook};
 
 fn post(http: &mut Client, action: &str, body: Value) -> Value {
     let request = Request::post(&format!("/v1/subscriptions/s/{action}"), body.to_string());
@@ -74,13 +72,11 @@ fn the_backlog_of_one_aggregate_holds_up_no_other_and_survives_a_crash() {
 }
 
 fn one_shard_cluster(directory: &std::path::Path, config: &str) -> (Cluster, u64) {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| setup.with_config(config).set("CLUSTER__SHARDS", 1));
-    cluster.start_all();
-    let leader = wait::until("a leader", SOON, || {
-        let shards = cluster.send(1, &Request::get("/v1/shards")).json();
-        shards["shards"][0]["leader"].as_u64()
+    let cluster = Cluster::started_with(directory, |setup| {
+        setup.with_config(config).set("CLUSTER__SHARDS", 1)
     });
+    let shards = cluster.send(1, &Request::get("/v1/shards")).json();
+    let leader = shards["shards"][0]["leader"].as_u64().unwrap();
     (cluster, leader)
 }
 
@@ -96,12 +92,8 @@ fn a_leader_transfer_repeats_nothing() {
         client::store(&mut http, &client::deposit("a", amount));
     }
     receiver.wait_accepted(300);
-    let to = json!({"to": leader % 3 + 1}).to_string();
-    wait::until("the transfer", SOON, || {
-        let moved = cluster.send(1, &Request::post("/v1/shards/0/transfer", to.clone()));
-        (moved.status == 200).then_some(())
-    });
-    client::store(&mut http, &client::deposit("a", 301));
+    cluster.transfer(0, leader % 3 + 1);
+    client::store(&mut http, &client::deposit("a", 301).key("last"));
     wait_status(&mut http, "s", is_caught_up);
     assert_eq!(receiver.wait_accepted(301).len(), 301);
 }
@@ -123,8 +115,10 @@ fn a_worker_that_left_during_a_long_poll_is_leased_nothing() {
     for (amount, node) in [(1, leader), (2, leader % 3 + 1)] {
         leave_during_a_long_poll(cluster.node(node));
         client::store(&mut http, &client::deposit("a", amount));
-        // The worker that left would be quicker than the next.
-        wait::let_pass(Duration::from_millis(300));
+        // The event has an age once it can be leased. The worker that left would be quicker than the next.
+        wait_status(&mut http, "s", |status| {
+            status["lag"]["seconds"].as_f64() > Some(0.3)
+        });
         assert_eq!(amounts(&take(&mut http, 100))["a"], [amount]);
     }
 }

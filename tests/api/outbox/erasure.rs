@@ -9,14 +9,14 @@ use harness::receiver::Receiver;
 use harness::{client, wait};
 use serde_json::json;
 
-use super::support::{SOON, Site, amounts, is_caught_up, put, subscribe};
+use super::support::{Publisher, SOON, amounts, is_caught_up, put, subscribe};
 
 const DROPPED: &str = "phalanx_subscription_erased_total";
 /// Stands for personal data in a receiver's answer.
 const MARKER: &str = "Zq7xK2vW9pLm";
 
 /// Empties and closes an account, so that it can be erased.
-fn close(site: &mut Site, id: &str, balance_cents: i64) {
+fn close(site: &mut Publisher, id: &str, balance_cents: i64) {
     let withdrawal = json!({"amount_cents": balance_cents}).to_string();
     for (command, body) in [("Withdraw", withdrawal.as_str()), ("CloseAccount", "{}")] {
         let request = Request::command("account", id, command, body).key(command);
@@ -24,19 +24,19 @@ fn close(site: &mut Site, id: &str, balance_cents: i64) {
     }
 }
 
-fn erase(site: &mut Site, id: &str) {
+fn erase(site: &mut Publisher, id: &str) {
     let request = Request::new("POST", &format!("/v1/aggregates/account/{id}/erase"));
     client::expect_success(&mut site.http, &request);
     wait_state(site, id, "erased");
 }
 
-fn purge(site: &mut Site, id: &str) {
+fn purge(site: &mut Publisher, id: &str) {
     let request = Request::new("POST", "/v1/erasures/purge");
     assert_eq!(site.http.send(&request).status, 202);
     wait_state(site, id, "purged");
 }
 
-fn wait_state(site: &mut Site, id: &str, state: &str) {
+fn wait_state(site: &mut Publisher, id: &str, state: &str) {
     let status = Request::get(&format!("/v1/aggregates/account/{id}/erasure"));
     wait::until(state, SOON, || {
         (site.http.send(&status).json()["state"] == state).then_some(())
@@ -49,7 +49,7 @@ fn holds_marker(path: &Path) -> bool {
 
 #[test]
 fn undelivered_messages_are_dropped_and_counted() {
-    let mut site = Site::start(|_| String::new());
+    let mut site = Publisher::start(|_| String::new());
     subscribe(&mut site.http, "s", None);
     site.deposit("a", 1..=3);
     site.deposit("b", [7]);
@@ -72,7 +72,7 @@ fn the_purge_removes_a_receivers_answer_and_keeps_the_subscription() {
         true => "422 Unprocessable Content\r\n\r\nno such payer: Zq7xK2vW9pLm",
         false => "200 OK",
     });
-    let mut site = Site::subscribed(receiver.address);
+    let mut site = Publisher::subscribed(receiver.address);
     site.deposit("a", [5]);
     site.wait_status(|status| status["parked"] == 1);
     assert!(site.letters()[0]["reason"].to_string().contains(MARKER));
@@ -98,7 +98,7 @@ fn the_purge_removes_a_receivers_answer_and_keeps_the_subscription() {
 fn the_log_says_why_a_sink_fails_without_its_answer() {
     let receiver = Receiver::start();
     receiver.answer(|_| "500 Internal Server Error\r\n\r\nno such payer: Zq7xK2vW9pLm");
-    let mut site = Site::subscribed(receiver.address);
+    let mut site = Publisher::subscribed(receiver.address);
     for number in 0..10 {
         site.deposit(&format!("a-{number}"), [1]);
     }
@@ -112,7 +112,7 @@ fn the_log_says_why_a_sink_fails_without_its_answer() {
 
 #[test]
 fn an_erasure_is_announced_alike_before_and_after_the_purge() {
-    let mut site = Site::start(|_| String::new());
+    let mut site = Publisher::start(|_| String::new());
     let create = put("s", &json!({"publication": "erasures"}));
     client::expect_success(&mut site.http, &create);
     site.deposit("a", [5]);

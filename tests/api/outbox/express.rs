@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::brokers::Server;
 use super::support::{
-    SECRETS, Site, amounts, is_caught_up, node_programs, subscribe, wait_error, wait_status,
+    Publisher, SECRETS, amounts, is_caught_up, node_programs, subscribe, wait_error, wait_status,
 };
 
 const TOKEN: &str = "first-token";
@@ -83,8 +83,8 @@ impl Express {
 }
 
 /// A node with a subscription to each sink under its name, and one payment.
-fn subscribed(sinks: &[String]) -> Site {
-    let mut site = Site::start(|_| sinks.concat());
+fn subscribed(sinks: &[String]) -> Publisher {
+    let mut site = Publisher::start(|_| sinks.concat());
     for sink in sinks {
         let name = &sink["[sinks.".len()..sink.find(']').unwrap()];
         subscribe(&mut site.http, name, Some(name));

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::brokers::{Kafka, Nats};
 use super::support::{
-    SECRETS, Site, amounts, assert_complete, assert_libraries_read, is_caught_up, subscribe,
+    Publisher, SECRETS, amounts, assert_complete, assert_libraries_read, is_caught_up, subscribe,
     wait_status, webhook,
 };
 
@@ -24,9 +24,9 @@ fn run_with_kills(
     sinks: &[&str],
     mut outage: impl FnMut(bool),
 ) -> (Cluster, Vec<String>) {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| load::patient(setup.with_config(config)));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory, |setup| {
+        load::patient(setup.production_timers().with_config(config))
+    });
     let accounts = cluster.open_accounts(24).into_iter();
     let accounts: Vec<String> = accounts.map(|(id, _)| id).collect();
     let mut http = cluster.anywhere();
@@ -158,7 +158,7 @@ fn kafka_refuses_a_large_record_and_takes_its_neighbours() {
     let Some(kafka) = Kafka::start(TEST, "message.max.bytes=1000") else {
         return;
     };
-    let mut site = Site::start(|_| kafka.sink("small", "plain"));
+    let mut site = Publisher::start(|_| kafka.sink("small", "plain"));
     subscribe(&mut site.http, "s", Some("small"));
     site.act("pause", json!({}));
     // Keys of every length modulo four, in batches that are too large as a whole.

@@ -3,32 +3,26 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use harness::node::NodeSetup;
 use harness::receiver::Receiver;
-use harness::{client, ports, temp_dir, wait};
+use harness::{client, ports, wait};
 use serde_json::{Value, json};
 
-use super::support::{SOON, Site, amounts, assert_complete, is_caught_up, subscribe, webhook};
+use super::support::{Publisher, SOON, amounts, assert_complete, is_caught_up, subscribe, webhook};
 
 /// A node with one shard, so that all aggregates share a window.
-pub(super) fn one_shard(receiver: Option<&Receiver>) -> Site {
-    let directory = temp_dir();
-    let sink = receiver.map(|it| webhook(directory.path(), "hook", it.address));
-    let setup = NodeSetup::new(directory.path()).with_config(&sink.unwrap_or_default());
-    let setup = setup.set("CLUSTER__SHARDS", 1);
-    let node = setup.start();
-    let mut site = Site {
-        http: node.client(),
-        node,
-        setup,
-        directory,
-    };
+pub(super) fn one_shard(receiver: Option<&Receiver>) -> Publisher {
+    let mut site = Publisher::with(|setup, directory| {
+        let sink = receiver.map(|it| webhook(directory, "hook", it.address));
+        setup
+            .with_config(&sink.unwrap_or_default())
+            .set("CLUSTER__SHARDS", 1)
+    });
     subscribe(&mut site.http, "s", receiver.map(|_| "hook"));
     site
 }
 
 /// Pays 1, 2, 3 ... into an open account from several connections, in any order.
-pub(super) fn deposit_many(site: &Site, account: &str, count: i64) {
+pub(super) fn deposit_many(site: &Publisher, account: &str, count: i64) {
     std::thread::scope(|scope| {
         for first in 1..=16 {
             let mut http = site.node.client();
@@ -49,7 +43,7 @@ fn fail_bad(status: &'static str) -> impl FnMut(&Value) -> &'static str {
 }
 
 /// Keeps a healthy account busy until the status holds.
-fn with_traffic(site: &mut Site, holds: impl Fn(&Value) -> bool) -> Value {
+pub(super) fn with_traffic(site: &mut Publisher, holds: impl Fn(&Value) -> bool) -> Value {
     wait::until("the status under traffic", SOON, || {
         site.deposit("healthy", [1]);
         Some(site.wait_status(|_| true)).filter(&holds)
@@ -67,7 +61,10 @@ fn a_receiver_that_refuses_everything_parks_nothing_and_heals() {
         site.deposit(account, [1]);
     }
     site.act("resume", json!({}));
-    wait::let_pass(Duration::from_secs(3));
+    // At most 13 requests precede the opening of the breaker.
+    wait::until("a dozen probes", SOON, || {
+        (receiver.received().len() >= 25).then_some(())
+    });
     let status = site.wait_status(|it| it["last_error"].to_string().contains("400"));
     assert!(
         status["parked"] == 0 && status["state"] == "running",
@@ -170,7 +167,7 @@ fn backlogs_of_failing_aggregates_leave_room_and_arrive_in_order() {
 }
 
 /// A worker that crashes on the amount 13, while one shard has the amounts 8 to 18 of these accounts.
-fn pull_with_crashes(account_of: impl Fn(i64) -> String) -> (Site, Vec<i64>) {
+fn pull_with_crashes(account_of: impl Fn(i64) -> String) -> (Publisher, Vec<i64>) {
     let mut site = one_shard(None);
     for amount in 8..=18 {
         site.deposit(&account_of(amount), [amount]);
@@ -218,7 +215,7 @@ fn an_event_that_crashes_a_pull_worker_is_parked_and_its_neighbours_finish() {
 #[test]
 fn the_lag_of_a_subscription_whose_sink_was_renamed_has_an_age() {
     let address = ports::free_address();
-    let mut site = Site::subscribed(address);
+    let mut site = Publisher::subscribed(address);
     site.node.stop();
     let config = site.directory.path().join("node.toml");
     let renamed = std::fs::read_to_string(&config).unwrap();

@@ -7,7 +7,7 @@ use harness::relay::Relay;
 use serde_json::{Value, json};
 
 use super::brokers::Kafka;
-use super::support::{Site, assert_complete, is_caught_up, subscribe};
+use super::support::{Publisher, assert_complete, is_caught_up, subscribe};
 
 fn accounts(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|n| format!("{prefix}-{n}")).collect()
@@ -21,7 +21,7 @@ fn error_says(status: &Value, words: &str) -> bool {
 /// Asserts that the topic holds each deposit of the accounts exactly once, and returns its records.
 fn assert_stored_once(
     kafka: &Kafka,
-    site: &mut Site,
+    site: &mut Publisher,
     topic: &str,
     (accounts, deposits): (&[String], usize),
 ) -> Vec<Value> {
@@ -41,7 +41,7 @@ fn a_broker_with_a_quota_stores_each_payment_once() {
     // The payments take about 300 kB, and the broker averages over ten seconds.
     kafka.administer("quota 15000");
     // Shorter than the throttle times.
-    let mut site = Site::start(|_| kafka.plain_sink("payments") + "timeout_ms = 3000\n");
+    let mut site = Publisher::start(|_| kafka.plain_sink("payments") + "timeout_ms = 3000\n");
     subscribe(&mut site.http, "s", Some("payments"));
     site.act("pause", json!({}));
     let accounts = accounts("a", 30);
@@ -65,7 +65,7 @@ fn a_partition_that_is_offline_holds_back_only_its_own_accounts() {
         kafka.administer(&format!("topic {topic} 2 1 1 1 1"));
     }
     others[0].kill();
-    let mut site = Site::start(|_| kafka.plain_sink("payments"));
+    let mut site = Publisher::start(|_| kafka.plain_sink("payments"));
     subscribe(&mut site.http, "s", Some("payments"));
     let accounts = accounts("a", 100);
     // The second half begins when the partition is known to be offline.
@@ -112,7 +112,7 @@ fn a_cut_off_broker_that_names_itself_leader_is_passed_over() {
     kafka.administer("topic payments 2,1");
     let [far, near] = [&kafka.server, &others[0]].map(|it| it.address.to_string());
     let sink = kafka.plain_sink("payments").replace(&far, &near);
-    let mut site = Site::start(|_| sink + "timeout_ms = 4000\n");
+    let mut site = Publisher::start(|_| sink + "timeout_ms = 4000\n");
     subscribe(&mut site.http, "s", Some("payments"));
     site.deposit("a", [1]);
     site.wait_status(is_caught_up);
@@ -135,7 +135,7 @@ fn a_wrong_password_is_named_and_a_corrected_one_needs_no_restart() {
     };
     let password = fs::read(kafka.password_file()).unwrap();
     fs::write(kafka.password_file(), "last-years-password").unwrap();
-    let mut site = Site::start(|_| kafka.sink("payments", "scram-sha-512"));
+    let mut site = Publisher::start(|_| kafka.sink("payments", "scram-sha-512"));
     subscribe(&mut site.http, "s", Some("payments"));
     let accounts = accounts("a", 1);
     site.deposit(&accounts[0], [5]);

@@ -8,7 +8,7 @@ use harness::receiver::Receiver;
 use harness::{build, client, node, ports, temp_dir};
 use serde_json::json;
 
-use super::support::{Site, amounts, is_caught_up, put, webhook};
+use super::support::{Publisher, amounts, is_caught_up, put, webhook};
 
 fn phalanx(arguments: &[&str]) -> (Option<i32>, String) {
     let Output {
@@ -28,7 +28,7 @@ fn phalanx(arguments: &[&str]) -> (Option<i32>, String) {
 #[test]
 fn a_subscription_is_created_paused_moved_and_deleted() {
     let receiver = Receiver::start();
-    let mut site = Site::start(|directory| webhook(directory, "hook", receiver.address));
+    let mut site = Publisher::start(|directory| webhook(directory, "hook", receiver.address));
     site.deposit("a", [1]);
     let middle = client::store(&mut site.http, &client::deposit("a", 2));
     let body = json!({"publication": "payments", "sink": "hook", "start": "start"});
@@ -64,7 +64,7 @@ fn a_subscription_is_created_paused_moved_and_deleted() {
 
 #[test]
 fn wrong_requests_name_their_cause() {
-    let mut site = Site::subscribed(ports::free_address());
+    let mut site = Publisher::subscribed(ports::free_address());
     let post = |path: &str, body: &str| Request::post(&format!("/v1/subscriptions/{path}"), body);
     let define = |body| put("t", &body);
     for (request, status, words) in [
@@ -139,7 +139,7 @@ fn wrong_requests_name_their_cause() {
 fn the_command_line_operates_subscriptions() {
     let receiver = Receiver::start();
     receiver.answer(|_| "422 Unprocessable Content");
-    let mut site = Site::start(|directory| webhook(directory, "hook", receiver.address));
+    let mut site = Publisher::start(|directory| webhook(directory, "hook", receiver.address));
     let url = format!("http://{}", site.node.address);
     let run = |words: &str, expected: &str| {
         let mut arguments = vec!["subscriptions"];

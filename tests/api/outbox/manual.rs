@@ -11,7 +11,7 @@ use harness::{build, client, ports, skipped, temp_dir, tools, wait};
 use serde_json::{Value, json};
 
 use super::brokers::{Kafka, Nats};
-use super::support::{SOON, Site, amounts, is_caught_up, subscribe, wait_status};
+use super::support::{Publisher, SOON, amounts, is_caught_up, subscribe, wait_status};
 use crate::docs::history_page::has_curl_with_json;
 
 const PAGE: &str = include_str!("../../../docs/outbox.md");
@@ -183,14 +183,7 @@ fn section(marker: &str) -> &'static str {
 }
 
 /// Subscribes the sink, and waits until it has taken three deposits.
-fn deliver(setup: NodeSetup, directory: tempfile::TempDir, sink: &str) {
-    let node = setup.start();
-    let mut site = Site {
-        http: node.client(),
-        node,
-        setup,
-        directory,
-    };
+fn deliver(mut site: Publisher, sink: &str) {
     subscribe(&mut site.http, "s", Some(sink));
     site.deposit("a", 1..=3);
     site.wait_status(is_caught_up);
@@ -208,9 +201,7 @@ fn the_nats_sink_of_the_page_delivers() {
         return;
     };
     let sink = replaced(section(NATS), "127.0.0.1:4222", nats.server.address);
-    let directory = temp_dir();
-    let setup = NodeSetup::new(directory.path()).with_config(&sink);
-    deliver(setup, directory, "bus");
+    deliver(Publisher::start(|_| sink), "bus");
     assert_delivered(&nats.messages());
 }
 
@@ -227,11 +218,13 @@ fn the_kafka_sink_of_the_page_delivers() {
     );
     let password = kafka.password_file();
     let sink = replaced(&sink, "/etc/phalanx/kafka.password", password.display());
-    let directory = temp_dir();
-    let setup = NodeSetup::new(directory.path()).with_config(&sink);
     // The example trusts the system's CAs.
     let ca = password.with_file_name("ca.crt");
-    let setup = setup.variable("SSL_CERT_FILE", ca.to_str().unwrap());
-    deliver(setup, directory, "events");
+    let site = Publisher::with(|setup, _| {
+        setup
+            .with_config(&sink)
+            .variable("SSL_CERT_FILE", ca.to_str().unwrap())
+    });
+    deliver(site, "events");
     assert_delivered(&kafka.records("payments"));
 }

@@ -9,7 +9,7 @@ use harness::receiver::Receiver;
 use harness::{client, measured, node, number_from_env, ports, wait};
 
 use super::brokers::{Kafka, Nats};
-use super::support::{Site, is_caught_up, subscribe, wait_status};
+use super::support::{Publisher, is_caught_up, subscribe, wait_status};
 
 const DELIVERED: &str = "phalanx_subscription_delivered_total";
 const LAG: &str = "phalanx_subscription_lag_events";
@@ -22,7 +22,7 @@ fn seconds() -> u64 {
 struct FullLoad(Child);
 
 impl FullLoad {
-    fn start(site: &Site) -> Self {
+    fn start(site: &Publisher) -> Self {
         let mut bench = Command::new(node::binary());
         bench.args([
             "bench",
@@ -57,7 +57,7 @@ fn latency_from_the_reply_to_the_webhook() {
     const CLIENTS: u64 = 20;
     let rate = number_from_env("PHALANX_OUTBOX_RATE", 1000);
     let receiver = Receiver::start();
-    let mut site = Site::subscribed(receiver.address);
+    let mut site = Publisher::subscribed(receiver.address);
     for account in 0..CLIENTS * 10 {
         site.deposit(&format!("a-{account}"), []);
     }
@@ -97,12 +97,11 @@ fn latency_from_the_reply_to_the_webhook() {
 }
 
 fn keep_up(sink: &str, config: String) {
-    let mut site = Site::start(|_| config);
+    let mut site = Publisher::start(|_| config);
     subscribe(&mut site.http, "s", Some(sink));
     let load = FullLoad::start(&site);
     let metric = |name| site.node.metric(name).unwrap_or(0.0);
     wait::until("the first delivery", Duration::from_secs(300), || {
-        wait::let_pass(Duration::from_millis(200));
         (metric(DELIVERED) > 0.0).then_some(())
     });
     wait::let_pass(Duration::from_secs(seconds() / 3));
@@ -143,15 +142,14 @@ fn kafka_at_full_load() {
 #[ignore = "a measurement"]
 fn memory_while_a_sink_is_away() {
     let events = number_from_env("PHALANX_OUTBOX_EVENTS", 1_000_000) as f64;
-    let away = Site::subscribed(ports::free_address());
+    let away = Publisher::subscribed(ports::free_address());
     for (what, site) in [
         ("a sink away", away),
-        ("no subscription", Site::start(|_| String::new())),
+        ("no subscription", Publisher::start(|_| String::new())),
     ] {
         let _load = FullLoad::start(&site);
         let resident = [0.25, 0.5, 0.75, 1.0].map(|share| {
             wait::until("the events", Duration::from_secs(1800), || {
-                wait::let_pass(Duration::from_millis(200));
                 let stored = site.node.metric("phalanx_commands_total");
                 (stored >= Some(events * share)).then_some(())
             });

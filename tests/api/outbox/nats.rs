@@ -12,7 +12,7 @@ use harness::{temp_dir, tools};
 use serde_json::{Value, json};
 
 use super::brokers::Nats;
-use super::support::{Site, amounts, is_caught_up, subscribe, wait_error, wait_status};
+use super::support::{Publisher, amounts, is_caught_up, subscribe, wait_error, wait_status};
 
 fn sink(name: &str, server: SocketAddr, subject: &str) -> String {
     format!(
@@ -21,8 +21,8 @@ fn sink(name: &str, server: SocketAddr, subject: &str) -> String {
 }
 
 /// A node whose subscription `s` delivers to the subject `payments`.
-fn subscribed(server: SocketAddr, keys: &str) -> Site {
-    let mut site = Site::start(|_| sink("bus", server, "payments") + keys);
+fn subscribed(server: SocketAddr, keys: &str) -> Publisher {
+    let mut site = Publisher::start(|_| sink("bus", server, "payments") + keys);
     subscribe(&mut site.http, "s", Some("bus"));
     site
 }
@@ -32,7 +32,7 @@ fn event(message: &Value) -> Value {
 }
 
 /// Waits until all is delivered, and returns the amounts of the account `a` in the stream.
-fn stored(site: &mut Site, nats: &Nats) -> Vec<i64> {
+fn stored(site: &mut Publisher, nats: &Nats) -> Vec<i64> {
     assert_eq!(site.wait_status(is_caught_up)["parked"], 0);
     let events: Vec<Value> = nats.messages().iter().map(event).collect();
     amounts(&events).remove("a").unwrap_or_default()
@@ -73,7 +73,7 @@ fn the_answer_of_a_plain_subscriber_is_no_acknowledgement() {
             }
         }
     });
-    let mut site = Site::start(|_| sink("bus", nats.server.address, "rpc"));
+    let mut site = Publisher::start(|_| sink("bus", nats.server.address, "rpc"));
     subscribe(&mut site.http, "s", Some("bus"));
     site.deposit("a", [1]);
     wait_error(&mut site.http, "s", "is not a JetStream stream");

@@ -7,16 +7,16 @@ use harness::backup::Ran;
 use harness::{node, wait};
 use serde_json::{Value, json};
 
-use super::support::{SOON, Site, amounts, is_caught_up, subscribe};
+use super::support::{Publisher, SOON, amounts, is_caught_up, subscribe};
 
-fn pulled() -> Site {
-    let mut site = Site::start(|_| String::new());
+fn pulled() -> Publisher {
+    let mut site = Publisher::start(|_| String::new());
     subscribe(&mut site.http, "s", None);
     site
 }
 
 /// Pulls until the status holds, refuses the deposits of this amount, and returns the others.
-fn work(site: &mut Site, refused: i64, holds: impl Fn(&Value) -> bool) -> Vec<Value> {
+fn work(site: &mut Publisher, refused: i64, holds: impl Fn(&Value) -> bool) -> Vec<Value> {
     let mut accepted = Vec::new();
     wait::until("the work is done", SOON, || {
         let batch = site.act("pull?wait=100ms&limit=1", json!({}));
@@ -35,7 +35,7 @@ fn work(site: &mut Site, refused: i64, holds: impl Fn(&Value) -> bool) -> Vec<Va
 }
 
 /// Parks six accounts at their deposit of 1, with one of 2 behind it.
-fn with_dead_letters() -> Site {
+fn with_dead_letters() -> Publisher {
     let mut site = pulled();
     for n in 0..6 {
         site.deposit(&format!("a-{n}"), [1, 2]);
@@ -45,12 +45,12 @@ fn with_dead_letters() -> Site {
     site
 }
 
-fn finish(site: &mut Site) -> Vec<Vec<i64>> {
+fn finish(site: &mut Publisher) -> Vec<Vec<i64>> {
     let events = work(site, 0, |it| it["parked"] == 0 && is_caught_up(it));
     amounts(&events).into_values().collect()
 }
 
-fn cli(site: &Site, arguments: &[&str]) -> Ran {
+fn cli(site: &Publisher, arguments: &[&str]) -> Ran {
     let mut command = Command::new(node::binary());
     let url = format!("http://{}", site.node.address);
     command.arg("subscriptions").args(arguments);

@@ -6,10 +6,10 @@ use harness::client;
 use harness::http::Request;
 use serde_json::{Value, json};
 
-use super::support::{Site, amounts, assert_complete, is_caught_up, subscribe};
+use super::support::{Publisher, amounts, assert_complete, is_caught_up, subscribe};
 
-fn pulled() -> Site {
-    let mut site = Site::start(|_| String::new());
+fn pulled() -> Publisher {
+    let mut site = Publisher::start(|_| String::new());
     subscribe(&mut site.http, "s", None);
     site
 }

@@ -8,32 +8,27 @@ use harness::backup::{ended, file_url, point, restore, resume_effects, transfer}
 use harness::http::Request;
 use harness::node::NodeSetup;
 use harness::receiver::Receiver;
-use harness::{client, temp_dir, wait};
+use harness::{client, wait};
 use serde_json::{Value, json};
 
-use super::support::{SOON, Site, is_caught_up, subscribe, webhook};
+use super::support::{Publisher, SOON, is_caught_up, subscribe, webhook};
 
 /// The backup of every node lies in its own directory.
-fn store(site: &Site) -> PathBuf {
+fn store(site: &Publisher) -> PathBuf {
     site.directory.path().join("store")
 }
 
 /// A node that ships only for points. `fill` gets its settings before it starts.
-fn start(shards: u32, sinks: &dyn Fn(&Path) -> String, fill: impl FnOnce(&NodeSetup)) -> Site {
-    let directory = temp_dir();
-    let setup = NodeSetup::new(directory.path())
-        .with_config(&sinks(directory.path()))
-        .set("CLUSTER__SHARDS", shards)
-        .set("BACKUP__URL", file_url(&directory.path().join("store")))
-        .set("BACKUP__INTERVAL_S", 3600);
-    fill(&setup);
-    let node = setup.start();
-    Site {
-        http: node.client(),
-        node,
-        setup,
-        directory,
-    }
+fn start(shards: u32, sinks: &dyn Fn(&Path) -> String, fill: impl FnOnce(&NodeSetup)) -> Publisher {
+    Publisher::with(|setup, directory| {
+        let setup = setup
+            .with_config(&sinks(directory))
+            .set("CLUSTER__SHARDS", shards)
+            .set("BACKUP__URL", file_url(&directory.join("store")))
+            .set("BACKUP__INTERVAL_S", 3600);
+        fill(&setup);
+        setup
+    })
 }
 
 fn no_sinks(_: &Path) -> String {
@@ -41,13 +36,18 @@ fn no_sinks(_: &Path) -> String {
 }
 
 /// A node with the pull subscription `s`.
-fn pulled(shards: u32) -> Site {
+fn pulled(shards: u32) -> Publisher {
     let mut site = start(shards, &no_sinks, |_| {});
     subscribe(&mut site.http, "s", None);
     site
 }
 
-fn restored(from: &Site, name: &str, shards: u32, sinks: &dyn Fn(&Path) -> String) -> Site {
+fn restored(
+    from: &Publisher,
+    name: &str,
+    shards: u32,
+    sinks: &dyn Fn(&Path) -> String,
+) -> Publisher {
     let more = ["--point", name, "--shards", &shards.to_string()];
     let mut site = start(shards, sinks, |setup| {
         restore(setup, &file_url(&store(from)), &more).ok();
@@ -62,7 +62,7 @@ fn amount(event: &Value) -> i64 {
 }
 
 /// Pulls one batch, and acknowledges it but for the amount `refused`.
-fn pull(site: &mut Site, refused: i64) -> Vec<Value> {
+fn pull(site: &mut Publisher, refused: i64) -> Vec<Value> {
     let batch = site.act("pull?wait=100ms", json!({}));
     let events = batch["events"].as_array().unwrap().clone();
     if !events.is_empty() {
@@ -75,7 +75,7 @@ fn pull(site: &mut Site, refused: i64) -> Vec<Value> {
 }
 
 /// Pulls until nothing is owed and no retry is under way.
-fn drain(site: &mut Site, refused: i64) -> Vec<Value> {
+fn drain(site: &mut Publisher, refused: i64) -> Vec<Value> {
     let mut events = Vec::new();
     wait::until("the subscription catches up", SOON, || {
         events.extend(pull(site, refused));
@@ -92,7 +92,7 @@ fn sorted_amounts(events: &[Value]) -> Vec<i64> {
 }
 
 /// Pays the amounts into 20 accounts in turn.
-fn pay(site: &mut Site, amounts: std::ops::Range<i64>) {
+fn pay(site: &mut Publisher, amounts: std::ops::Range<i64>) {
     for amount in amounts {
         site.deposit(&format!("a-{}", amount % 20), [amount]);
     }
@@ -175,9 +175,9 @@ fn a_dead_letter_moves_with_its_aggregate() {
 
 /// Restores without the payer's shard of a transfer of 5, which leaves the payee's deposit out. Returns what is
 /// delivered afterwards, when the payee gets 6. `consume` meets the 5, and a 7 before it in the same shard.
-fn delivered_after_a_cut(consume: impl FnOnce(&mut Site)) -> Vec<i64> {
+fn delivered_after_a_cut(consume: impl FnOnce(&mut Publisher)) -> Vec<i64> {
     let mut original = pulled(4);
-    let shard_of = |site: &mut Site, id: &str| {
+    let shard_of = |site: &mut Publisher, id: &str| {
         let position = client::store(&mut site.http, &client::open(id));
         position.split_once(':').unwrap().0.to_owned()
     };
@@ -256,7 +256,7 @@ fn a_transfer_that_is_pending_at_the_cut_is_published_under_the_same_id() {
     let ids = |events: Vec<Value>| -> BTreeSet<String> {
         events.iter().map(|it| it["id"].to_string()).collect()
     };
-    let finish = |site: &mut Site| {
+    let finish = |site: &mut Publisher| {
         resume_effects(&mut site.http);
         for id in transfers {
             assert_eq!(ended(&mut site.http, id).unwrap(), "completed");

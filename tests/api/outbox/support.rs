@@ -30,19 +30,24 @@ pub(super) fn webhook(directory: &Path, name: &str, address: SocketAddr) -> Stri
     )
 }
 
-/// A node with its directory.
-pub(super) struct Site {
+/// A node with a client, and the requests about its subscription `s`.
+pub(super) struct Publisher {
     pub(super) node: Node,
     pub(super) setup: NodeSetup,
     pub(super) http: Client,
     pub(super) directory: TempDir,
 }
 
-impl Site {
+impl Publisher {
     /// Starts a node with the settings that `sinks` makes for its directory.
     pub(super) fn start(sinks: impl FnOnce(&Path) -> String) -> Self {
+        Self::with(|setup, directory| setup.with_config(&sinks(directory)))
+    }
+
+    /// Starts a node with any other settings. `change` gets its directory too.
+    pub(super) fn with(change: impl FnOnce(NodeSetup, &Path) -> NodeSetup) -> Self {
         let directory = temp_dir();
-        let setup = NodeSetup::new(directory.path()).with_config(&sinks(directory.path()));
+        let setup = change(NodeSetup::new(directory.path()), directory.path());
         let node = setup.start();
         Self {
             http: node.client(),
@@ -117,7 +122,6 @@ pub(super) fn wait_status(http: &mut Client, name: &str, holds: impl Fn(&Value) 
     let request = Request::get(&format!("/v1/subscriptions/{name}"));
     let mut status = Value::Null;
     let reached = wait::poll(SOON, || {
-        wait::let_pass(Duration::from_millis(40));
         status = http.send(&request).json();
         (status["unavailable_shards"] == json!([]) && holds(&status)).then_some(())
     });

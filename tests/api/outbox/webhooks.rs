@@ -1,14 +1,15 @@
 //! Delivery to a webhook: signatures, order, checkpoints, and every kind of failure.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use harness::receiver::Receiver;
-use harness::{client, wait};
+use harness::wait;
 use serde_json::{Value, json};
 
+use super::healing::{one_shard, with_traffic};
 use super::support::{
-    SECRETS, SOON, Site, amounts, assert_complete, assert_libraries_read, is_caught_up, subscribe,
-    webhook,
+    Publisher, SECRETS, SOON, amounts, assert_complete, assert_libraries_read, is_caught_up,
+    subscribe, webhook,
 };
 
 /// Longer than the interval between two checkpoints.
@@ -24,7 +25,7 @@ fn refuse_13(status: &'static str) -> impl FnMut(&Value) -> &'static str {
 #[test]
 fn events_arrive_signed_and_a_restart_repeats_none() {
     let receiver = Receiver::start();
-    let mut site = Site::start(|directory| webhook(directory, "hook", receiver.address));
+    let mut site = Publisher::start(|directory| webhook(directory, "hook", receiver.address));
     site.deposit("a.1|x", [100]);
     subscribe(&mut site.http, "s", Some("hook"));
     site.deposit("a.1|x", 1..=5);
@@ -64,14 +65,18 @@ fn events_arrive_signed_and_a_restart_repeats_none() {
 #[test]
 fn an_idle_subscription_writes_nothing_and_its_checkpoint_survives_a_crash() {
     let receiver = Receiver::start();
-    let mut site = Site::subscribed(receiver.address);
+    let mut site = Publisher::subscribed(receiver.address);
     site.deposit("a", 1..=3);
     receiver.wait_accepted(3);
-    let heads = |site: &mut Site| site.http.get("/v1/shards").json();
+    let (mut heads, mut changed) = (Value::Null, Instant::now());
     wait::until("a log that stops growing", SOON, || {
-        let before = heads(&mut site);
-        wait::let_pass(CHECKPOINT_PAUSE);
-        (heads(&mut site) == before).then_some(())
+        let quiet = changed.elapsed();
+        let now = site.http.get("/v1/shards").json();
+        if now == heads {
+            return (quiet >= CHECKPOINT_PAUSE).then_some(());
+        }
+        (heads, changed) = (now, Instant::now());
+        None
     });
     site.crash();
     site.deposit("a", [4]);
@@ -82,7 +87,7 @@ fn an_idle_subscription_writes_nothing_and_its_checkpoint_survives_a_crash() {
 #[test]
 fn a_dead_sink_opens_the_breaker_parks_nothing_and_holds_up_no_other() {
     let (dead, alive) = (Receiver::absent(), Receiver::start());
-    let mut site = Site::start(|directory| {
+    let mut site = Publisher::start(|directory| {
         webhook(directory, "dead", dead.address) + &webhook(directory, "alive", alive.address)
     });
     subscribe(&mut site.http, "s", Some("dead"));
@@ -97,11 +102,10 @@ fn a_dead_sink_opens_the_breaker_parks_nothing_and_holds_up_no_other() {
         status["last_error"].as_str().unwrap().contains("refused"),
         "{status}"
     );
-    assert!(site.node.metric("phalanx_subscription_lag_events") >= Some(30.0));
-    assert_eq!(
-        site.node.metric("phalanx_subscription_breaker_open"),
-        Some(1.0)
-    );
+    wait::until("the gauges follow", SOON, || {
+        let gauge = |name: &str| site.node.metric(&format!("phalanx_subscription_{name}"));
+        (gauge("lag_events") >= Some(30.0) && gauge("breaker_open") == Some(1.0)).then_some(())
+    });
 
     site.crash();
     dead.answer(|_| "500 Internal Server Error");
@@ -121,7 +125,7 @@ fn retry_after_is_honoured_and_gone_pauses() {
     let receiver = Receiver::start();
     let mut answers = ["429 Too Many Requests\r\nRetry-After: 2", "410 Gone"].into_iter();
     receiver.answer(move |_| answers.next().unwrap_or("204 No Content"));
-    let mut site = Site::subscribed(receiver.address);
+    let mut site = Publisher::subscribed(receiver.address);
     site.deposit("a", [1, 2]);
     let status = site.wait_status(|status| status["state"] == "paused");
     assert!(
@@ -139,7 +143,7 @@ fn retry_after_is_honoured_and_gone_pauses() {
 fn a_refused_message_parks_its_aggregate_until_it_is_retried_or_skipped() {
     let receiver = Receiver::start();
     receiver.answer(refuse_13("422 Unprocessable Content"));
-    let mut site = Site::subscribed(receiver.address);
+    let mut site = Publisher::subscribed(receiver.address);
     site.deposit("retried", [1, 13]);
     site.deposit("skipped", [1, 13, 2]);
     // More than a retry reads at once.
@@ -180,7 +184,7 @@ fn a_refused_message_parks_its_aggregate_until_it_is_retried_or_skipped() {
 fn a_message_that_alone_gets_500_is_parked() {
     let receiver = Receiver::start();
     receiver.answer(refuse_13("500 Internal Server Error"));
-    let mut site = Site::subscribed(receiver.address);
+    let mut site = Publisher::subscribed(receiver.address);
     site.deposit("poisoned", [13, 1]);
     wait::until("the first attempt", SOON, || receiver.received().pop());
     site.deposit("healthy", [1]);
@@ -199,22 +203,11 @@ fn too_many_parked_aggregates_pause_the_subscription() {
         true => "200 OK",
         false => "400 Bad Request",
     });
-    let directory = harness::temp_dir();
-    let sinks = webhook(directory.path(), "hook", receiver.address);
-    let setup = harness::node::NodeSetup::new(directory.path()).with_config(&sinks);
-    let node = setup.set("CLUSTER__SHARDS", 1).start();
-    let mut http = node.client();
-    subscribe(&mut http, "s", Some("hook"));
-    for account in (0..105).map(|n| format!("a-{n}")) {
-        client::expect_success(&mut http, &client::open(&account));
-        client::expect_success(&mut http, &client::deposit(&account, 1));
+    let mut site = one_shard(Some(&receiver));
+    for n in 0..105 {
+        site.deposit(&format!("a-{n}"), [1]);
     }
-    client::expect_success(&mut http, &client::open("healthy"));
-    let status = wait::until("the pause", SOON, || {
-        client::expect_success(&mut http, &client::deposit("healthy", 1));
-        wait::let_pass(Duration::from_millis(40));
-        Some(http.get("/v1/subscriptions/s").json()).filter(|it| it["state"] == "paused")
-    });
+    let status = with_traffic(&mut site, |status| status["state"] == "paused");
     assert_eq!(status["parked"], 100);
     assert!(status["lag"]["events"].as_u64() >= Some(5), "{status}");
 }

@@ -71,7 +71,7 @@ fn a_position_that_was_never_given_is_waited_for_and_no_longer() {
     for number in [1_000_000_000, u64::MAX] {
         for path in ["/v1/views/accounts", "/v1/views/accounts/e-1"] {
             let target = format!("{path}?after={shard}:{number}&wait=100ms");
-            let response = http.get(&target);
+            let response = http.send_once(&Request::get(&target));
             assert_eq!((response.status, &*response.code()), (504, "view-behind"));
             let problem = response.json();
             assert_eq!(problem["position"], format!("{shard}:{number}"));
@@ -81,7 +81,7 @@ fn a_position_that_was_never_given_is_waited_for_and_no_longer() {
     assert!(began.elapsed() >= Duration::from_millis(400));
     // No answer of before is given in its place, and the next one is answered at once.
     let target = format!("/v1/views/accounts/e-1?after={position}&wait=5s");
-    assert_eq!(http.get(&target).status, 200);
+    assert_eq!(http.send_once(&Request::get(&target)).status, 200);
 }
 
 /// The owners of all pages, each read with the cursor of the one before.

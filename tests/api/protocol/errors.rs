@@ -219,7 +219,7 @@ fn too_large_requests_are_refused_by_their_part() {
     let fields: String = (0..2_000).map(|n| format!("X-{n}: {n}\r\n")).collect();
     let many = format!("GET /livez HTTP/1.1\r\nHost: x\r\n{fields}\r\n");
     assert_eq!(send_raw(&fixture, &many), 431, "many headers");
-    assert_eq!(fixture.send(&Request::get("/livez")).status, 200);
+    assert_eq!(fixture.send_once(&Request::get("/livez")).status, 200);
 }
 
 #[test]

@@ -165,7 +165,7 @@ fn random_bytes_and_damaged_requests_harm_nobody() {
         let at = rng.random_range(0..whole.len());
         drop(send_and_hang_up(&fixture, &whole.as_bytes()[..at]));
     }
-    assert_eq!(fixture.send(&Request::get("/livez")).status, 200);
+    assert_eq!(fixture.send_once(&Request::get("/livez")).status, 200);
     assert_nothing_happened(&fixture);
     let log = fixture.node.log();
     assert!(!log.contains("panicked"), "{log}");
@@ -216,7 +216,7 @@ fn a_client_that_says_nothing_or_stops_halfway_loses_its_connection() {
     });
     client::expect_success(&mut fixture.node.client(), &client::open("g-1"));
     let half_body = format!("{DEPOSIT}Host: x\r\n{JSON}Content-Length: 18\r\n\r\n{{");
-    for (what, bytes) in [
+    let cases = [
         ("nothing", ""),
         ("half a request line", "GET /liv"),
         ("half a header", "GET /livez HTTP/1.1\r\nHost: x\r\nX-"),
@@ -225,11 +225,15 @@ fn a_client_that_says_nothing_or_stops_halfway_loses_its_connection() {
             "a request, then silence",
             "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n",
         ),
-    ] {
-        assert!(
-            exchange(&fixture, bytes.as_bytes()).is_some(),
-            "{what}: still connected"
-        );
-    }
+    ];
+    std::thread::scope(|scope| {
+        for (what, bytes) in cases {
+            let fixture = &fixture;
+            scope.spawn(move || {
+                let answer = exchange(fixture, bytes.as_bytes());
+                assert!(answer.is_some(), "{what}: still connected");
+            });
+        }
+    });
     assert_nothing_happened(&fixture);
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use harness::client;
 use harness::http::{Client, Connection, Request};
-use harness::{measured, wait};
+use harness::measured;
 use serde_json::json;
 
 use crate::cases::{Fixture, problem_fault};
@@ -38,7 +38,7 @@ fn insist(http: &mut Client, request: &Request, met: &mut Met) -> u64 {
     loop {
         let started = Instant::now();
         assert!(started < deadline, "{request:?} is refused for ever");
-        let response = http.send(request);
+        let response = http.send_once(request);
         match response.status {
             200 => {
                 return response.json()["sequence_number"]
@@ -130,9 +130,9 @@ fn health_and_metrics_answer_while_commands_are_refused() {
         }
         let mut http = fixture.node.client();
         for _ in 0..50 {
-            assert_eq!(http.get("/livez").status, 200);
-            assert_eq!(http.get("/readyz").status, 200);
-            assert_eq!(http.get("/metrics").status, 200);
+            for target in ["/livez", "/readyz", "/metrics"] {
+                assert_eq!(http.send_once(&Request::get(target)).status, 200);
+            }
         }
     });
 }
@@ -178,9 +178,7 @@ fn idle_connections_leave_the_files_that_the_journal_needs() {
         (503, "overloaded".to_owned())
     );
     drop((idle, late));
-    wait::until("a free connection", Duration::from_secs(20), || {
-        (fixture.send(&Request::get("/v1/types")).status == 200).then_some(())
-    });
+    assert_eq!(fixture.send(&Request::get("/v1/types")).status, 200);
 }
 
 /// A supervisor's probe comes on a new connection.
@@ -201,7 +199,7 @@ fn a_node_without_room_for_connections_is_alive_and_not_ready() {
         (Request::get("/no/such/path"), 503),
         (client::open("refused"), 503),
     ] {
-        let response = fixture.send(&request);
+        let response = fixture.send_once(&request);
         assert_eq!(response.status, status, "{request:?}");
         assert_eq!(response.header("connection"), Some("close"));
         assert!(status == 200 || response.code() == "overloaded");

@@ -40,7 +40,7 @@ fn a_node_that_is_told_to_stop_while_it_starts_ends_with_code_0() {
         std::fs::remove_file(&lock).expect("nobody holds the directory");
         fixture.node = fixture.setup.spawn();
         // From here on it opens its journal, which takes longer than the signal.
-        wait::poll(GRACE, || lock.exists().then_some(())).expect("it starts");
+        wait::until_closely("it starts", GRACE, || lock.exists().then_some(()));
         fixture.node.signal(signal);
         let status = fixture.node.wait_end(GRACE);
         assert!(

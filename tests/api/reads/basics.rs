@@ -176,7 +176,7 @@ fn a_reason_over_its_rate_is_refused_for_a_while_and_counted() {
         .as_str()
         .expect("a position")
         .to_owned();
-    let read = http.send(&client::fresh_after("f-1", &position));
+    let read = http.send_once(&client::fresh_after("f-1", &position));
     assert_eq!(read.status, 200, "a read after a write is always allowed");
 
     let metrics = http.get("/metrics").text();

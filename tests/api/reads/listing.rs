@@ -44,7 +44,7 @@ fn pages(http: &mut Client, target: &str) -> Vec<Vec<u64>> {
 #[test]
 fn every_node_lists_all_shards_in_order_and_reads_histories_backwards() {
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    let cluster = Cluster::started(directory.path());
     let mut ids: Vec<String> = (0..12).map(|n| format!("a-{n}")).collect();
     ids.extend(["a", "a+b", "A", "b", "..x"].map(str::to_owned));
     ids.sort();
@@ -63,12 +63,7 @@ fn every_node_lists_all_shards_in_order_and_reads_histories_backwards() {
             .collect()
     };
     for node in 1..=3 {
-        // Waits until this node reaches every leader.
-        let first = Request::get("/v1/aggregates/account?limit=1");
-        let http = &mut Client::new(cluster.address(node));
-        harness::wait::until("a listing", harness::cluster::SOON, || {
-            (http.send(&first).status == 200).then_some(())
-        });
+        let http = &mut cluster.client(node);
         for prefix in ["", "a", "a-1", "a+", "..", "c"] {
             assert_eq!(
                 listed(http, &format!("prefix={prefix}&limit=3")),

@@ -2,7 +2,6 @@
 
 use harness::client;
 use harness::http::{Client, Request, Response};
-use harness::wait;
 use serde_json::{Value, json};
 
 use crate::cases::{Fixture, assert_problem, case, run};
@@ -105,13 +104,10 @@ fn a_payment_found_three_months_late_is_put_right_to_the_cent() {
     )));
     assert_eq!(row.status, 200, "{}", row.text());
     assert_eq!(row.json()["balance_cents"], 21_684, "{}", row.text());
-    wait::until(
-        "the totals follow",
-        std::time::Duration::from_secs(60),
-        || {
-            let reply = fixture.send(&Request::get("/v1/views/account_totals/EUR"));
-            (reply.json()["balance_cents"] == 21_684).then_some(())
-        },
+    let totals = format!("/v1/views/account_totals/EUR?after={position}&wait=9s");
+    assert_eq!(
+        fixture.send(&Request::get(&totals)).json()["balance_cents"],
+        21_684
     );
     // What happened is still what happened.
     let past = fixture.send(&Request::get(&format!("{TARGET}?at_sequence=8")));

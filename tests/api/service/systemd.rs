@@ -120,8 +120,8 @@ fn a_node_is_started_when_it_serves_and_never_with_bad_settings() {
 
         let mut node = setup.set("NODE__SHUTDOWN_GRACE_MS", 60_000).spawn();
         systemd.wait_for("READY=1\nSTATUS=ready\n");
-        assert_eq!(node.send(&Request::get("/readyz")).status, 200);
-        assert_eq!(node.send(&client::open("a")).status, 201);
+        assert_eq!(node.send_once(&Request::get("/readyz")).status, 200);
+        assert_eq!(node.send_once(&client::open("a")).status, 201);
         node.stop();
         systemd.wait_for("STOPPING=1\n");
         systemd.wait_for("EXTEND_TIMEOUT_USEC=65000000\n");
@@ -132,6 +132,8 @@ fn a_node_is_started_when_it_serves_and_never_with_bad_settings() {
 fn founders_start_one_by_one_and_a_member_is_started_only_when_it_is_ready() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
+    // So that an election in which the emptied node voted would end within the wait below.
+    cluster.set_up(NodeSetup::production_timers);
     let mut first = Supervisor::start(&mut cluster, 1);
     first.wait_for("READY=1\nSTATUS=not ready, waiting for nodes [2, 3]");
     let mut others = [2, 3].map(|node| Supervisor::start(&mut cluster, node));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use harness::http::{Client, Request};
+use harness::http::Request;
 use harness::sse::{Message, Stream};
 use harness::{client, seeded, wait};
 use rand::Rng as _;
@@ -43,26 +43,18 @@ fn change(stream: &mut Stream) -> Value {
     told.json()
 }
 
-fn send(http: &mut Client, request: &Request) -> String {
-    let reply = client::expect_success(http, request);
-    reply
-        .header("Phalanx-Position")
-        .expect("a position")
-        .to_owned()
-}
-
 #[test]
 fn a_change_is_told_with_its_position_once_the_row_can_be_read() {
     let fixture = Fixture::new();
     let http = &mut fixture.node.client();
-    send(http, &client::open("c-0"));
+    client::store(http, &client::open("c-0"));
     let (mut stream, _) = begin(&fixture, TARGET);
     let (mut one, _) = begin(&fixture, &format!("{TARGET}?id=c-2"));
     for (id, cents) in [("c-1", 5), ("c-2", 6), ("c-1", 7)] {
         if cents != 7 {
-            send(http, &client::open(id));
+            client::store(http, &client::open(id));
         }
-        let at = send(http, &client::deposit(id, cents));
+        let at = client::store(http, &client::deposit(id, cents));
         // A row that was changed twice by then may be told of once.
         let told = loop {
             let told = change(&mut stream);
@@ -72,14 +64,15 @@ fn a_change_is_told_with_its_position_once_the_row_can_be_read() {
         };
         let expected = json!({"position": at, "rows": [{"key": id, "removed": false}]});
         assert_eq!(told, expected);
-        let row = http.get(&format!("/v1/views/accounts/{id}?after={at}&wait=0s"));
+        let target = format!("/v1/views/accounts/{id}?after={at}&wait=0s");
+        let row = http.send_once(&Request::get(&target));
         assert_eq!(row.status, 200, "{}", row.text());
     }
     let only = change(&mut one);
     assert_eq!(only["rows"][0]["key"], "c-2", "{only}");
     // Another view, over the same events, has other keys.
     let (mut totals, _) = begin(&fixture, "/v1/views/account_totals/changes");
-    send(http, &client::deposit("c-1", 1));
+    client::store(http, &client::deposit("c-1", 1));
     assert_eq!(
         change(&mut totals)["rows"],
         json!([{"key": "EUR", "removed": false}])
@@ -91,7 +84,7 @@ fn a_follower_that_is_cut_at_random_misses_no_row_and_is_told_nothing_twice() {
     let fixture = Fixture::new();
     let accounts: Vec<String> = (0..30).map(|n| format!("c-{n}")).collect();
     for id in &accounts {
-        send(&mut fixture.node.client(), &client::open(id));
+        client::store(&mut fixture.node.client(), &client::open(id));
     }
     let (stream, _) = begin(&fixture, TARGET);
     let mut last_id = stream.last_id.clone();
@@ -115,7 +108,7 @@ fn a_follower_that_is_cut_at_random_misses_no_row_and_is_told_nothing_twice() {
                             continue;
                         }
                         for id in accounts {
-                            let at = send(&mut http, &client::deposit(id, 1));
+                            let at = client::store(&mut http, &client::deposit(id, 1));
                             newest.insert(id.clone(), at);
                         }
                     }
@@ -165,9 +158,9 @@ fn a_follower_that_is_cut_at_random_misses_no_row_and_is_told_nothing_twice() {
 fn a_rebuild_and_a_restart_are_survived_and_an_old_id_is_told_so() {
     let mut fixture = Fixture::new();
     let http = &mut fixture.node.client();
-    send(http, &client::open("c-1"));
+    client::store(http, &client::open("c-1"));
     let (mut stream, _) = begin(&fixture, TARGET);
-    let at = send(http, &client::deposit("c-1", 1));
+    let at = client::store(http, &client::deposit("c-1", 1));
     while change(&mut stream)["position"] != at {}
     let before = stream.last_id.clone();
     let begun = http.send(&Request::post("/v1/projections/accounts/rebuild", ""));
@@ -189,7 +182,7 @@ fn a_rebuild_and_a_restart_are_survived_and_an_old_id_is_told_so() {
         "{}",
         rows.text()
     );
-    let at = send(http, &client::deposit("c-1", 2));
+    let at = client::store(http, &client::deposit("c-1", 2));
     assert_eq!(change(&mut stream)["position"], at);
     let mut old = Stream::open(fixture.node.address, TARGET, Some(&before));
     let told = old.told();
@@ -202,13 +195,13 @@ fn a_rebuild_and_a_restart_are_survived_and_an_old_id_is_told_so() {
     fixture.stop_and_restart();
     let http = &mut fixture.node.client();
     let mut stream = Stream::open(fixture.node.address, TARGET, Some(&place));
-    let at = send(http, &client::deposit("c-1", 3));
+    let at = client::store(http, &client::deposit("c-1", 3));
     assert_eq!(change(&mut stream)["position"], at);
     // What happens while the follower is away, and is stored by a node that then stops, is not known
     // any more.
     let place = stream.last_id.clone();
     drop(stream);
-    let at = send(http, &client::deposit("c-1", 4));
+    let at = client::store(http, &client::deposit("c-1", 4));
     let stored = http.get(&format!("/v1/views/accounts/c-1?after={at}&wait=9s"));
     assert_eq!(stored.status, 200, "{}", stored.text());
     fixture.stop_and_restart();
@@ -224,13 +217,13 @@ fn a_rebuild_and_a_restart_are_survived_and_an_old_id_is_told_so() {
 fn rows_that_were_set_aside_and_are_taken_in_late_are_not_passed_over() {
     let fixture = Fixture::new();
     let http = &mut fixture.node.client();
-    send(http, &client::open("c-1"));
-    send(http, &client::open("c-2"));
-    let rich = send(http, &client::deposit("c-1", i64::MAX));
+    client::store(http, &client::open("c-1"));
+    client::store(http, &client::open("c-2"));
+    let rich = client::store(http, &client::deposit("c-1", i64::MAX));
     // They may lie in two shards, which a projection reads side by side.
     let taken = http.get(&format!("/v1/views/account_totals?after={rich}&wait=9s"));
     assert_eq!(taken.status, 200, "{}", taken.text());
-    send(http, &client::deposit("c-2", 7));
+    client::store(http, &client::deposit("c-2", 7));
     let target = "/v1/projections/account_totals/dead-letters";
     let letter = wait::until("a dead letter", Duration::from_secs(60), || {
         let letters = http.get(target).json();
@@ -240,7 +233,7 @@ fn rows_that_were_set_aside_and_are_taken_in_late_are_not_passed_over() {
     let id = stream.last_id.clone();
     let withdraw = json!({"amount_cents": i64::MAX}).to_string();
     let withdraw = Request::command("account", "c-1", "Withdraw", withdraw);
-    let room = send(http, &withdraw);
+    let room = client::store(http, &withdraw);
     let taken = http.get(&format!("/v1/views/account_totals?after={room}&wait=9s"));
     assert_eq!(taken.status, 200, "{}", taken.text());
     let retried = http.send(&Request::post(&format!("{target}/{letter}/retry"), ""));
@@ -286,6 +279,6 @@ fn what_a_follower_asks_for_is_checked() {
         ],
     );
     let none = Fixture::with(|setup| setup.set("HTTP__MAX_EVENT_STREAMS", 0));
-    let full = none.send(&Request::get(TARGET));
+    let full = none.send_once(&Request::get(TARGET));
     assert_eq!((full.status, full.code()), (503, "overloaded".to_owned()));
 }

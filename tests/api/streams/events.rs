@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use harness::client;
-use harness::http::Request;
+use harness::http::{Connection, Request};
 use harness::sse::{Message, Stream};
 use harness::{measured, seeded, wait};
 use rand::Rng as _;
@@ -39,6 +39,15 @@ pub(super) fn fill(
         ids.extend((1..=deposits + 1).map(|n| format!("account/{name}/{n}")));
     }
     ids
+}
+
+/// Waits until the node closes a new connection for being idle. Any older one has met the limit by then.
+pub(super) fn outlast_idle_timeout(fixture: &Fixture) {
+    let mut idle = Connection::open(fixture.node.address).expect("the node listens");
+    let closed = idle
+        .send(&Request::get("/livez"))
+        .and_then(|_| idle.read_to_end());
+    closed.expect("the node answers, and closes later");
 }
 
 /// In each shard, positions follow each other.
@@ -229,10 +238,10 @@ fn an_idle_stream_outlives_the_limits_of_its_connection_and_ends_with_the_node()
             .set("NODE__SHUTDOWN_GRACE_MS", GRACE_MS)
     });
     let mut stream = Stream::open(fixture.node.address, "/v1/events", None);
-    let full = fixture.send(&Request::get("/v1/events"));
+    let full = fixture.send_once(&Request::get("/v1/events"));
     assert_eq!((full.status, full.code()), (503, "overloaded".to_owned()));
     assert!(full.header("Retry-After").is_some());
-    harness::wait::let_pass(Duration::from_millis(3_000));
+    outlast_idle_timeout(&fixture);
     client::expect_success(&mut fixture.node.client(), &client::open("late"));
     assert_eq!(id(&stream.event()), "account/late/1");
     let began = Instant::now();
@@ -260,7 +269,7 @@ fn a_client_that_leaves_a_silent_stream_gives_its_place_back() {
     };
     for target in targets {
         let stream = open(target);
-        let full = fixture.send(&Request::get("/v1/events"));
+        let full = fixture.send_once(&Request::get("/v1/events"));
         assert_eq!((full.status, full.code()), (503, "overloaded".to_owned()));
         drop(stream);
     }

@@ -181,9 +181,9 @@ fn watches_count_as_event_streams_and_end_with_the_node() {
     client::expect_success(&mut fixture.node.client(), &client::open("w-1"));
     let mut stream = Stream::open(fixture.node.address, &target("w-1"), None);
     assert_eq!(stream.told().kind, "state");
-    let full = fixture.send(&Request::get(&target("w-1")));
+    let full = fixture.send_once(&Request::get(&target("w-1")));
     assert_problem(&full, 503, "overloaded");
-    harness::wait::let_pass(Duration::from_millis(3_000));
+    super::events::outlast_idle_timeout(&fixture);
     client::expect_success(&mut fixture.node.client(), &client::deposit("w-1", 3));
     assert_eq!(stream.event()["state"]["balance_cents"], 3);
     let began = Instant::now();

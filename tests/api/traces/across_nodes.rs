@@ -22,14 +22,9 @@ fn start_cluster(directory: &Path, endpoint: &str, webhook: &Recorder) -> Cluste
         "[sinks.hook]\nkind = \"webhook\"\nurl = \"{}/hook\"\nsecret_files = [{secret:?}]\n",
         webhook.url()
     );
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| {
-        load::patient(traced(setup, endpoint).with_config(&sink))
-            .set("TRACING__SAMPLE_ONE_IN", 0)
-            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
-    });
-    cluster.start_all();
-    cluster
+    Cluster::started_with(directory, |setup| {
+        load::patient(traced(setup, endpoint).with_config(&sink)).set("TRACING__SAMPLE_ONE_IN", 0)
+    })
 }
 
 /// The spans from the caller down to the one that `request` names; `None` while one is missing.

@@ -285,11 +285,7 @@ fn the_same_items_in_another_order_are_refused_under_their_key() {
             items.reverse();
             let spaced = serde_json::to_string_pretty(&json!({"commands": items})).unwrap();
             let reversed = Request::post("/v1/transactions", spaced).key(&key);
-            assert_problem(
-                &http.send(&reversed),
-                422,
-                "idempotency-key-reused",
-            );
+            assert_problem(&http.send(&reversed), 422, "idempotency-key-reused");
         }
     }
     assert_eq!(balances(&fixture), [97, 152]);

@@ -1,27 +1,21 @@
 //! The filters `[is]`, `[in]`, `[prefix]` and `[search]`, `page[...]`, and keys with `+`, `|` and `=`: on SQLite, on PostgreSQL, and forwarded.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
+use harness::cluster::Cluster;
 use harness::http::{Client, Request};
-use harness::node::{Node, NodeSetup};
 use harness::postgres::Postgres;
 use harness::sse::Stream;
-use harness::{client, ports, skipped, temp_dir, wait};
+use harness::{client, skipped, temp_dir};
 use serde_json::{Value, json};
 
 use super::read;
 use crate::cases::Fixture;
 
-const SOON: Duration = Duration::from_secs(60);
-
 /// Stores a command and waits until the view shows it.
 fn store(http: &mut Client, view: &str, request: &Request) {
     let at = client::store(http, request);
-    wait::until("the view shows the command", SOON, || {
-        let page = http.get(&format!("/v1/views/{view}?after={at}&wait=5s"));
-        (page.status == 200).then_some(())
-    });
+    read(http, &format!("/v1/views/{view}?after={at}&wait=5s"));
 }
 
 /// The ids of all rows that a query finds, fetched one to a page.
@@ -203,19 +197,12 @@ fn on_postgres() {
 #[test]
 fn at_a_node_that_forwards_queries() {
     let directory = temp_dir();
-    let members: Vec<_> = (1..=3).map(|id| (id, ports::free_address())).collect();
-    let start = |id| {
-        let setup = NodeSetup::member(directory.path(), id, &members);
-        match id {
-            2 => setup.spawn(),
-            _ => setup
-                .set("NODE__ROLES", r#"["command", "gateway"]"#)
-                .spawn(),
-        }
-    };
-    let mut nodes: Vec<Node> = (1..=3).map(start).collect();
-    for node in &mut nodes {
-        node.wait_ready(SOON).expect("the node is ready");
+    let mut cluster = Cluster::new(directory.path());
+    for setup in cluster.setups.iter_mut().step_by(2) {
+        *setup = setup
+            .clone()
+            .set("NODE__ROLES", r#"["command", "gateway"]"#);
     }
-    check(nodes[0].address);
+    cluster.start_all();
+    check(cluster.address(1));
 }

@@ -6,8 +6,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use harness::http::Request;
+use harness::node::NodeSetup;
 use harness::postgres::{PASSWORD, Postgres, url};
-use harness::{client, is_root, ports, skipped, wait};
+use harness::{client, is_root, ports, skipped, temp_dir, wait};
 
 use super::postgres_urls::connects;
 use super::{read, row_after};
@@ -106,16 +108,20 @@ fn transaction_mode_is_refused_before_anything_is_changed() {
         Ok(pooler) => pooler,
         Err(why) => return skipped("PgBouncer in transaction mode", &why),
     };
-    let fixture = Fixture::with(|setup| setup.set("PROJECTIONS__STORE", &pooler.url));
-    let reason = connects(&fixture.node).expect_err("it is refused");
+    // Not a `Fixture`, which waits for whole views.
+    let directory = temp_dir();
+    let node = NodeSetup::new(directory.path())
+        .set("PROJECTIONS__STORE", &pooler.url)
+        .start();
+    let reason = connects(&node).expect_err("it is refused");
     assert!(reason.contains("use its session mode"), "{reason}");
-    let http = &mut fixture.node.client();
+    let http = &mut node.client();
     client::store(http, &client::open("b-1"));
     for target in [
         "/v1/views/accounts",
         "/v1/projections/accounts/dead-letters",
     ] {
-        let refused = http.get(target);
+        let refused = http.send_once(&Request::get(target));
         assert_eq!(refused.status, 503, "{}", refused.text());
         assert!(
             refused.text().contains("session mode"),

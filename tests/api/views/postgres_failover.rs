@@ -12,7 +12,7 @@ use harness::{client, skipped, temp_dir, wait};
 const SOON: Duration = Duration::from_secs(60);
 
 /// A node whose account `a` has 5 cents, on a primary and its standby.
-struct Site {
+struct Replicated {
     node: Node,
     old: Postgres,
     new: Postgres,
@@ -20,7 +20,7 @@ struct Site {
     directory: tempfile::TempDir,
 }
 
-impl Site {
+impl Replicated {
     fn start(test: &str) -> Option<Self> {
         let old = Postgres::start()
             .inspect_err(|why| skipped(test, why))
@@ -63,10 +63,7 @@ fn point_at(directory: &tempfile::TempDir, server: &Postgres) {
 
 /// The balance and lag of the first answer that is no refusal.
 fn answer(http: &mut Client, target: &str) -> (i64, u64) {
-    let found = wait::until("the view answers", SOON, || {
-        let answer = http.get(target);
-        (![503, 504].contains(&answer.status)).then(|| answer.json())
-    });
+    let found = http.get(target).json();
     let row = found.get("rows").map_or(&found, |rows| &rows[0]);
     let (balance, lag) = (&row["balance_cents"], &found["lag"]["events"]);
     let both = balance.as_i64().zip(lag.as_u64());
@@ -84,7 +81,7 @@ fn deposit_and_read(http: &mut Client, cents: i64, balance: i64) {
 
 #[test]
 fn readers_leave_a_former_primary_that_returns_as_a_standby() {
-    let Some(site) = Site::start("a failover of PostgreSQL") else {
+    let Some(site) = Replicated::start("a failover of PostgreSQL") else {
         return;
     };
     let http = &mut site.node.client();
@@ -108,7 +105,7 @@ fn readers_leave_a_former_primary_that_returns_as_a_standby() {
 
 #[test]
 fn readers_leave_a_former_primary_that_runs_on_and_lost_rows_are_made_again() {
-    let Some(site) = Site::start("a failover that loses rows") else {
+    let Some(site) = Replicated::start("a failover that loses rows") else {
         return;
     };
     let http = &mut site.node.client();

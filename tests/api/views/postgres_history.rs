@@ -16,13 +16,13 @@ const SOON: Duration = Duration::from_secs(60);
 const DROP: &str = "DROP SCHEMA phalanx CASCADE";
 
 /// A database, and room for clusters of one that all have the default name.
-struct Site {
+struct SharedDatabase {
     server: &'static Postgres,
     database: String,
     directory: tempfile::TempDir,
 }
 
-impl Site {
+impl SharedDatabase {
     fn new(test: &str) -> Option<Self> {
         let server = Postgres::shared()
             .inspect_err(|why| skipped(test, why))
@@ -63,7 +63,8 @@ fn deposit(node: &Node, cents: i64) -> i64 {
 fn refuses(node: &Node, reason: &str) {
     let http = &mut node.client();
     wait::until("the node names the cause", SOON, || {
-        let [row, list] = ["/v1/views/accounts/a", "/v1/views/accounts"].map(|at| http.get(at));
+        let [row, list] = ["/v1/views/accounts/a", "/v1/views/accounts"]
+            .map(|at| http.send_once(&Request::get(at)));
         let texts = format!("{} {}", row.text(), list.text());
         assert_eq!((row.status, list.status), (503, 503), "{texts}");
         (texts.contains(reason) && texts.contains(DROP)).then_some(())
@@ -72,7 +73,7 @@ fn refuses(node: &Node, reason: &str) {
 
 #[test]
 fn an_emptied_node_refuses_the_old_rows_until_they_are_dropped() {
-    let Some(site) = Site::new("an emptied data directory") else {
+    let Some(site) = SharedDatabase::new("an emptied data directory") else {
         return;
     };
     let setup = site.setup("node");
@@ -96,7 +97,7 @@ fn an_emptied_node_refuses_the_old_rows_until_they_are_dropped() {
 
 #[test]
 fn a_directory_that_was_copied_back_refuses_the_later_rows_however_far_it_grows() {
-    let Some(site) = Site::new("a data directory that is copied back") else {
+    let Some(site) = SharedDatabase::new("a data directory that is copied back") else {
         return;
     };
     let (setup, earlier) = (site.setup("node"), site.directory.path().join("earlier"));
@@ -121,7 +122,7 @@ fn a_directory_that_was_copied_back_refuses_the_later_rows_however_far_it_grows(
 
 #[test]
 fn a_second_cluster_on_the_database_shows_none_of_its_rows_and_changes_nothing() {
-    let Some(site) = Site::new("two clusters on one database") else {
+    let Some(site) = SharedDatabase::new("two clusters on one database") else {
         return;
     };
     let owner = site.setup("owner").start();
@@ -134,14 +135,14 @@ fn a_second_cluster_on_the_database_shows_none_of_its_rows_and_changes_nothing()
     refuses(&other, "emptied");
     for operation in ["pause", "rebuild"] {
         let request = Request::post(&format!("/v1/projections/accounts/{operation}"), "");
-        assert_eq!(other.send(&request).status, 503, "{operation}");
+        assert_eq!(other.send_once(&request).status, 503, "{operation}");
     }
     assert_eq!(deposit(&owner, 1), 6);
 }
 
 #[test]
 fn a_copy_that_runs_beside_its_original_stops_answering_once_they_differ() {
-    let Some(site) = Site::new("a copy beside its original") else {
+    let Some(site) = SharedDatabase::new("a copy beside its original") else {
         return;
     };
     let (first, second) = (site.setup("original"), site.setup("copy"));
@@ -156,7 +157,7 @@ fn a_copy_that_runs_beside_its_original_stops_answering_once_they_differ() {
     client::store(&mut twin.client(), &client::deposit("a", 20));
     assert_eq!(deposit(&original, 1), 6);
     wait::until("the copy notices", SOON, || {
-        let answer = twin.client().get("/v1/views/accounts/a");
+        let answer = twin.send_once(&Request::get("/v1/views/accounts/a"));
         answer.text().contains("another history").then_some(())
     });
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use harness::backup::{file_url, point, restore};
+use harness::http::Request;
 use harness::node::{Node, NodeSetup};
 use harness::postgres::Postgres;
 use harness::{client, skipped, temp_dir, views, wait};
@@ -16,13 +17,13 @@ use super::postgres_urls::connects;
 const PASSWORD: &str = "s3?cr#et";
 
 /// A user who owns a database of the same name.
-struct Site {
+struct DatabaseUser {
     server: &'static Postgres,
     name: String,
     directory: tempfile::TempDir,
 }
 
-impl Site {
+impl DatabaseUser {
     fn new(test: &str) -> Option<Self> {
         let server = Postgres::shared()
             .inspect_err(|why| skipped(test, why))
@@ -92,7 +93,7 @@ fn write_file(path: &Path, text: &str, mode: u32) {
 
 #[test]
 fn urls_that_psql_takes_work() {
-    let Some(site) = Site::new("URLs of psql") else {
+    let Some(site) = DatabaseUser::new("URLs of psql") else {
         return;
     };
     for url in [
@@ -107,7 +108,7 @@ fn urls_that_psql_takes_work() {
 
 #[test]
 fn password_files_are_matched_as_psql_does() {
-    let Some(site) = Site::new("password files") else {
+    let Some(site) = DatabaseUser::new("password files") else {
         return;
     };
     let (socket, tcp) = (
@@ -131,7 +132,7 @@ fn password_files_are_matched_as_psql_does() {
 
 #[test]
 fn a_rotated_password_is_used_without_a_restart() {
-    let Some(site) = Site::new("a rotated password") else {
+    let Some(site) = DatabaseUser::new("a rotated password") else {
         return;
     };
     let url = "postgresql://NAME@127.0.0.1:PORT/NAME";
@@ -196,7 +197,7 @@ fn a_latin1_database_is_named_at_the_start_and_only_existing_tables_are_used() {
 
     server.sql(&database, "DROP SCHEMA phalanx CASCADE");
     wait::until("the database is refused", Duration::from_secs(60), || {
-        let answer = http.get("/v1/views/accounts");
+        let answer = http.send_once(&Request::get("/v1/views/accounts"));
         (answer.status == 503 && answer.text().contains("LATIN1")).then_some(())
     });
     let schemas = "SELECT count(*) FROM pg_namespace WHERE nspname = 'phalanx'";

@@ -71,13 +71,13 @@ fn issue(subject: &str, issuer: &Issuer<'_, KeyPair>) -> (String, String) {
 }
 
 /// A server with a certificate for `db.example` from the authority `right`, which the system trusts too.
-struct Site {
+struct TlsServer {
     server: Postgres,
     database: String,
     directory: tempfile::TempDir,
 }
 
-impl Site {
+impl TlsServer {
     fn start(test: &str) -> Option<Self> {
         let server = Postgres::start()
             .inspect_err(|why| skipped(test, why))
@@ -155,7 +155,7 @@ const MISNAMED: Option<&str> = Some("not valid for name");
 
 #[test]
 fn sslrootcert_is_trusted_alone_as_in_libpq() {
-    let Some(site) = Site::start("sslrootcert") else {
+    let Some(site) = TlsServer::start("sslrootcert") else {
         return;
     };
     for (host, mode, root, refusal) in [
@@ -201,7 +201,7 @@ fn sslrootcert_is_trusted_alone_as_in_libpq() {
 
 #[test]
 fn system_roots_ipv6_client_certificates_and_warnings() {
-    let Some(site) = Site::start("PostgreSQL URLs") else {
+    let Some(site) = TlsServer::start("PostgreSQL URLs") else {
         return;
     };
     site.expect("db.example", "sslrootcert=system", "", None);

@@ -8,7 +8,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Row as _, SqliteConnection};
 use harness::http::{Client, Request};
 use harness::{client, wait};
 
-use super::{position, read, row_after};
+use super::{position, read, read_once};
 use crate::cases::Fixture;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -61,9 +61,7 @@ fn endless_fixture(request_timeout_ms: u32) -> Fixture {
     let http = &mut fixture.node.client();
     let at = client::store(http, &client::open("s-1"));
     for view in ["accounts", "account_totals"] {
-        wait::until("the view shows the account", SOON, || {
-            (http.get(&format!("/v1/views/{view}?after={at}")).status == 200).then_some(())
-        });
+        read(http, &format!("/v1/views/{view}?after={at}"));
     }
     make_endless(&fixture.setup.data_dir.join("views.sqlite"));
     fixture
@@ -74,7 +72,7 @@ fn a_list_is_interrupted_at_its_deadline() {
     let fixture = endless_fixture(1000);
     let file = fixture.setup.data_dir.join("views.sqlite");
     let http = &mut fixture.node.client();
-    let late = http.get(SCAN);
+    let late = http.send_once(&Request::get(SCAN));
     assert_eq!((late.status, late.code().as_str()), (503, "overloaded"));
     wait::until("the scan ends", SOON, || {
         (!is_being_read(&file)).then_some(())
@@ -99,12 +97,13 @@ fn slow_lists_leave_room_for_other_views_and_for_rows_by_key() {
         }
         assert!(is_being_read(&fixture.setup.data_dir.join("views.sqlite")));
         let http = &mut fixture.node.client();
-        assert_eq!(read(http, "/v1/views/accounts/s-1")["id"], "s-1");
-        let totals = read(http, "/v1/views/account_totals");
+        assert_eq!(read_once(http, "/v1/views/accounts/s-1")["id"], "s-1");
+        let totals = read_once(http, "/v1/views/account_totals");
         assert_eq!(totals["rows"][0]["accounts"], 1);
         let create = Request::command("order", "o-1", "CreateOrder", r#"{"customer":"ada"}"#);
         let at = position(&client::expect_success(http, &create));
-        assert_eq!(row_after(http, "orders", "o-1", &at)["customer"], "ada");
+        let order = read_once(http, &format!("/v1/views/orders/o-1?after={at}&wait=9s"));
+        assert_eq!(order["customer"], "ada");
         fixture.node.kill();
     });
 }

@@ -32,6 +32,22 @@ pub fn until<T>(what: &str, within: Duration, check: impl FnMut() -> Option<T>) 
     }
 }
 
+/// [`until`] without the growing pause, for a check that must not miss a short-lived state.
+#[track_caller]
+pub fn until_closely<T>(what: &str, within: Duration, mut check: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(value) = check() {
+            return value;
+        }
+        assert!(
+            began.elapsed() < within,
+            "waited {within:?} in vain for: {what}"
+        );
+        std::thread::sleep(MIN_INTERVAL);
+    }
+}
+
 /// Lets time pass where the passing of time is itself the scenario, such as the random moment of a
 /// crash.
 pub fn let_pass(time: Duration) {

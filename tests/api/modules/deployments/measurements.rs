@@ -90,7 +90,6 @@ fn a_long_stream() {
     site.add("tally/long", 0);
     let first = began.elapsed();
     wait::until("the stream is verified", 2 * SOON, || {
-        wait::let_pass(POLL_INTERVAL);
         (site.state("tally/long")["total"] == 2 * EVENTS).then_some(())
     });
     measured(
@@ -158,7 +157,7 @@ fn under_load<T: Send>(site: &Fixture, kind: &str, work: impl FnOnce() -> T + Se
                 let mut http = site.node.client();
                 while !is_over.load(Relaxed) {
                     let id = format!("{kind}/{:04}", rand::random_range(0..1000));
-                    let answer = http.send(&command(&id, "Add", json!({"amount": 1})));
+                    let answer = http.send_once(&command(&id, "Add", json!({"amount": 1})));
                     let counter = if matches!(answer.status, 200 | 201) {
                         &stored
                     } else {

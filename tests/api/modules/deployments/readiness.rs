@@ -16,7 +16,7 @@ fn a_node_stays_ready_during_deployments() {
             }
         });
         while !deployments.is_finished() {
-            let answer = probe.send(&Request::get("/readyz?verbose"));
+            let answer = probe.send_once(&Request::get("/readyz?verbose"));
             assert_eq!(answer.status, 200, "{}", answer.text());
         }
     });

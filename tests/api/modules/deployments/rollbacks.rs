@@ -104,7 +104,7 @@ fn a_rollback_crosses_a_type_an_event_or_a_version_until_one_is_stored() {
             tally(name, ""),
         );
         for rollback in [activate(name, 1), forced] {
-            let stored = site.send(&command(aggregate, storing, body.clone()));
+            let stored = site.send_once(&command(aggregate, storing, body.clone()));
             assert!(stored.status < 300, "{name}: {}", stored.text());
             assert_refused(&site, &rollback, "event-unreadable", "");
         }
