@@ -33,12 +33,13 @@ const SHARDS: usize = 8;
 const CLIENTS: i64 = 4;
 const ACCOUNTS: usize = 12;
 
-/// Three nodes that say they are ready.
+fn member(setup: NodeSetup) -> NodeSetup {
+    harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS)
+}
+
+/// Three settled nodes.
 fn three(directory: &Path) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS));
-    cluster.start_all();
-    cluster
+    Cluster::started_with(directory, member)
 }
 
 /// One more node that knows two members and waits; gives its id and its address for members.
@@ -58,10 +59,8 @@ fn newcomer_setup(cluster: &Cluster, directory: &Path, known: &[u64]) -> (u64, N
     });
     let itself = (id, ports::free_address());
     let members: Vec<(u64, SocketAddr)> = known.chain([itself]).collect();
-    let setup = harness::load::patient(NodeSetup::member(directory, id, &members))
-        .set("CLUSTER__SHARDS", SHARDS)
-        .set("CLUSTER__BOOTSTRAP", false);
-    (id, setup)
+    let setup = member(NodeSetup::member(directory, id, &members));
+    (id, setup.set("CLUSTER__BOOTSTRAP", false))
 }
 
 fn start_newcomer(cluster: &mut Cluster, id: u64, setup: NodeSetup) {
@@ -140,7 +139,7 @@ fn shards(cluster: &Cluster, node: u64) -> Option<Vec<Value>> {
 
 /// The members as a node sees them, with their roles.
 fn members(cluster: &Cluster, node: u64) -> BTreeMap<u64, String> {
-    let view = Client::new(cluster.address(node)).get("/v1/cluster").json();
+    let view = cluster.send_once(node, &Request::get("/v1/cluster")).json();
     let members = view["members"].as_array().expect("members are listed");
     let member = |member: &Value| {
         let id = member["id"].as_u64().expect("a number");

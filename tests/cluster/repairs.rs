@@ -40,14 +40,13 @@ const ILL: u64 = 3;
 /// An account that no teller uses, with old events.
 const QUIET: &str = "quiet-account";
 
-/// A cluster under load.
-struct Site {
+struct LoadedCluster {
     cluster: Cluster,
     accounts: Arc<[String]>,
     tellers: Workload,
 }
 
-impl Site {
+impl LoadedCluster {
     /// With some events in every shard, old ones and new ones.
     fn start(directory: &Path, rng: &mut StdRng) -> Self {
         Self::start_with(directory, rng, 0)
@@ -55,14 +54,12 @@ impl Site {
 
     /// The quiet account also gets so many pairs of events that cancel out.
     fn start_with(directory: &Path, rng: &mut StdRng, pairs: u32) -> Self {
-        let cluster = Cluster::started(directory);
-        for node in 1..=3 {
-            cluster.wait_ready(node);
-        }
+        let cluster = Cluster::started_with(directory, quick_elections);
         let mut http = cluster.anywhere();
         client::store(&mut http, &client::open(QUIET));
         for amount in 1..=5 {
-            client::store(&mut http, &client::deposit(QUIET, amount));
+            let deposit = client::deposit(QUIET, amount).key(&amount.to_string());
+            client::store(&mut http, &deposit);
         }
         for n in 0..pairs {
             for command in ["Deposit", "Withdraw"] {
@@ -132,13 +129,29 @@ impl Site {
     }
 }
 
+/// Production timers without balancing, for tests that wait for elections or rule them out.
+fn quick_elections(setup: NodeSetup) -> NodeSetup {
+    setup
+        .production_timers()
+        .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+}
+
+/// Waits until 30 checks in a row succeed, 100 ms apart, which spans several [quick elections](quick_elections).
+/// Unlike with one long sleep, a stall of the machine does not count.
+fn wait_lasting(what: &str, holds: impl Fn() -> bool) {
+    let check = |_| {
+        wait::let_pass(Duration::from_millis(100));
+        holds()
+    };
+    wait::until(what, SOON, || (0..30).all(check).then_some(()));
+}
+
 /// Nodes 1 to `count` with so many shards, not started yet. Leaders move only when a test asks for it.
 fn cluster_of(directory: &Path, count: u64, shards: u32) -> Cluster {
     let members: Vec<_> = (1..=count).map(|id| (id, ports::free_address())).collect();
     let setup = |id| {
         harness::load::patient(NodeSetup::member(directory, id, &members))
             .set("CLUSTER__SHARDS", shards)
-            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     };
     Cluster {
         setups: (1..=count).map(setup).collect(),
@@ -160,7 +173,6 @@ fn join_new_node(cluster: &mut Cluster, directory: &Path, member: u64, shards: u
     let setup = NodeSetup::member(directory, id, &[(member, known), (id, address)]);
     let setup = harness::load::patient(setup)
         .set("CLUSTER__SHARDS", shards)
-        .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
         .set("CLUSTER__BOOTSTRAP", false);
     cluster.setups.push(setup);
     cluster.nodes.push(None);
@@ -170,10 +182,8 @@ fn join_new_node(cluster: &mut Cluster, directory: &Path, member: u64, shards: u
 }
 
 fn change_members(cluster: &Cluster, at: u64, request: &Request) {
-    let accepted = wait::poll(SOON, || {
-        matches!(cluster.send(at, request).status, 200 | 202).then_some(())
-    });
-    assert!(accepted.is_some(), "{request:?}\n{}", cluster.logs());
+    let answer = cluster.send(at, request);
+    assert!(matches!(answer.status, 200 | 202), "{}", answer.text());
 }
 
 /// Waits until a node sees exactly these voters in every shard.
@@ -251,7 +261,7 @@ fn refuses(cluster: &Cluster, shard: u32) -> bool {
 #[test]
 fn a_copy_that_is_found_damaged_at_the_start_is_built_again() {
     let directory = temp_dir();
-    let mut site = Site::start(directory.path(), &mut seeded("repairs at the start"));
+    let mut site = LoadedCluster::start(directory.path(), &mut seeded("repairs at the start"));
     site.stop_ill();
     site.tellers.progress(200);
     let data = site.cluster.setups[2].data_dir.clone();
@@ -270,7 +280,7 @@ fn a_copy_that_is_found_damaged_at_the_start_is_built_again() {
 #[test]
 fn copies_of_all_shards_that_are_damaged_at_once_are_built_again() {
     let directory = temp_dir();
-    let mut site = Site::start(directory.path(), &mut seeded("repairs of all shards"));
+    let mut site = LoadedCluster::start(directory.path(), &mut seeded("repairs of all shards"));
     site.stop_ill();
     site.tellers.progress(200);
     let blocks = log_blocks(&site.cluster.setups[2].data_dir);
@@ -287,7 +297,8 @@ fn copies_of_all_shards_that_are_damaged_at_once_are_built_again() {
 fn a_leader_that_comes_upon_damage_steps_down_and_its_copy_is_built_again() {
     let directory = temp_dir();
     // Enough for a block that no other account brings into the cache.
-    let mut site = Site::start_with(directory.path(), &mut seeded("repairs of a leader"), 150);
+    let mut site =
+        LoadedCluster::start_with(directory.path(), &mut seeded("repairs of a leader"), 150);
     site.stop_ill();
     site.cluster.start(ILL);
     site.cluster.wait_ready(ILL);
@@ -317,7 +328,7 @@ fn a_leader_that_comes_upon_damage_steps_down_and_its_copy_is_built_again() {
         let log = site.cluster.node(ILL).log();
         let found = log.contains("the shard is not served any more");
         if !found {
-            // Another one leads by now: whoever balances leaders may move one at any time.
+            // Another one may lead by now, after an election on a busy machine.
             site.cluster
                 .try_transfer(usize::try_from(shard).expect("fits"), ILL);
         }
@@ -340,7 +351,7 @@ fn killed_at_each_step_of_a_repair_it_goes_on_at_the_next_start() {
         return;
     }
     let directory = temp_dir();
-    let mut site = Site::start(directory.path(), &mut seeded("kills in repairs"));
+    let mut site = LoadedCluster::start(directory.path(), &mut seeded("kills in repairs"));
     for step in steps {
         site.stop_ill();
         let blocks = log_blocks(&site.cluster.setups[2].data_dir);
@@ -372,7 +383,7 @@ fn killed_at_each_step_of_a_repair_it_goes_on_at_the_next_start() {
 #[test]
 fn nothing_is_thrown_away_while_the_others_are_no_majority() {
     let directory = temp_dir();
-    let mut site = Site::start(directory.path(), &mut seeded("no majority for a repair"));
+    let mut site = LoadedCluster::start(directory.path(), &mut seeded("no majority for a repair"));
     site.stop_ill();
     site.tellers.progress(100);
     let blocks = log_blocks(&site.cluster.setups[2].data_dir);

@@ -25,8 +25,7 @@ use harness::node::binary;
 use harness::wait;
 use serde_json::Value;
 
-/// Three nodes that say they are ready, each of which leads something: one that came late gets its
-/// share in a while.
+/// Three settled nodes, each of which leads something.
 fn ready_cluster(directory: &Path) -> Cluster {
     ready(Cluster::new(directory))
 }
@@ -40,11 +39,10 @@ fn patient_cluster(directory: &Path) -> Cluster {
 
 fn ready(mut cluster: Cluster) -> Cluster {
     cluster.start_all();
-    wait::until("leaders are spread", SOON, || {
-        let seen = [1, 2, 3].map(|node| leaders(&cluster, node));
-        let all = (1..=3).all(|node| seen[0].contains(&node));
-        (all && seen[0] == seen[1] && seen[0] == seen[2]).then_some(())
-    });
+    for (shard, node) in (0..3).zip(1..) {
+        cluster.transfer(shard, node);
+    }
+    cluster.wait_settled();
     cluster
 }
 

@@ -135,9 +135,7 @@ fn empty_nodes_wait_beside_one_with_events_and_take_it_once_it_is_emptied() {
     cluster.kill(1);
     empty(&cluster.setups[0]);
     cluster.start(1);
-    for node in 1..=3 {
-        cluster.wait_ready(node);
-    }
+    cluster.wait_settled();
     assert_one_cluster(&cluster);
 }
 
@@ -156,6 +154,8 @@ fn empty_nodes_that_get_their_peers_first_do_not_outvote_the_one_with_events() {
     for node in [2, 3] {
         cluster.wait_log(node, "founds no cluster");
     }
-    let paid = cluster.store_at(1, &client::deposit("a", 1)).json();
+    let paid = cluster
+        .store_at(1, &client::deposit("a", 1).key("k"))
+        .json();
     assert_eq!(paid["sequence_number"], 2);
 }

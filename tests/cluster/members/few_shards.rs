@@ -12,9 +12,9 @@ const SHARDS: u32 = 2;
 #[test]
 fn status_and_join_say_when_a_member_can_lead_nothing() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS)
+    });
     let run = |cluster: &Cluster, arguments: &[&str]| finish(cluster, cli(cluster, 1, arguments));
     let join = |cluster: &mut Cluster, roles: &str| {
         let (id, setup) = newcomer_setup(cluster, directory.path(), &[1, 2]);

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::thread;
-use std::time::Duration;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
@@ -28,25 +27,14 @@ fn plain(setup: NodeSetup, shards: usize) -> NodeSetup {
     setup.set("NODE__ROLES", r#"["command", "gateway"]"#)
 }
 
-fn three_plain(directory: &Path, shards: usize) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| plain(setup, shards));
-    cluster.start_all();
-    cluster
-}
-
 /// Starts one more node and waits until it has joined.
 fn grow(cluster: &mut Cluster, directory: &Path, set_up: impl Fn(NodeSetup) -> NodeSetup) -> u64 {
     let (id, setup) = newcomer_setup(cluster, directory, &[1, 2]);
     let body = json!({"id": id, "address": setup.cluster_address.to_string()}).to_string();
     start_newcomer(cluster, id, set_up(setup));
-    let add = Request::post("/v1/nodes", body);
-    wait::until("the node is added", SOON, || {
-        matches!(cluster.send(1, &add).status, 200 | 202).then_some(())
-    });
+    let added = cluster.send(1, &Request::post("/v1/nodes", body));
+    assert!(matches!(added.status, 200 | 202), "{}", added.text());
     wait::until("the node has joined", CHANGE, || {
-        // Each look asks every member.
-        wait::let_pass(Duration::from_millis(100));
         (members(cluster, 1).get(&id)? == "serving").then_some(())
     });
     cluster.wait_ready(id);
@@ -85,7 +73,7 @@ fn read_in_order(stream: &mut Stream, seen: &mut BTreeMap<String, usize>) -> Str
 fn a_gateway_polls_no_replica_without_a_reader_and_one_with_a_reader() {
     const ROUNDS: u32 = 60;
     let directory = temp_dir();
-    let mut cluster = three_plain(directory.path(), 1);
+    let mut cluster = Cluster::started_with(directory.path(), |setup| plain(setup, 1));
     let gateway = grow(&mut cluster, directory.path(), |setup| {
         plain(setup, 1).set("NODE__ROLES", r#"["gateway"]"#)
     });
@@ -115,7 +103,7 @@ fn three_nodes_grow_to_nine_under_load_and_a_stream_outlives_its_source() {
     const SHARDS: usize = 12;
     const READER: u64 = 1;
     let directory = temp_dir();
-    let mut cluster = three_plain(directory.path(), SHARDS);
+    let mut cluster = Cluster::started_with(directory.path(), |setup| plain(setup, SHARDS));
     let accounts = accounts(&cluster);
     let mut stream = open(&cluster, READER, "/v1/events");
     let reader = thread::spawn(move || {

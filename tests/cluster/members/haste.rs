@@ -4,25 +4,18 @@ use std::path::Path;
 
 use harness::cluster::Cluster;
 use harness::http::Request;
-use harness::load::patient;
 use harness::sse::Stream;
 use harness::{client, temp_dir, wait};
 use serde_json::json;
 
-use crate::members::{CHANGE, assert_spread, members, newcomer, shards};
+use crate::members::{CHANGE, assert_spread, members, newcomer, shards, three};
 
 /// Three nodes that move no leader by themselves, and a fourth that was added at the first a moment ago.
 fn joining(directory: &Path) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| {
-        let setup = patient(setup).set("CLUSTER__SHARDS", crate::members::SHARDS);
-        let setup = setup.set("RAFT__ELECTION_TIMEOUT_MAX_MS", 3_000);
-        setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
-    });
-    cluster.start_all();
+    let mut cluster = three(directory);
     let (id, address) = newcomer(&mut cluster, directory);
     let body = json!({"id": id, "address": address.to_string()}).to_string();
-    let added = cluster.send(1, &Request::post("/v1/nodes", body));
+    let added = cluster.send_once(1, &Request::post("/v1/nodes", body));
     assert_eq!(added.status, 202, "{}", added.text());
     cluster
 }
@@ -67,13 +60,11 @@ fn a_leader_that_was_moved_is_known_everywhere_and_can_be_moved_on() {
             .expect("it answers")
             .remove(shard as usize)
     };
-    let mut heirs = seen_at(1)["voters"].as_array().expect("a list").clone();
-    // It spreads leaders by itself.
-    heirs.retain(|voter| voter != 4);
+    let heirs = seen_at(1)["voters"].as_array().expect("a list").clone();
     for (round, to) in (0..16).zip(heirs.iter().cycle()) {
         let body = json!({ "to": to }).to_string();
         let transfer = Request::post(&format!("/v1/shards/{shard}/transfer"), body);
-        let moved = cluster.send(round % 4 + 1, &transfer);
+        let moved = cluster.send_once(round % 4 + 1, &transfer);
         assert_eq!(moved.status, 200, "{}", moved.text());
         if round >= 8 {
             assert_eq!(seen_at((round + 1) % 4 + 1)["leader"], *to);

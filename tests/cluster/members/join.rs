@@ -12,8 +12,8 @@ use rand::Rng as _;
 use serde_json::json;
 
 use crate::members::{
-    ACCOUNTS, CHANGE, CLIENTS, SHARDS, accounts, assert_spread, cli, finish, members, newcomer,
-    shards, three,
+    ACCOUNTS, CHANGE, CLIENTS, SHARDS, accounts, assert_spread, cli, finish, member, members,
+    newcomer, newcomer_setup, shards, start_newcomer, three,
 };
 
 #[test]
@@ -31,17 +31,13 @@ fn a_fourth_node_joins_under_load_and_takes_its_share() {
         "{}",
         why.text()
     );
-    wait::let_pass(Duration::from_millis(500));
+    load.progress(50);
     let (id_text, address_text) = (id.to_string(), address.to_string());
     let join = ["join", "--id", &id_text, "--address", &address_text];
-    let asked = cli(&cluster, 2, &join);
-    wait::until("the node is seen to join", SOON, || {
-        (members(&cluster, 1).get(&id)? == "joining").then_some(())
-    });
-    let told = finish(&cluster, asked);
+    let told = finish(&cluster, cli(&cluster, 2, &join));
     assert!(told.contains("node 4 has joined the cluster"), "{told}");
     assert!(
-        told.contains("to be moved in the cluster"),
+        told.contains("node 4: joining") && told.contains("to be moved in the cluster"),
         "no progress: {told}"
     );
     for node in 1..=4 {
@@ -51,7 +47,7 @@ fn a_fourth_node_joins_under_load_and_takes_its_share() {
         });
     }
     cluster.wait_ready(id);
-    wait::let_pass(Duration::from_millis(500));
+    load.progress(50);
     let deposits = load.stop_after(200);
     measured("join under load", summary(&deposits));
     assert_unharmed(&deposits, 200);
@@ -71,9 +67,12 @@ fn a_fourth_node_joins_under_load_and_takes_its_share() {
 fn leaders_that_die_in_the_midst_of_a_join_hold_it_up_and_lose_nothing() {
     let mut rng = seeded("kills in a join");
     let directory = temp_dir();
-    let mut cluster = three(directory.path());
+    let mut cluster =
+        Cluster::started_with(directory.path(), |setup| member(setup).production_timers());
     let accounts = accounts(&cluster);
-    let (id, address) = newcomer(&mut cluster, directory.path());
+    let (id, setup) = newcomer_setup(&cluster, directory.path(), &[1, 2]);
+    let address = setup.cluster_address;
+    start_newcomer(&mut cluster, id, setup.production_timers());
     let everybody = cluster.addresses();
     let load = Load::start(CLIENTS, &everybody, &accounts);
     let (id_text, address_text) = (id.to_string(), address.to_string());
@@ -90,8 +89,7 @@ fn leaders_that_die_in_the_midst_of_a_join_hold_it_up_and_lose_nothing() {
         wait::let_pass(Duration::from_millis(rng.random_range(100..1500)));
         cluster.start(victim);
         cluster.wait_ready(victim);
-        // So that the next one leaves a majority of every shard.
-        wait::let_pass(Duration::from_millis(1500));
+        load.goes_on();
     }
     let told = finish(&cluster, asked);
     assert!(told.contains("node 4 has joined the cluster"), "{told}");
@@ -125,11 +123,7 @@ fn what_cannot_be_is_refused_with_the_reason() {
         } else {
             Request::post(target, body.to_string())
         };
-        // The founders are written down a moment after the start.
-        wait::until("the members are written down", SOON, || {
-            let answer = http.try_send(&request).ok()?;
-            (answer.status != 503).then_some(answer)
-        })
+        http.send(&request)
     };
     let answer = ask(
         "POST",
@@ -326,11 +320,17 @@ fn one_founder_that_wants_a_single_copy_does_not_get_its_way() {
     for node in 1..=3 {
         assert_spread(&cluster, node, &[1, 2, 3], 3);
     }
-    // Whoever conducts now.
     cluster.kill(1);
     cluster.start(1);
     cluster.wait_ready(1);
-    wait::let_pass(Duration::from_secs(2));
+    // Node 3 runs the rebalancer now, which confirms a join only after a round without moves.
+    let shard = client::shard_of("_members", "cluster", SHARDS as u64);
+    cluster.transfer(shard as usize, 3);
+    let (id, setup) = newcomer_setup(&cluster, directory.path(), &[1, 2]);
+    let address = setup.cluster_address.to_string();
+    start_newcomer(&mut cluster, id, setup.set("NODE__ROLES", r#"["gateway"]"#));
+    let join = ["join", "--id", "4", "--address", &address];
+    finish(&cluster, cli(&cluster, 1, &join));
     assert_spread(&cluster, 2, &[1, 2, 3], 3);
 }
 

@@ -15,6 +15,8 @@ use crate::members::{
 
 /// For a while without an election, which a busy machine does not have at any time.
 const CALM_WITHIN: Duration = Duration::from_secs(180);
+/// Longer than a node with calm timers waits before it starts an election.
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// Between two comments of a stream that has nothing to tell.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
@@ -40,6 +42,15 @@ fn terms(cluster: &Cluster, at: u64) -> Vec<u64> {
     shards.iter().map(term).collect()
 }
 
+/// A removed node that disturbed elections would raise a term in every timeout.
+fn wait_no_election(cluster: &Cluster, at: u64) {
+    wait::until("a timeout passes without an election", CALM_WITHIN, || {
+        let before = terms(cluster, at);
+        wait::let_pass(ELECTION_TIMEOUT);
+        (before == terms(cluster, at)).then_some(())
+    });
+}
+
 #[test]
 fn a_member_leaves_under_load_its_copies_are_rebuilt_and_it_disturbs_nobody() {
     let directory = temp_dir();
@@ -52,7 +63,7 @@ fn a_member_leaves_under_load_its_copies_are_rebuilt_and_it_disturbs_nobody() {
     // Nobody sends to the node that leaves: in the end it answers no more.
     let others = [2_u64, 3, 4].map(|node| cluster.address(node));
     let load = Load::start(CLIENTS, &others, &accounts);
-    wait::let_pass(Duration::from_millis(500));
+    load.progress(50);
     // Asked at the very node that is to leave.
     let told = finish(
         &cluster,
@@ -73,21 +84,11 @@ fn a_member_leaves_under_load_its_copies_are_rebuilt_and_it_disturbs_nobody() {
         answer.contains("no member any more").then_some(answer)
     });
     assert!(why.contains("stop it"), "{why}");
-    // Leaders are still being spread for a while, which makes new terms as well; a node that disturbed
-    // elections would not stop.
-    wait::until(
-        "three seconds pass without an election",
-        CALM_WITHIN,
-        || {
-            let before = terms(&cluster, 2);
-            wait::let_pass(Duration::from_secs(3));
-            (before == terms(&cluster, 2)).then_some(())
-        },
-    );
     let deposits = load.stop_after(200);
     measured("leave under load", summary(&deposits));
     assert_unharmed(&deposits, 200);
     audit(Client::anywhere(&others), &deposits);
+    wait_no_election(&cluster, 2);
     // Its id is used up.
     let body = json!({"id": 1, "address": "127.0.0.1:9"}).to_string();
     let mut second = Client::new(cluster.address(2));
@@ -110,7 +111,7 @@ fn a_dead_node_is_replaced_by_a_new_one_that_joined_before() {
     let accounts = accounts(&cluster);
     let living = [1_u64, 2].map(|node| cluster.address(node));
     let load = Load::start(CLIENTS, &living, &accounts);
-    wait::let_pass(Duration::from_millis(500));
+    load.progress(50);
     cluster.kill(3);
     let (id, address) = newcomer(&mut cluster, directory.path());
     join(&cluster, 1, id, address);
@@ -125,13 +126,7 @@ fn a_dead_node_is_replaced_by_a_new_one_that_joined_before() {
     // The dead one comes back and is told.
     cluster.start(3);
     cluster.wait_log(3, "was removed from the cluster");
-    // Leaders are still being spread for a while, which makes new terms as well; a node that stood
-    // for election would not stop.
-    wait::until("two seconds pass without an election", CALM_WITHIN, || {
-        let before = terms(&cluster, 1);
-        wait::let_pass(Duration::from_secs(2));
-        (before == terms(&cluster, 1)).then_some(())
-    });
+    wait_no_election(&cluster, 1);
     // With the new one, another node may die.
     cluster.wait_ready(id);
     cluster.kill(1);
@@ -148,7 +143,7 @@ fn a_dead_node_leaves_first_and_its_successor_joins_afterwards() {
     let accounts = accounts(&cluster);
     let living = [1_u64, 2].map(|node| cluster.address(node));
     let load = Load::start(CLIENTS, &living, &accounts);
-    wait::let_pass(Duration::from_millis(500));
+    load.progress(50);
     cluster.kill(3);
     leave(&cluster, 1, 3);
     assert_spread(&cluster, 1, &[1, 2], 2);
@@ -211,7 +206,9 @@ fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
     assert_unharmed(&deposits, 200);
     audit(Client::new(cluster.address(1)), &deposits);
     wait::until("it says why it serves no more", SOON, || {
-        let answer = cluster.send(id, &client::deposit(&accounts[0], 1)).text();
+        let answer = cluster
+            .send_once(id, &client::deposit(&accounts[0], 1))
+            .text();
         answer.contains("removed from the cluster").then_some(())
     });
     // Neither rows that grow older without a sign, nor a reason that sends the reader to look at the network.
@@ -225,7 +222,7 @@ fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
     ];
     let reads = reads.iter().map(|target| Request::get(target));
     for request in reads.chain([client::deposit(&accounts[0], 1)]) {
-        let answer = cluster.send(id, &request);
+        let answer = cluster.send_once(id, &request);
         let text = answer.text();
         assert!(text.contains("removed from the cluster"), "{text}");
         assert_eq!(answer.json()["code"], "not-ready", "{text}");

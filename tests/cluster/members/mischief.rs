@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::members::{CHANGE, SHARDS, everything, newcomer_setup, start_newcomer, three};
+use crate::members::{CHANGE, SHARDS, everything, member, newcomer_setup, start_newcomer};
 
 const TELLERS: i64 = 6;
 const ACCOUNTS: usize = 16;
@@ -61,7 +61,7 @@ const HARMS: [(Harm, u32); 8] = [
 ];
 
 /// Nodes with their harms.
-struct Site {
+struct HarmedCluster {
     cluster: Cluster,
     directory: TempDir,
     /// Where clients find each node, also those that are still to come.
@@ -75,11 +75,12 @@ struct Site {
     done: BTreeMap<Harm, u32>,
 }
 
-impl Site {
+impl HarmedCluster {
     /// Three members, with doors for so many that may join.
     fn start(newcomers: usize) -> Self {
         let directory = temp_dir();
-        let cluster = three(directory.path());
+        let cluster =
+            Cluster::started_with(directory.path(), |setup| member(setup).production_timers());
         let later = (0..newcomers).map(|_| ports::free_address());
         let doors = cluster.addresses().into_iter().chain(later).collect();
         Self {
@@ -192,7 +193,7 @@ impl Site {
         let (id, mut setup) = newcomer_setup(&self.cluster, self.directory.path(), &known);
         setup.address = door;
         let address = setup.cluster_address;
-        start_newcomer(&mut self.cluster, id, setup);
+        start_newcomer(&mut self.cluster, id, setup.production_timers());
         let body = json!({"id": id, "address": address.to_string()}).to_string();
         let join = Request::post("/v1/nodes", body);
         // Until somebody took note of it: from then on the cluster goes on by itself.
@@ -276,7 +277,7 @@ fn whatever_happens_in_whatever_order_every_promise_is_kept() {
     let harms = number_from_env("PHALANX_MISCHIEF", 30);
     // Some more than are likely to be needed.
     let newcomers = usize::try_from(harms / 6 + 2).expect("fits");
-    let mut site = Site::start(newcomers);
+    let mut site = HarmedCluster::start(newcomers);
     let opened = site.cluster.open_accounts(ACCOUNTS);
     let accounts: Arc<[String]> = opened.into_iter().map(|(id, _)| id).collect();
     let mut tellers = Workload::start_everywhere(TELLERS, &site.doors, &accounts, PACE, &mut rng);

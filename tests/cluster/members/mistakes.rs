@@ -114,5 +114,5 @@ fn two_clusters_of_one_name_cannot_be_joined() {
     cluster.set_up(|setup| setup.set("CLUSTER__BOOTSTRAP", false));
     cluster.start(1);
     cluster.wait_ready(1);
-    cluster.store_at(1, &client::deposit("of-the-first", 1));
+    cluster.store_at(1, &client::deposit("of-the-first", 1).key("k"));
 }

@@ -6,7 +6,7 @@ use harness::load::{Load, audit};
 use harness::tables::log_files;
 use harness::{client, temp_dir, wait};
 
-use crate::members::{CHANGE, SHARDS, accounts, assert_spread, cli, everything, finish, newcomer};
+use crate::members::{CHANGE, accounts, assert_spread, cli, everything, finish, member, newcomer};
 
 const DISCARDED: &str = "discarded a replica that moved";
 
@@ -29,13 +29,9 @@ fn restart(cluster: &mut Cluster) {
 #[test]
 fn replicas_that_moved_free_their_space_and_can_move_back() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
-        harness::load::patient(setup)
-            .set("CLUSTER__SHARDS", SHARDS)
-            .set("JOURNAL__KEEP_MOVED_REPLICAS_S", 1)
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        member(setup).set("JOURNAL__KEEP_MOVED_REPLICAS_S", 1)
     });
-    cluster.start_all();
     let accounts = accounts(&cluster);
     let mut http = cluster.anywhere();
     let fillers: Vec<String> = (0..800).map(|n| format!("filler-{n}")).collect();

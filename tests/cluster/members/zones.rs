@@ -30,6 +30,7 @@ fn leaders_go_to_the_best_healthy_zone_that_most_members_name() {
     for (setup, (zone, preferred)) in cluster.setups.iter_mut().zip(settings) {
         *setup = setup
             .clone()
+            .production_timers()
             .set("NODE__ZONE", zone)
             .set("CLUSTER__LEADER_ZONES", preferred)
             .set("CLUSTER__SHARDS", 4)

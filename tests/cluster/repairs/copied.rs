@@ -2,13 +2,12 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use harness::cluster::Cluster;
 use harness::fault::run;
-use harness::{client, temp_dir, wait};
+use harness::{client, temp_dir};
 
-use super::{ILL, cluster_of, start_ready};
+use super::{ILL, cluster_of, quick_elections, start_ready};
 
 fn copy(from: &Path, to: &Path) {
     run(
@@ -21,6 +20,7 @@ fn copy(from: &Path, to: &Path) {
 /// A stopped cluster in which only nodes 1 and 3 stored a deposit, and node 3 was then put back to before it.
 fn with_forgotten_deposit(directory: &Path) -> Cluster {
     let mut cluster = cluster_of(directory, 3, 1);
+    cluster.set_up(|setup| quick_elections(setup).set("CLUSTER__LEADER_WAIT_MS", 500));
     cluster.start_all();
     client::store(&mut cluster.anywhere(), &client::open("a"));
     cluster.wait_same_logs();
@@ -40,11 +40,10 @@ fn with_forgotten_deposit(directory: &Path) -> Cluster {
 
 /// With nodes 2 and 3 running, nothing is served until node 1 returns with the deposit.
 fn assert_waits_for_node_1(cluster: &mut Cluster) {
-    cluster.wait_log(ILL, "listening on");
-    // Several election timeouts.
-    wait::let_pass(Duration::from_secs(6));
+    // It logs this after 10 s, which is several election timeouts.
+    cluster.wait_log(ILL, "these replicas wait for the other voters");
     for node in [2, ILL] {
-        let answer = cluster.send(node, &client::deposit("a", 1).key("too-early"));
+        let answer = cluster.send_once(node, &client::deposit("a", 1).key("too-early"));
         assert_eq!(answer.status, 503, "{}", answer.text());
     }
     start_ready(cluster, &[1]);

@@ -31,7 +31,7 @@ fn too_large_a_state_gets_one_answer_on_every_node() {
     for node in 1..=3 {
         let read = |query: &str| {
             let request = Request::get(&format!("/v1/aggregates/order/large?{query}"));
-            cluster.node(node).client().send(&request)
+            cluster.send(node, &request)
         };
         for query in [&format!("after={position}"), "at_sequence=6"] {
             let answer = read(query);

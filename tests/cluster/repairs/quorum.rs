@@ -1,15 +1,14 @@
 //! Shards that are short of voters: they stay available where they can, and readiness tells the truth.
 
-use std::time::Duration;
-
+use harness::cluster::tls::state;
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::tables::{damage, log_blocks};
 use harness::{client, temp_dir, wait};
 
 use super::{
-    ILL, QUIET, change_members, cluster_of, damage_old_event, join_new_node, newest, start_ready,
-    store_old_events, wait_voters,
+    ILL, QUIET, change_members, cluster_of, damage_old_event, join_new_node, newest,
+    quick_elections, start_ready, store_old_events, wait_lasting, wait_voters,
 };
 
 fn readiness(cluster: &Cluster, node: u64) -> u16 {
@@ -33,7 +32,9 @@ fn a_flipped_bit_on_the_leader_and_a_dead_follower_leave_the_shard_available() {
     cluster.transfer(0, ILL);
     cluster.kill(2);
     // Long enough for the leader to know that it is needed, so that only the new replica meets the damage.
-    wait::let_pass(Duration::from_secs(3));
+    wait_lasting("node 2 is gone", || {
+        state(&cluster, ILL, 2).0 != "connected"
+    });
     damage_old_event(&cluster.setups[2].data_dir);
 
     join_new_node(&mut cluster, directory.path(), 1, 1);
@@ -60,6 +61,7 @@ fn a_flipped_bit_on_the_leader_and_a_dead_follower_leave_the_shard_available() {
 fn a_connected_voter_that_cannot_vote_makes_nobody_ready() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 3, 1);
+    cluster.set_up(quick_elections);
     cluster.start_all();
     store_old_events(&mut cluster.anywhere());
     cluster.transfer(0, 2);
@@ -70,16 +72,7 @@ fn a_connected_voter_that_cannot_vote_makes_nobody_ready() {
     cluster.start(ILL);
     cluster.wait_log(ILL, "the shard is refused");
 
-    let mut unready_for = 0;
-    wait::until("node 1 stays unready", SOON, || {
-        wait::let_pass(Duration::from_millis(100));
-        unready_for = if readiness(&cluster, 1) == 503 {
-            unready_for + 1
-        } else {
-            0
-        };
-        (unready_for >= 30).then_some(())
-    });
+    wait_lasting("node 1 stays unready", || readiness(&cluster, 1) == 503);
     cluster.start(2);
     cluster.wait_ready(1);
 }
@@ -88,20 +81,22 @@ fn a_connected_voter_that_cannot_vote_makes_nobody_ready() {
 fn two_dead_nodes_of_five_leave_the_others_ready() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 5, 8);
+    cluster.set_up(quick_elections);
     start_ready(&mut cluster, &[1, 2, 3, 4, 5]);
     let lost = |shard: &serde_json::Value| {
         let voters = shard["voters"].as_array().expect("voters");
         voters.contains(&4.into()) && voters.contains(&5.into())
     };
-    assert!(cluster.shards(1).expect("it answers").iter().any(lost));
+    wait::until("nodes 4 and 5 share a shard", SOON, || {
+        cluster.shards(1)?.iter().any(lost).then_some(())
+    });
     cluster.kill(4);
     cluster.kill(5);
 
     // Longer than a shard without a leader counts as ready anyway.
-    wait::let_pass(Duration::from_secs(5));
-    for node in 1..=3 {
-        cluster.wait_ready(node);
-    }
+    wait_lasting("the others stay ready", || {
+        (1..=3).all(|node| readiness(&cluster, node) == 200)
+    });
     cluster.kill(3);
     wait::until("a minority is not ready", SOON, || {
         (readiness(&cluster, 1) == 503).then_some(())

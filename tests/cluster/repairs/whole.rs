@@ -2,18 +2,18 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use harness::cluster::{Cluster, SOON};
 use harness::fault::run;
 use harness::node::was_killed;
 use harness::{build, client, seeded, temp_dir, wait};
 
-use crate::repairs::{ILL, Site, refuses};
+use crate::repairs::{ILL, LoadedCluster, refuses, wait_lasting};
 
 /// Kills the node and flips a bit early in the largest file of its database whose name has this in it; gives
 /// where that database will be kept.
-fn flip(site: &mut Site, kind: &str) -> PathBuf {
+fn flip(site: &mut LoadedCluster, kind: &str) -> PathBuf {
     site.cluster.kill(ILL);
     let data = &site.cluster.setups[2].data_dir;
     let files = fs::read_dir(data.join("db")).expect("a database").flatten();
@@ -35,19 +35,18 @@ fn wait_deleted(kept: &Path) {
 #[test]
 fn a_database_that_does_not_open_is_kept_until_the_others_have_replaced_it() {
     let directory = temp_dir();
-    let mut site = Site::start(directory.path(), &mut seeded("a damaged database"));
+    let mut site = LoadedCluster::start(directory.path(), &mut seeded("a damaged database"));
     let kept = flip(&mut site, ".log");
     site.cluster.kill(2);
     site.cluster.start(ILL);
     site.cluster.wait_log(ILL, "the database is set aside");
     // With a vote of its empty copies, node 1 would be a majority.
-    wait::let_pass(Duration::from_secs(5));
-    let shards = wait::until("node 1 shows its shards", SOON, || site.cluster.shards(1));
-    assert!(
-        shards.iter().all(|shard| shard["serving"] == false),
-        "{shards:?}"
-    );
-    assert!(refuses(&site.cluster, 0) && kept.join("db").exists());
+    wait_lasting("node 1 serves nothing", || {
+        let shards = site.cluster.shards(1);
+        let is_idle = shards.is_some_and(|all| all.iter().all(|shard| shard["serving"] == false));
+        is_idle && refuses(&site.cluster, 0)
+    });
+    assert!(kept.join("db").exists());
     let since = Instant::now();
     site.cluster.start(2);
     site.wait_repaired(4, since);
@@ -65,7 +64,7 @@ fn killed_while_it_sets_a_database_aside_it_goes_on_at_the_next_start() {
         return;
     }
     let directory = temp_dir();
-    let mut site = Site::start(directory.path(), &mut seeded("kills in a quarantine"));
+    let mut site = LoadedCluster::start(directory.path(), &mut seeded("kills in a quarantine"));
     let kept = flip(&mut site, "MANIFEST");
     let mark = fs::read(kept.with_file_name("mark")).expect("a mark");
     for step in ["journal::quarantine_marked", "journal::quarantine_moved"] {
@@ -91,10 +90,8 @@ fn killed_while_it_sets_a_database_aside_it_goes_on_at_the_next_start() {
 #[test]
 fn a_follower_whose_directory_was_put_back_gets_again_what_it_had_confirmed() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    // A new leader would not know what it had confirmed.
-    cluster.set_up(|setup| setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0));
-    cluster.start_all();
+    // No leader may move: a new one would not know what it had confirmed.
+    let mut cluster = Cluster::started(directory.path());
     cluster.kill(ILL);
     let (data, backup) = (
         cluster.setups[2].data_dir.clone(),

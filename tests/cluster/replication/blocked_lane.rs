@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
+use harness::node::NodeSetup;
 use harness::{client, temp_dir, wait};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -64,6 +65,7 @@ fn a_leader_that_no_command_reaches_hands_its_shards_over() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime can be made");
     let (directory, is_blocked) = (temp_dir(), watch::Sender::new(false));
     let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(NodeSetup::balancing);
     for from in [1, 2] {
         let (listener, to) = runtime.block_on(cluster.intercept(from, 3));
         runtime.spawn(proxy(listener, to, is_blocked.subscribe()));

@@ -10,9 +10,9 @@ const WORKER_READS: &str = "phalanx_journal_worker_reads_total";
 #[test]
 fn a_follower_catches_up_from_a_cold_log_without_blocking_a_worker() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| setup.set("CLUSTER__SHARDS", 1));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        setup.production_timers().set("CLUSTER__SHARDS", 1)
+    });
     cluster.kill(3);
     let mut http = Client::anywhere(&[cluster.address(1), cluster.address(2)]);
     for number in 0..100 {

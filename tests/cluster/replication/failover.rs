@@ -7,6 +7,7 @@ use harness::audit::audit_by;
 use harness::client;
 use harness::cluster::{Cluster, SOON};
 use harness::http::Client;
+use harness::node::NodeSetup;
 use harness::workload::Workload;
 use harness::{measured, number_from_env, seeded, temp_dir, wait};
 use rand::Rng as _;
@@ -23,7 +24,7 @@ const DEPOSITS_BEFORE_A_KILL: u64 = 60;
 #[test]
 fn a_retry_in_the_moment_of_a_failover_is_called_a_replay() {
     let directory = temp_dir();
-    let cluster = Cluster::started(directory.path());
+    let cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
     let (id, position) = &cluster.open_accounts(1)[0];
     let leader = cluster
         .served_by(&mut cluster.anywhere(), id, position)
@@ -43,7 +44,7 @@ fn killed_leaders_lose_nothing_and_are_replaced_soon() {
     let kills = number_from_env("PHALANX_CLUSTER_KILLS", 6);
     let mut rng = seeded("cluster kills");
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
     let opened = cluster.open_accounts(ACCOUNTS);
     let accounts: Arc<[String]> = opened.iter().map(|(id, _)| id.clone()).collect();
     let mut tellers = Workload::start_anywhere(TELLERS, &cluster.addresses(), &accounts, &mut rng);
@@ -58,11 +59,7 @@ fn killed_leaders_lose_nothing_and_are_replaced_soon() {
         cluster.kill(victim);
         gaps.push(writable_after(&cluster, victim, id, kill));
         cluster.start(victim);
-        let mut back = cluster.nodes[usize::try_from(victim - 1).expect("fits")]
-            .take()
-            .expect("it was started");
-        caught_up(&cluster, victim, &mut back);
-        cluster.nodes[usize::try_from(victim - 1).expect("fits")] = Some(back);
+        cluster.wait_ready(victim);
         tellers.check();
     }
     let books = tellers.stop();
@@ -97,15 +94,4 @@ fn writable_after(cluster: &Cluster, victim: u64, id: &str, kill: u64) -> Durati
         (response.status == 422).then_some(())
     });
     died.elapsed()
-}
-
-/// Waits until a node that came back hears from the leaders, so that the next kill leaves two.
-fn caught_up(cluster: &Cluster, victim: u64, back: &mut harness::node::Node) {
-    wait::until("the node that came back answers", SOON, || {
-        assert_eq!(back.status(), None, "it ended:\n{}", back.log());
-        let mut http = Client::new(cluster.address(victim));
-        http.try_send(&harness::http::Request::get("/livez")).ok()
-    });
-    // One lease, for the votes that it owes to the leaders of before, and a moment to catch up.
-    wait::let_pass(Duration::from_millis(1_000));
 }

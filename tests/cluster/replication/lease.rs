@@ -10,9 +10,10 @@ fn followers_that_restart_with_a_shorter_lease_keep_the_one_they_granted() {
     const LEASE: Duration = Duration::from_secs(6);
     const KEY: &str = "RAFT__ELECTION_TIMEOUT_MAX_MS";
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| setup.set("CLUSTER__SHARDS", 1).set(KEY, LEASE.as_millis()));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        let setup = setup.production_timers().set("CLUSTER__SHARDS", 1);
+        setup.set(KEY, LEASE.as_millis())
+    });
     cluster.transfer(0, 1);
     let granted = Instant::now();
     cluster.store_at(1, &client::open("a"));

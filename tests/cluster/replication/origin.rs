@@ -2,19 +2,13 @@
 //! stores it, every node shows it.
 
 use harness::client;
-use harness::cluster::{Cluster, SOON};
+use harness::cluster::Cluster;
 use harness::http::Request;
-use harness::{temp_dir, wait};
+use harness::temp_dir;
 use serde_json::Value;
 
 const HEADER: &str = "X-Forwarded-User";
 const WHEN: &str = "Phalanx-Occurred-At";
-
-fn behind_a_proxy(cluster: &mut Cluster) {
-    for setup in &mut cluster.setups {
-        *setup = setup.clone().set("HTTP__PRINCIPAL_HEADER", HEADER);
-    }
-}
 
 fn told(id: &str, key: &str) -> Request {
     client::deposit(id, 5)
@@ -25,22 +19,18 @@ fn told(id: &str, key: &str) -> Request {
 
 /// The last event of an account, as a node shows it.
 fn last_event(cluster: &Cluster, node: u64, id: &str) -> Value {
-    wait::until("a history is shown", SOON, || {
-        let target = format!("/v1/aggregates/account/{id}/events");
-        let page = cluster.send(node, &Request::get(&target));
-        let events = (page.status == 200).then(|| page.json())?;
-        Some(events.as_array()?.last()?.clone())
-    })
+    let history = Request::get(&format!("/v1/aggregates/account/{id}/events"));
+    let events = client::expect_success(&mut cluster.client(node), &history).json();
+    let last = events.as_array().and_then(|events| events.last());
+    last.expect("an event").clone()
 }
 
 #[test]
 fn a_command_takes_them_to_whichever_node_leads() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    behind_a_proxy(&mut cluster);
-    for node in 1..=3 {
-        cluster.start(node);
-    }
+    let cluster = Cluster::started_with(directory.path(), |setup| {
+        setup.set("HTTP__PRINCIPAL_HEADER", HEADER)
+    });
     let accounts = cluster.open_accounts(8);
     for (id, _) in &accounts {
         for node in 1..=3 {

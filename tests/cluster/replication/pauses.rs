@@ -6,7 +6,8 @@ use std::time::Duration;
 use harness::client;
 use harness::cluster::Cluster;
 use harness::http::{Client, Connection};
-use harness::{measured, temp_dir, wait};
+use harness::node::NodeSetup;
+use harness::{measured, temp_dir};
 use rustix::process::Signal;
 
 const ROUNDS: u64 = 3;
@@ -18,7 +19,7 @@ const READERS: usize = 8;
 #[test]
 fn a_leader_that_slept_past_its_lease_gives_no_stale_answer() {
     let directory = temp_dir();
-    let cluster = Cluster::started(directory.path());
+    let cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
     let mut accounts = cluster.open_accounts(8);
     let (mut refused, mut fresh, mut rounds) = (0, 0, 0);
     for round in 0..MOST_ROUNDS {
@@ -78,7 +79,7 @@ fn a_leader_that_slept_past_its_lease_gives_no_stale_answer() {
             }
         }
         // It comes back as a follower, and the next round finds three nodes.
-        wait::let_pass(Duration::from_millis(1_500));
+        cluster.wait_settled();
     }
     measured(
         "leaders stopped past their lease",

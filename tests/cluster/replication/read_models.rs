@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use harness::client;
-use harness::http::{Client, Request, Response};
-use harness::node::{Node, NodeSetup};
+use harness::cluster::{Cluster, SOON};
+use harness::http::{Request, Response};
+use harness::node::NodeSetup;
 use harness::sse::Stream;
 use harness::{ports, temp_dir, wait};
 use serde_json::{Value, json};
 
-const SOON: Duration = Duration::from_secs(60);
 /// Two found the cluster, two keep its read models, the last one only takes requests.
 const ROLES: [(u64, &str); 5] = [
     (1, "[\"command\", \"gateway\"]"),
@@ -25,110 +25,60 @@ const ROLES: [(u64, &str); 5] = [
 /// Those that take requests of clients.
 const GATES: [u64; 3] = [1, 2, 5];
 
-struct Site {
-    setups: Vec<NodeSetup>,
-    nodes: Vec<Node>,
-}
-
-impl Site {
-    fn start(directory: &Path) -> Self {
-        let members: Vec<(u64, SocketAddr)> = ROLES
-            .iter()
-            .map(|(id, _)| (*id, ports::free_address()))
-            .collect();
-        let setup = |(id, roles): &(u64, &str)| {
-            let founds = *id <= 2;
-            let known = if founds {
-                members[..2].to_vec()
-            } else {
-                let own = members[at(*id)];
-                [&members[..2], &[own]].concat()
-            };
-            NodeSetup::member(directory, *id, &known)
-                .set("NODE__ROLES", roles)
-                .set("CLUSTER__BOOTSTRAP", founds)
+/// Starts a member for each of [`ROLES`], and waits until every gate serves views.
+fn five_members(directory: &Path) -> Cluster {
+    let members: Vec<(u64, SocketAddr)> = ROLES
+        .iter()
+        .map(|(id, _)| (*id, ports::free_address()))
+        .collect();
+    let setup = |(id, roles): &(u64, &str)| {
+        let founds = *id <= 2;
+        let known = if founds {
+            members[..2].to_vec()
+        } else {
+            let own = members[*id as usize - 1];
+            [&members[..2], &[own]].concat()
         };
-        let setups: Vec<NodeSetup> = ROLES.iter().map(setup).collect();
-        let nodes = setups.iter().map(NodeSetup::spawn).collect();
-        let site = Self { setups, nodes };
-        let mut http = site.http(1);
-        for (id, address) in &members[2..] {
-            let body = json!({"id": id, "address": address.to_string()}).to_string();
-            wait::until("a node is added", SOON, || {
-                let added = http
-                    .try_send(&Request::post("/v1/nodes", body.clone()))
-                    .ok()?;
-                matches!(added.status, 200 | 202).then_some(())
+        NodeSetup::member(directory, *id, &known)
+            .set("NODE__ROLES", roles)
+            .set("CLUSTER__BOOTSTRAP", founds)
+    };
+    let setups: Vec<NodeSetup> = ROLES.iter().map(setup).collect();
+    let nodes = setups.iter().map(|setup| Some(setup.spawn())).collect();
+    let cluster = Cluster { setups, nodes };
+    for (id, address) in &members[2..] {
+        let body = json!({"id": id, "address": address.to_string()}).to_string();
+        let added = cluster.send(1, &Request::post("/v1/nodes", body));
+        assert!(matches!(added.status, 200 | 202), "{}", added.text());
+    }
+    for gate in GATES {
+        wait::until("every member's roles are known", SOON, || {
+            let view = get(&cluster, gate, "/v1/cluster").json();
+            let members = view["members"].as_array()?;
+            let known = ROLES.iter().zip(members).all(|((_, roles), member)| {
+                let roles: Value = serde_json::from_str(roles).expect("JSON");
+                member["roles"] == roles && member["role"] == "serving"
             });
-        }
-        for gate in GATES {
-            let mut http = site.http(gate);
-            wait::until("every member's roles are known", SOON, || {
-                let view = http.try_send(&Request::get("/v1/cluster")).ok()?.json();
-                let members = view["members"].as_array()?;
-                let known = ROLES.iter().zip(members).all(|((_, roles), member)| {
-                    let roles: Value = serde_json::from_str(roles).expect("JSON");
-                    member["roles"] == roles && member["role"] == "serving"
-                });
-                (known && members.len() == ROLES.len()).then_some(())
-            });
-            wait::until("views can be read there", SOON, || {
-                let page = http.try_send(&Request::get("/v1/views/accounts")).ok()?;
-                (page.status == 200).then_some(())
-            });
-        }
-        site
+            (known && members.len() == ROLES.len()).then_some(())
+        });
+        shown(&cluster, gate, "/v1/views/accounts");
     }
-
-    fn http(&self, node: u64) -> Client {
-        Client::new(self.setups[at(node)].address).patient_for(Duration::from_secs(20))
-    }
-
-    /// Stores through a node, as soon as it can; gives the position.
-    fn store(&self, node: u64, request: &Request) -> String {
-        client::store(&mut self.http(node), request)
-    }
-
-    /// What a node answers, as soon as it says more than that nobody can be asked for now.
-    fn ask(&self, node: u64, request: &Request) -> Response {
-        self.http(node).send(request)
-    }
-
-    fn get(&self, node: u64, target: &str) -> Response {
-        self.ask(node, &Request::get(target))
-    }
-
-    /// What a node shows of a view behind a position, as soon as it is there.
-    fn shown(&self, node: u64, target: &str) -> Value {
-        wait::until("a view has taken in a position", SOON, || {
-            let answer = self.get(node, target);
-            // A machine may stand still for longer than a request waits.
-            if answer.code() == "view-behind" {
-                return None;
-            }
-            assert_eq!(answer.status, 200, "{target}: {}", answer.text());
-            Some(answer.json())
-        })
-    }
-
-    /// Who answers for read models at a node.
-    fn keeper(&self, node: u64) -> u64 {
-        let told = self.get(node, "/v1/projections");
-        assert_eq!(told.status, 200, "{}", told.text());
-        told.json()["node"].as_u64().expect("a node")
-    }
-
-    fn kill(&mut self, node: u64) {
-        self.nodes[at(node)].kill();
-    }
-
-    fn restart(&mut self, node: u64) {
-        self.nodes[at(node)] = self.setups[at(node)].spawn();
-    }
+    cluster
 }
 
-fn at(node: u64) -> usize {
-    usize::try_from(node - 1).expect("fits")
+fn get(cluster: &Cluster, node: u64, target: &str) -> Response {
+    cluster.client(node).get(target)
+}
+
+/// The body of a GET that must succeed.
+fn shown(cluster: &Cluster, node: u64, target: &str) -> Value {
+    client::expect_success(&mut cluster.client(node), &Request::get(target)).json()
+}
+
+/// Who answers for read models at a node.
+fn keeper(cluster: &Cluster, node: u64) -> u64 {
+    let told = shown(cluster, node, "/v1/projections");
+    told["node"].as_u64().expect("a node")
 }
 
 fn names_the_role(answer: &Response, role: &str) {
@@ -142,38 +92,38 @@ fn names_the_role(answer: &Response, role: &str) {
 }
 
 /// Deposits through each gate in turns and reads at the others what must be there by then.
-fn write_and_read(site: &Site, from: u64, rounds: u64) {
+fn write_and_read(cluster: &Cluster, from: u64, rounds: u64) {
     for round in from..from + rounds {
         let writes = GATES[usize::try_from(round % 3).expect("small")];
         let id = format!("r-{}", round % 4);
         let deposit = client::deposit(&id, 1).key(&format!("round-{round}"));
-        let position = site.store(writes, &deposit);
+        let position = client::store(&mut cluster.client(writes), &deposit);
         for reads in GATES {
             let row = format!("/v1/views/accounts/{id}?after={position}&wait=9s");
             let expected = round / 4 + 1;
-            let shown = site.shown(reads, &row);
-            assert_eq!(shown["balance_cents"], expected, "{row} at {reads}");
+            let found = shown(cluster, reads, &row);
+            assert_eq!(found["balance_cents"], expected, "{row} at {reads}");
             let list = format!("/v1/views/accounts?id={id}&after={position}&wait=9s");
-            let shown = site.shown(reads, &list);
-            assert_eq!(shown["rows"][0]["balance_cents"], expected, "{list}");
+            let found = shown(cluster, reads, &list);
+            assert_eq!(found["rows"][0]["balance_cents"], expected, "{list}");
         }
     }
 }
 
 /// Each answer is the same at every gate, whether it is one of rows or of a problem.
-fn same_everywhere(site: &Site) {
+fn same_everywhere(cluster: &Cluster) {
     // Answers say how far behind the rows are; only rows that are not can be told alike.
     for (gate, view) in GATES
         .map(|gate| [(gate, "accounts"), (gate, "account_totals")])
         .concat()
     {
         wait::until("the rows show everything", SOON, || {
-            let rows = site.get(gate, &format!("/v1/views/{view}")).json();
+            let rows = get(cluster, gate, &format!("/v1/views/{view}")).json();
             (rows["lag"]["events"] == 0).then_some(())
         });
     }
     let sorted = "/v1/views/accounts?balance_cents[gte]=0&sort=-balance_cents,id&limit=2";
-    let page = site.get(5, sorted).json();
+    let page = get(cluster, 5, sorted).json();
     let cursor = page["next_cursor"].as_str().expect("more than one page");
     let next = format!("{sorted}&cursor={cursor}");
     let requests = [
@@ -201,7 +151,7 @@ fn same_everywhere(site: &Site) {
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     for (status, request) in requests {
         let request = request.header("traceparent", trace);
-        let [first, second, third] = GATES.map(|gate| site.ask(gate, &request));
+        let [first, second, third] = GATES.map(|gate| cluster.send(gate, &request));
         assert_eq!(first.status, status, "{request:?}: {}", first.text());
         for other in [second, third] {
             assert_eq!(first.status, other.status);
@@ -216,14 +166,15 @@ fn same_everywhere(site: &Site) {
             assert_eq!(other.header("phalanx-ask"), None);
         }
     }
-    let stranger = site.get(5, "/v1/projections?node=9");
+    let stranger = get(cluster, 5, "/v1/projections?node=9");
     assert_eq!(stranger.code(), "unknown-node", "{}", stranger.text());
     let problem = stranger.json();
     assert_eq!(problem["parameter"], "node", "{problem}");
     assert_eq!(problem["members"], json!([1, 2, 3, 4, 5]), "{problem}");
     // A wait travels with the request and ends by itself.
     let began = Instant::now();
-    let behind = site.get(5, "/v1/views/accounts?after=0:999999&wait=700ms");
+    let behind = Request::get("/v1/views/accounts?after=0:999999&wait=700ms");
+    let behind = cluster.send_once(5, &behind);
     assert_eq!(
         (behind.status, behind.code().as_str()),
         (504, "view-behind")
@@ -236,29 +187,29 @@ fn same_everywhere(site: &Site) {
 }
 
 /// Whoever is asked describes all that the cluster answers.
-fn described_alike(site: &Site) {
-    let described = site.http(3).get("/openapi.json");
+fn described_alike(cluster: &Cluster) {
+    let described = get(cluster, 3, "/openapi.json");
     let paths = &described.json()["paths"];
     for path in ["/v1/views/accounts", "/v1/views/account_totals/{key}"] {
         assert!(paths[path].is_object(), "{path}");
     }
     for (node, _) in ROLES {
-        let other = site.http(node).get("/openapi.json");
+        let other = get(cluster, node, "/openapi.json");
         assert!(described.body == other.body, "node {node}");
     }
-    let [first, second, third] = GATES.map(|gate| site.get(gate, "/v1/types"));
+    let [first, second, third] = GATES.map(|gate| get(cluster, gate, "/v1/types"));
     assert_eq!(first.status, 200);
     assert!(first.body == second.body && first.body == third.body);
 }
 
 /// The keys of the rows that a stream tells of, until all of these have come.
-fn follow(site: &Site, id: &str, mut wanted: BTreeSet<String>) {
+fn follow(cluster: &Cluster, id: &str, mut wanted: BTreeSet<String>) {
     let mut last = id.to_owned();
     let deadline = Instant::now() + SOON;
     let mut stream = None;
     while !wanted.is_empty() {
         assert!(Instant::now() < deadline, "never told of {wanted:?}");
-        let address = site.setups[at(5)].address;
+        let address = cluster.address(5);
         let opened = stream.take().or_else(|| {
             let opened = Stream::try_open(address, "/v1/views/accounts/changes", Some(&last));
             opened
@@ -295,25 +246,26 @@ fn follow(site: &Site, id: &str, mut wanted: BTreeSet<String>) {
 #[test]
 fn every_gate_answers_for_read_models_that_other_members_keep() {
     let directory = temp_dir();
-    let mut site = Site::start(directory.path());
+    let mut cluster = five_members(directory.path());
     for n in 0..4 {
-        site.store(GATES[n % 3], &client::open(&format!("r-{n}")));
+        cluster.store_at(GATES[n % 3], &client::open(&format!("r-{n}")));
     }
-    write_and_read(&site, 0, 24);
-    same_everywhere(&site);
-    described_alike(&site);
+    write_and_read(&cluster, 0, 24);
+    same_everywhere(&cluster);
+    described_alike(&cluster);
     // Who does not take requests says so, and operates all the same.
-    names_the_role(&site.http(3).get("/v1/types"), "gateway");
+    let types = cluster.send_once(3, &Request::get("/v1/types"));
+    names_the_role(&types, "gateway");
     // What it keeps it shows, and the events that this is made of.
     wait::until("a node without a gate shows its rows", SOON, || {
-        let rows = site.http(3).get("/v1/views/accounts").json();
+        let rows = get(&cluster, 3, "/v1/views/accounts").json();
         (rows["rows"].as_array().map(Vec::len) == Some(4)).then_some(())
     });
-    let own = site.http(3).send(&Request::new("HEAD", "/v1/events"));
+    let own = cluster.send(3, &Request::new("HEAD", "/v1/events"));
     assert_eq!(own.status, 200, "{}", own.text());
-    assert_eq!(site.keeper(3), 3);
+    assert_eq!(keeper(&cluster, 3), 3);
     let events: Vec<String> = {
-        let address = site.setups[at(5)].address;
+        let address = cluster.address(5);
         let mut stream = Stream::open(address, "/v1/events?after=start", None);
         let id = |event: Value| event["id"].as_str().expect("an id").to_owned();
         stream.events(28).into_iter().map(id).collect()
@@ -325,14 +277,14 @@ fn every_gate_answers_for_read_models_that_other_members_keep() {
     );
 
     let place = {
-        let address = site.setups[at(5)].address;
+        let address = cluster.address(5);
         let mut stream = Stream::open(address, "/v1/views/accounts/changes", None);
         let begin = stream.told();
         assert_eq!(
             (&*begin.kind, &begin.json()["reason"]),
             ("reset", &json!("begin"))
         );
-        write_and_read(&site, 24, 4);
+        write_and_read(&cluster, 24, 4);
         let mut told: BTreeSet<String> = BTreeSet::new();
         while told.len() < 4 {
             for row in stream.event()["rows"].as_array().expect("rows") {
@@ -342,70 +294,57 @@ fn every_gate_answers_for_read_models_that_other_members_keep() {
         stream.last_id
     };
     // Whoever has answered so far dies; the next one goes on, for rows, lists and streams.
-    let served = site.keeper(5);
-    site.kill(served);
+    let served = keeper(&cluster, 5);
+    cluster.kill(served);
     let began = Instant::now();
-    write_and_read(&site, 28, 12);
-    let other = site.keeper(5);
+    write_and_read(&cluster, 28, 12);
+    let other = keeper(&cluster, 5);
     assert!(other != served && began.elapsed() < SOON);
     let keys = (0..4).map(|n| format!("r-{n}")).collect();
-    follow(&site, &place, keys);
+    follow(&cluster, &place, keys);
     // Without any keeper the truth is told, by each gate.
-    site.kill(other);
+    cluster.kill(other);
     for gate in GATES {
-        let mut http = site.http(gate);
         for target in [
             "/v1/views/accounts/r-1",
             "/v1/views/accounts",
             "/v1/projections",
         ] {
             let refused = wait::until("nobody keeps read models", SOON, || {
-                let answer = http.get(target);
+                let answer = cluster.send_once(gate, &Request::get(target));
                 (answer.status == 503 && answer.json()["role"] == "query").then_some(answer)
             });
             names_the_role(&refused, "query");
         }
         // Commands do not care.
-        site.store(gate, &client::open(&format!("alone-{gate}")));
+        cluster.store_at(gate, &client::open(&format!("alone-{gate}")));
     }
-    site.restart(served);
-    site.restart(other);
+    cluster.start(served);
+    cluster.start(other);
     for gate in GATES {
         wait::until("views are back", SOON, || {
-            let row = Request::get("/v1/views/accounts/alone-5");
-            let row = site.http(gate).try_send(&row).ok()?;
+            let row = get(&cluster, gate, "/v1/views/accounts/alone-5");
             (row.status == 200).then_some(())
         });
     }
-    write_and_read(&site, 40, 12);
-    let forwarded = site.nodes[at(5)].metric("phalanx_forwards_total");
+    write_and_read(&cluster, 40, 12);
+    let forwarded = cluster.node(5).metric("phalanx_forwards_total");
     assert!(forwarded.is_some_and(|count| count > 50.0), "{forwarded:?}");
 }
 
 #[test]
 fn operations_go_to_the_node_that_is_named_and_to_no_other() {
     let directory = temp_dir();
-    let site = Site::start(directory.path());
+    let cluster = five_members(directory.path());
     let state = |asked: u64, of: u64| {
-        let told = site.get(asked, &format!("/v1/projections/orders?node={of}"));
-        assert_eq!(told.status, 200, "{}", told.text());
-        let told = told.json();
+        let target = format!("/v1/projections/orders?node={of}");
+        let told = shown(&cluster, asked, &target);
         assert_eq!(told["node"], of);
         told["state"].as_str().expect("a state").to_owned()
     };
     let post = |asked: u64, what: &str, of: u64| {
         let target = format!("/v1/projections/orders/{what}?node={of}");
-        let answer = || site.http(asked).send(&Request::post(&target, ""));
-        let mut last = answer();
-        // A connection to it may be lost for a moment, on a busy machine.
-        wait::poll(SOON, || {
-            let away = last.status == 503 && !last.text().contains("keeps no read models");
-            if away {
-                last = answer();
-            }
-            (!away).then_some(())
-        });
-        last
+        cluster.send(asked, &Request::post(&target, ""))
     };
     for (asked, paused, other) in [(5, 3, 4), (1, 4, 3), (3, 4, 3)] {
         let answer = post(asked, "pause", paused);
@@ -419,9 +358,7 @@ fn operations_go_to_the_node_that_is_named_and_to_no_other() {
         assert_eq!(state(asked, paused), "running");
     }
     let build = |of: u64| {
-        site.get(5, &format!("/v1/projections/orders?node={of}"))
-            .json()["build"]
-            .as_i64()
+        get(&cluster, 5, &format!("/v1/projections/orders?node={of}")).json()["build"].as_i64()
     };
     let before = (build(3), build(4));
     let answer = post(5, "rebuild", 4);
@@ -431,20 +368,18 @@ fn operations_go_to_the_node_that_is_named_and_to_no_other() {
     });
     assert_eq!(build(3), before.0);
     // Without a name, whoever answers says who it is.
-    let letters = site.get(5, "/v1/projections/orders/dead-letters?limit=5");
+    let letters = get(&cluster, 5, "/v1/projections/orders/dead-letters?limit=5");
     assert_eq!(letters.status, 200, "{}", letters.text());
-    assert_eq!(letters.json()["node"], site.keeper(5));
+    assert_eq!(letters.json()["node"], keeper(&cluster, 5));
     let retried = post(5, "dead-letters/7/retry", 3);
     assert_eq!(retried.status, 404, "{}", retried.text());
-    let none = post(5, "pause", 1);
-    assert_eq!(none.status, 503, "{}", none.text());
-    assert!(
-        none.json()["detail"]
-            .to_string()
-            .contains("keeps no read models"),
-        "{}",
-        none.text()
-    );
+    let pause = Request::post("/v1/projections/orders/pause?node=1", "");
+    wait::until("a node without read models says so", SOON, || {
+        let none = cluster.send_once(5, &pause);
+        assert_eq!(none.status, 503, "{}", none.text());
+        let detail = none.json()["detail"].to_string();
+        detail.contains("keeps no read models").then_some(())
+    });
 }
 
 #[test]
@@ -482,15 +417,15 @@ fn roles_that_do_not_fit_keep_a_node_from_starting() {
 #[test]
 fn what_was_set_aside_is_attempted_where_there_is_no_copy_of_its_shard() {
     let directory = temp_dir();
-    let site = Site::start(directory.path());
+    let cluster = five_members(directory.path());
     for id in ["d-1", "d-2"] {
-        site.store(5, &client::open(id));
+        cluster.store_at(5, &client::open(id));
     }
     // The totals cannot hold both; whichever comes second is set aside.
-    site.store(5, &client::deposit("d-1", i64::MAX).key("rich"));
-    site.store(5, &client::deposit("d-2", 7).key("poor"));
+    cluster.store_at(5, &client::deposit("d-1", i64::MAX).key("rich"));
+    cluster.store_at(5, &client::deposit("d-2", 7).key("poor"));
     let letters = "/v1/projections/account_totals/dead-letters";
-    let mut http = site.http(5);
+    let mut http = cluster.client(5);
     // Neither keeps a copy of any shard: both have read what they attempt from another member.
     for keeper in [3, 4] {
         let list = format!("{letters}?node={keeper}");

@@ -29,9 +29,7 @@ fn a_node_with_an_emptied_disk_is_refused_under_its_old_id_and_told_what_to_do()
         });
     }
     let before = cluster.send(1, &Request::get("/v1/cluster")).json()["members"][2].clone();
-    wait::until("the members are written down", SOON, || {
-        (join(&cluster, &before).json()["standing"] == "member").then_some(())
-    });
+    assert_eq!(join(&cluster, &before).json()["standing"], "member");
     cluster.kill(3);
     fs::remove_dir_all(&cluster.setups[2].data_dir).expect("the data can be removed");
     cluster.start(3);
@@ -71,7 +69,8 @@ fn a_node_of_another_cluster_or_with_other_shards_is_refused_by_name() {
     ] {
         let directory = temp_dir();
         let mut cluster = Cluster::new(directory.path());
-        cluster.setups[2] = cluster.setups[2].clone().set(key, value);
+        let third = cluster.setups[2].clone().set(key, value);
+        cluster.setups[2] = third.set("CLUSTER__LEADER_WAIT_MS", 100);
         for node in 1..=3 {
             cluster.start(node);
         }
@@ -83,7 +82,7 @@ fn a_node_of_another_cluster_or_with_other_shards_is_refused_by_name() {
         for number in 0..8 {
             let request = client::open(&format!("a-{number}"));
             client::store(&mut http, &request);
-            let alone = cluster.send(3, &request);
+            let alone = cluster.send_once(3, &request);
             assert_eq!(alone.status, 503, "{}", alone.text());
         }
     }

@@ -54,7 +54,11 @@ fn the_others_take_the_shards_of_a_member_behind_a_slow_link() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime can be made");
     let (directory, is_slow) = (temp_dir(), Arc::<AtomicBool>::default());
     let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| setup.set("TRANSPORT__KEEPALIVE_TIMEOUT_MS", 60_000));
+    cluster.set_up(|setup| {
+        setup
+            .production_timers()
+            .set("TRANSPORT__KEEPALIVE_TIMEOUT_MS", 60_000)
+    });
     for (from, to) in [(1, 3), (2, 3), (3, 1), (3, 2)] {
         let (listener, to) = runtime.block_on(cluster.intercept(from, to));
         runtime.spawn(proxy(listener, to, Arc::clone(&is_slow)));

@@ -32,15 +32,13 @@ fn use_account(http: &mut Client, id: &str) {
 #[test]
 fn loading_many_aggregates_from_a_slow_disk_causes_no_election() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    // With one shard no leader is moved for balance. The timeouts allow for a busy machine.
-    cluster.set_up(|setup| {
+    // The timeouts allow for a busy machine, but not for blocked workers.
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         setup
             .set("CLUSTER__SHARDS", 1)
             .set("RAFT__ELECTION_TIMEOUT_MIN_MS", 1_200)
             .set("RAFT__ELECTION_TIMEOUT_MAX_MS", 1_600)
     });
-    cluster.start_all();
     let accounts = Vec::from_iter((0..ACCOUNTS).map(|n| format!("a-{n}")));
     for id in &accounts {
         client::store(&mut cluster.anywhere(), &open(id));

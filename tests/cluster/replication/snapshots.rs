@@ -25,7 +25,6 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 fn one_shard(setup: NodeSetup) -> NodeSetup {
     setup
         .set("CLUSTER__SHARDS", 1)
-        .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
         .set("PROJECTIONS__ENABLED", false)
 }
 
@@ -48,15 +47,7 @@ fn wait_warm(node: &Node, events: u64) {
 
 /// The answer to a read, once there is a leader.
 fn read(http: &mut Client, request: &Request) -> Value {
-    wait::until("a read is answered", SOON, || {
-        let answer = http.try_send(request).ok()?;
-        assert!(
-            [200, 503, 504].contains(&answer.status),
-            "{}",
-            answer.text()
-        );
-        (answer.status == 200).then(|| answer.json())
-    })
+    client::expect_success(http, request).json()
 }
 
 fn past(id: &str, query: &str) -> Request {
@@ -67,9 +58,9 @@ fn past(id: &str, query: &str) -> Request {
 fn a_new_leader_replays_only_the_tail_also_if_it_had_to_catch_up() {
     const EVENTS: u64 = 300;
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| one_shard(setup).set("ACTORS__SNAPSHOT_EVERY_EVENTS", INTERVAL));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        one_shard(setup).set("ACTORS__SNAPSHOT_EVERY_EVENTS", INTERVAL)
+    });
     let (id, position) = &cluster.open_accounts(1)[0];
     let mut http = cluster.anywhere();
     let leader = cluster.served_by(&mut http, id, position).node;
@@ -157,9 +148,9 @@ fn a_directory_without_snapshots_becomes_warm_without_any_request() {
 fn a_million_events_answer_soon_after_a_failover() {
     let wanted = number_from_env("PHALANX_LONG_STREAM", 1_000_000);
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| one_shard(setup).set("HTTP__REQUEST_TIMEOUT_MS", 30_000));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        one_shard(setup.production_timers()).set("HTTP__REQUEST_TIMEOUT_MS", 30_000)
+    });
     // The first id of the load generator.
     let id = "long-00000000";
     let mut http = Client::anywhere(&cluster.addresses()).patient_for(SOON);

@@ -6,12 +6,13 @@ use std::time::Duration;
 use harness::client;
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
+use harness::node::NodeSetup;
 use harness::{ports, temp_dir, wait};
 
 #[test]
 fn leaders_are_spread_and_commands_are_on_every_disk() {
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
     let mut accounts = cluster.open_accounts(32);
     // A node that comes late gets its share in a while.
     wait::until("leaders are spread", SOON, || {
@@ -33,10 +34,8 @@ fn leaders_are_spread_and_commands_are_on_every_disk() {
         for (number, (id, position)) in (1..).zip(&mut accounts) {
             let served = cluster.served_by(&mut http, id, position);
             assert_ne!(served.node, victim);
-            let state = wait::until("a fresh read is answered", SOON, || {
-                let answer = http.try_send(&client::fresh_after(id, position)).ok()?;
-                (answer.status == 200).then(|| answer.json())
-            });
+            let read = client::fresh_after(id, position);
+            let state = client::expect_success(&mut http, &read).json();
             assert_eq!(state["sequence_number"].as_u64(), Some(victim), "{id}");
             let request = client::deposit(id, number).key(&format!("after-{victim}"));
             *position = client::store(&mut http, &request);
@@ -53,7 +52,7 @@ fn leaders_are_spread_and_commands_are_on_every_disk() {
 #[test]
 fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
     let accounts = cluster.open_accounts(16);
     cluster.kill(3);
     for other in &cluster.setups[..2] {
@@ -67,7 +66,7 @@ fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
     });
     let transfer = Request::post("/v1/shards/0/transfer", r#"{"to":3}"#.to_owned());
     wait::until("a transfer is refused", SOON, || {
-        let refusal = cluster.send(1, &transfer).text();
+        let refusal = cluster.send_once(1, &transfer).text();
         refusal.contains("too few of its voters").then_some(())
     });
     let drain = Request::post("/v1/nodes/1/drain", String::new());
@@ -81,13 +80,12 @@ fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
 #[test]
 fn a_lost_shard_leaves_nodes_ready_that_have_another() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         setup
+            .production_timers()
             .set("CLUSTER__REPLICATION_FACTOR", 2)
             .set("CLUSTER__SHARDS", 2)
     });
-    cluster.start_all();
     let shards = cluster.send(1, &Request::get("/v1/shards")).json();
     let copies = |node: &u64| {
         let voters = |shard: usize| {
@@ -129,9 +127,11 @@ fn a_lost_shard_leaves_nodes_ready_that_have_another() {
 #[test]
 fn keys_end_by_the_clocks_of_those_that_live() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| setup.set("JOURNAL__IDEMPOTENCY_RETENTION_S", 1));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        setup
+            .production_timers()
+            .set("JOURNAL__IDEMPOTENCY_RETENTION_S", 1)
+    });
     cluster.store_at(1, &client::open("a"));
     // The two that come back never learn what the third one's clock says.
     (1..=3).for_each(|node| cluster.kill(node));

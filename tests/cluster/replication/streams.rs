@@ -5,13 +5,14 @@ use std::process::Command;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
+use harness::node::NodeSetup;
 use harness::sse::Stream;
 use harness::{client, ports, temp_dir, wait};
 
 #[test]
 fn a_stream_from_now_on_shows_nothing_that_was_acknowledged_before_at_any_node() {
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    let cluster = Cluster::started(directory.path());
     let (id, _) = &cluster.open_accounts(1)[0];
     for round in 0..18 {
         let (writer, reader) = (round % 3 + 1, round / 3 % 3 + 1);
@@ -23,27 +24,32 @@ fn a_stream_from_now_on_shows_nothing_that_was_acknowledged_before_at_any_node()
     }
 }
 
+/// Opens a stream as soon as its shards have leaders.
+fn open(cluster: &Cluster, node: u64, target: &str) -> Stream {
+    wait::until("a stream opens", SOON, || {
+        Stream::try_open(cluster.address(node), target, None).ok()
+    })
+}
+
 /// As behind a firewall: it reaches the others, and no leader reaches it.
 #[test]
 fn a_node_that_nobody_finds_fetches_the_events_itself() {
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
     let (id, _) = &cluster.open_accounts(1)[0];
     cluster.kill(3);
     cluster.store_at(1, &client::deposit(id, 1).key("before"));
     cluster.setups[2].cluster_address = ports::free_address();
     cluster.start(3);
     cluster.store_at(3, &client::deposit(id, 1).key("first"));
-    let mut stream = Stream::open(cluster.address(3), "/v1/events?after=now", None);
+    let mut stream = open(&cluster, 3, "/v1/events?after=now");
     for round in 0..3 {
         let stored = cluster.store_at(3, &client::deposit(id, 1).key(&round.to_string()));
         let position = stored.json()["position"].clone();
         assert_eq!(stream.event()["position"], position);
         let position = position.as_str().expect("a position");
         let row = Request::get(&format!("/v1/views/accounts/{id}?after={position}&wait=2s"));
-        wait::until("the view has it", SOON, || {
-            (cluster.send(3, &row).status == 200).then_some(())
-        });
+        client::expect_success(&mut cluster.client(3), &row);
     }
     wait::until("the operator is told what to change", SOON, || {
         let view = cluster.send(1, &Request::get("/v1/cluster")).json();
@@ -63,7 +69,7 @@ fn settled_status(cluster: &Cluster, node: u64, target: &str) -> u16 {
 #[test]
 fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
     let (id, _) = &cluster.open_accounts(1)[0];
     let copy = |node: u64| directory.path().join(format!("copy-{node}"));
     for (node, setup) in (1..).zip(cluster.setups.clone()) {
@@ -75,9 +81,7 @@ fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
     // Stores events, and gives requests that resume after the last one: with a checksum, without, and
     // a fresh read.
     let go_on = |cluster: &Cluster, branch: &str, count: u64| {
-        let mut stream = wait::until("a stream opens", SOON, || {
-            Stream::try_open(cluster.address(1), "/v1/events", None).ok()
-        });
+        let mut stream = open(cluster, 1, "/v1/events");
         let mut position = String::new();
         for n in 0..count {
             let deposit = client::deposit(id, 1).key(&format!("{branch}-{n}"));
@@ -114,7 +118,7 @@ fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
     }
     // Without a leader, nobody knows whether the position exists.
     cluster.start(3);
-    let alone = cluster.send(3, &Request::get(&lost[1]));
+    let alone = cluster.send_once(3, &Request::get(&lost[1]));
     assert_eq!(alone.status, 503, "{}", alone.text());
     cluster.start(1);
     cluster.start(2);
@@ -127,12 +131,10 @@ fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
 #[test]
 fn a_lost_shard_outside_the_selection_does_not_disturb_a_stream() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         let setup = setup.set("CLUSTER__SHARDS", 3);
         setup.set("CLUSTER__REPLICATION_FACTOR", 1)
     });
-    cluster.start_all();
     let accounts = cluster.open_accounts(16);
     // An account and its shard, whose only replica is on this node.
     let on = |node: u64| {

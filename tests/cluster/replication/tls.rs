@@ -131,7 +131,8 @@ fn third_is_refused(
         ca: "".into(),
     };
     let files = wrong(&ca, &directory.path().join("tls-3")).unwrap_or(none);
-    cluster.setups[2] = cluster.setups[2].clone().using(&files);
+    let third = cluster.setups[2].clone().using(&files);
+    cluster.setups[2] = third.set("CLUSTER__LEADER_WAIT_MS", 100);
     for node in 1..=3 {
         cluster.start(node);
     }
@@ -145,7 +146,7 @@ fn third_is_refused(
     for number in 0..8 {
         let request = client::open(&format!("a-{number}"));
         client::store(&mut http, &request);
-        let alone = cluster.send(3, &request);
+        let alone = cluster.send_once(3, &request);
         assert_eq!(alone.status, 503, "{}", alone.text());
     }
 }

@@ -33,9 +33,7 @@ fn patient(setup: NodeSetup) -> NodeSetup {
 
 /// A cluster whose third member was stopped, copied and started again, and how to start the copy.
 fn copied(directory: &Path) -> (Cluster, NodeSetup, Vec<(String, String)>) {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(patient);
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory, patient);
     let accounts = cluster.open_accounts(8);
     cluster.kill(3);
     let members: Vec<(u64, SocketAddr)> = (1..)

@@ -121,7 +121,7 @@ fn an_id_that_an_older_member_cannot_read_waits_for_its_upgrade() {
     cluster.start_all();
     wait_spoken(&cluster, 1, 3, 5);
     let open = client::open("ada+shop@example.com");
-    let refused = cluster.send(1, &open);
+    let refused = cluster.send_once(1, &open);
     assert_eq!((refused.status, &*refused.code()), (503, "not-ready"));
     assert!(refused.text().contains("node 3"), "{}", refused.text());
     cluster.kill(3);

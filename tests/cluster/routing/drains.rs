@@ -20,16 +20,16 @@ const ACCOUNTS: usize = 12;
 /// elect several times.
 const STANDS_IN_WITHIN: Duration = Duration::from_secs(30);
 
-/// Three nodes that are ready, and move leaders by themselves only when they must.
+/// Three settled nodes with production timers, which move leaders by themselves only when they must.
 fn unbalanced(directory: &Path) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0));
-    cluster.start_all();
-    cluster
+    Cluster::started_with(directory, |setup| {
+        let setup = setup.production_timers();
+        setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+    })
 }
 
 fn ask(cluster: &Cluster, at: u64, method: &str, target: &str) -> Response {
-    Client::new(cluster.address(at)).send(&Request::new(method, target))
+    cluster.send(at, &Request::new(method, target))
 }
 
 /// Waits until a node sees every shard led by these.
@@ -123,9 +123,9 @@ fn a_drained_node_with_the_newest_log_leads_until_the_other_has_caught_up() {
 #[test]
 fn a_drain_is_taken_back_and_the_node_gets_its_share() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| setup.set("CLUSTER__BALANCE_INTERVAL_MS", 300));
-    cluster.start_all();
+    let cluster = Cluster::started_with(directory.path(), |setup| {
+        setup.set("CLUSTER__BALANCE_INTERVAL_MS", 300)
+    });
     cluster.open_accounts(ACCOUNTS);
     cluster.drain(1, 2);
     wait_led_by(&cluster, 1, &[1, 3]);
@@ -171,7 +171,7 @@ fn a_drain_is_taken_back_and_the_node_gets_its_share() {
 #[test]
 fn refusals_are_told_in_words_with_what_to_do_next() {
     let directory = temp_dir();
-    let cluster = unbalanced(directory.path());
+    let cluster = Cluster::started(directory.path());
     for (arguments, code, words) in [
         (
             &["drain", "9"][..],
@@ -270,7 +270,7 @@ fn what_makes_no_sense_is_refused_by_name() {
     const NO_SHARD: (u16, &str) = (404, "unknown-shard");
     const NO_BODY: (u16, &str) = (400, "malformed-body");
     let directory = temp_dir();
-    let cluster = unbalanced(directory.path());
+    let cluster = Cluster::started(directory.path());
     let node = cluster.address(1);
     for id in [
         "9",
@@ -375,7 +375,7 @@ fn the_only_node_is_asked_to_drain_to_leave_and_to_hand_over() {
                 .all(|k| k["reason"] == "there is no other member")
     );
     // It leads on.
-    assert_eq!(node.send(&client::open("a-1")).status, 201);
+    assert_eq!(node.send_once(&client::open("a-1")).status, 201);
     let back = node.send(&Request::new("DELETE", "/v1/nodes/1/drain"));
     assert_eq!(
         (back.status, &back.json()["was_draining"]),

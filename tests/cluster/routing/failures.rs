@@ -4,15 +4,18 @@ use std::time::{Duration, Instant};
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Connection, Request};
-use harness::load::{Load, assert_unharmed, assert_went_on, audit, summary};
+use harness::load::{Load, assert_unharmed, assert_went_on, audit, patient, summary};
+use harness::node::NodeSetup;
 use harness::{client, measured, temp_dir, wait};
 
-use crate::routing::{patient_cluster, ready_cluster, shards};
+use crate::routing::{ready, shards};
 
 #[test]
 fn a_killed_leader_costs_clients_of_other_nodes_time_and_nothing_else() {
     let directory = temp_dir();
-    let mut cluster = patient_cluster(directory.path());
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| patient(setup).production_timers());
+    let mut cluster = ready(cluster);
     let opened = cluster.open_accounts(12);
     let accounts: Vec<String> = opened.iter().map(|(id, _)| id.clone()).collect();
     let mut all = Vec::new();
@@ -27,7 +30,7 @@ fn a_killed_leader_costs_clients_of_other_nodes_time_and_nothing_else() {
         load.progress(50);
         let killed = Instant::now();
         cluster.kill(victim);
-        wait::let_pass(Duration::from_millis(2_500));
+        // Every client comes to each of these accounts, so this spans the failover.
         load.goes_on();
         let replaced = Instant::now();
         let deposits = load.stop_after(100);
@@ -41,22 +44,8 @@ fn a_killed_leader_costs_clients_of_other_nodes_time_and_nothing_else() {
         audit(Client::anywhere(&others), &deposits);
         all.extend(deposits);
         cluster.start(victim);
-        cluster.wait_ready(victim);
-        // The next victim may go only when this one is back in every group.
-        wait::until("the node that came back has caught up", SOON, || {
-            let shards = crate::routing::shards(&cluster, victim);
-            let lag = |shard: &serde_json::Value| {
-                let followers = shard["followers"].as_array()?.clone();
-                let mine = followers.iter().find(|f| f["node"] == victim);
-                mine.map_or(Some(0), |follower| follower["lag"].as_u64())
-            };
-            let caught_up = shards.iter().all(|shard| {
-                let led = !shard["leader"].is_null();
-                led && lag(shard) == Some(0)
-            });
-            caught_up.then_some(())
-        });
-        wait::let_pass(Duration::from_millis(700));
+        // The next victim may go only when this one has caught up.
+        cluster.wait_settled();
     }
     audit(cluster.anywhere(), &all);
 }
@@ -64,7 +53,9 @@ fn a_killed_leader_costs_clients_of_other_nodes_time_and_nothing_else() {
 #[test]
 fn a_node_that_is_left_alone_says_so_at_once() {
     let directory = temp_dir();
-    let mut cluster = ready_cluster(directory.path());
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(NodeSetup::production_timers);
+    let mut cluster = ready(cluster);
     let opened = cluster.open_accounts(12);
     cluster.kill(2);
     cluster.kill(3);
@@ -82,7 +73,8 @@ fn a_node_that_is_left_alone_says_so_at_once() {
     std::thread::scope(|scope| {
         for (id, _) in &opened {
             let mut http = Client::new(cluster.address(1));
-            scope.spawn(move || assert_eq!(http.send(&client::deposit(id, 1)).code(), "no-leader"));
+            let deposit = client::deposit(id, 1);
+            scope.spawn(move || assert_eq!(http.send_once(&deposit).code(), "no-leader"));
         }
     });
     wait::until("nothing is said to be served", SOON, || {
@@ -90,18 +82,27 @@ fn a_node_that_is_left_alone_says_so_at_once() {
         let metrics = http.get("/metrics").text();
         (!served && metrics.contains("\nphalanx_shards_led 0\n")).then_some(())
     });
-    let mut times = Vec::new();
-    for (id, position) in &opened {
-        for request in [client::deposit(id, 1), client::fresh_after(id, position)] {
-            let started = Instant::now();
-            let answer = http.send(&request);
-            times.push(started.elapsed());
-            assert_eq!(answer.code(), "no-leader", "{}", answer.text());
-            assert_eq!(answer.status, 503);
-            assert!(answer.header("Retry-After").is_some());
-            assert_eq!(answer.json()["outcome"], "not_applied");
+    let time_refusals = |accounts: &[(String, String)]| {
+        let mut times = Vec::new();
+        for (id, position) in accounts {
+            for request in [client::deposit(id, 1), client::fresh_after(id, position)] {
+                let started = Instant::now();
+                let answer = cluster.send_once(1, &request);
+                times.push(started.elapsed());
+                assert_eq!(answer.code(), "no-leader", "{}", answer.text());
+                assert_eq!(answer.status, 503);
+                assert!(answer.header("Retry-After").is_some());
+                assert_eq!(answer.json()["outcome"], "not_applied");
+            }
         }
-    }
+        times
+    };
+    // Few clients, so that one stall of the machine does not reach the median.
+    let mut times = std::thread::scope(|scope| {
+        let clients = [&opened[..4], &opened[4..8], &opened[8..]]
+            .map(|accounts| scope.spawn(move || time_refusals(accounts)));
+        clients.map(|it| it.join().expect("it ends")).concat()
+    });
     times.sort_unstable();
     let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
     measured(
@@ -114,23 +115,21 @@ fn a_node_that_is_left_alone_says_so_at_once() {
     cluster.start(2);
     cluster.start(3);
     for (id, _) in &opened {
-        client::store(&mut http, &client::deposit(id, 2));
+        client::store(&mut http, &client::deposit(id, 2).key("back"));
     }
 }
 
 #[test]
 fn a_node_that_cannot_finish_what_it_began_answers_it_and_ends_with_code_0() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
     // What is in flight would wait much longer than the node may take to stop.
-    cluster.set_up(|setup| {
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         setup
             .set("NODE__SHUTDOWN_GRACE_MS", 8_000)
             .set("HTTP__REQUEST_TIMEOUT_MS", 120_000)
             .set("CLUSTER__LEADER_WAIT_MS", 120_000)
             .set("CLUSTER__ISOLATED_WAIT_MS", 120_000)
     });
-    cluster.start_all();
     let opened = cluster.open_accounts(12);
     cluster.kill(2);
     cluster.kill(3);

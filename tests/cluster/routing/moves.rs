@@ -21,8 +21,7 @@ fn accounts(cluster: &Cluster) -> Vec<String> {
 
 fn transfer(cluster: &Cluster, at: u64, shard: usize, to: u64) -> Response {
     let target = format!("/v1/shards/{shard}/transfer");
-    let mut http = Client::new(cluster.address(at));
-    http.send(&Request::post(&target, json!({ "to": to }).to_string()))
+    cluster.send(at, &Request::post(&target, json!({ "to": to }).to_string()))
 }
 
 #[test]
@@ -33,7 +32,6 @@ fn shards_move_under_load_and_nobody_notices() {
     let load = Load::start(CLIENTS, &cluster.addresses(), &accounts);
     let began = Instant::now();
     for round in 0..12_u64 {
-        wait::let_pass(Duration::from_millis(100));
         load.progress(20);
         let shard = usize::try_from(round % 4).expect("fits");
         // Asked at a node that is neither of the two as often as not.
@@ -42,9 +40,8 @@ fn shards_move_under_load_and_nobody_notices() {
             let before = leaders(&cluster, at).get(shard).copied()?;
             let to = before % 3 + 1;
             let answer = transfer(&cluster, at, shard, to);
-            // A copy may lag for a moment under load, and the node that balances leaders may move one
-            // as well.
-            if matches!(answer.status, 409 | 503 | 504) {
+            // A copy may lag for a moment under load.
+            if answer.status == 409 {
                 return None;
             }
             assert_eq!(answer.status, 200, "{}", answer.text());
@@ -65,13 +62,11 @@ fn shards_move_under_load_and_nobody_notices() {
 fn transfers_that_make_no_sense_are_refused() {
     let directory = temp_dir();
     let mut cluster = ready_cluster(directory.path());
-    let leader = wait::until("every shard has a leader", SOON, || {
-        leaders(&cluster, 1).first().copied()
-    });
+    let leader = leaders(&cluster, 1)[0];
     // Another one may lead by now, and a copy may lag.
     let same = wait::until("a shard is where it shall be", SOON, || {
         let same = transfer(&cluster, leader % 3 + 1, 0, leader);
-        (!matches!(same.status, 409 | 503 | 504)).then_some(same)
+        (same.status != 409).then_some(same)
     });
     assert_eq!((same.status, &same.json()["to"]), (200, &json!(leader)));
     let code = |response: Response| (response.status, response.code());
@@ -119,9 +114,6 @@ fn a_drained_node_leads_nothing_and_still_answers() {
     let accounts = accounts(&cluster);
     let load = Load::start(CLIENTS, &cluster.addresses(), &accounts);
     load.progress(30);
-    wait::until("it leads something", SOON, || {
-        leaders(&cluster, 1).contains(&2).then_some(())
-    });
     let began = Instant::now();
     // Asked at another node.
     let moved = cluster.drain(1, 2);
@@ -134,10 +126,7 @@ fn a_drained_node_leads_nothing_and_still_answers() {
             (!leaders.is_empty() && !leaders.contains(&2)).then_some(())
         },
     );
-    let refused = wait::until("an answer that means something", SOON, || {
-        let answer = transfer(&cluster, 3, 0, 2);
-        (!matches!(answer.status, 503 | 504)).then_some(answer)
-    });
+    let refused = transfer(&cluster, 3, 0, 2);
     assert_eq!(refused.code(), "transfer-refused", "{}", refused.text());
     wait::until("the third one has heard of it", SOON, || {
         let view = Client::new(cluster.address(3)).get("/v1/cluster").json();

@@ -47,7 +47,7 @@ fn a_crowd_is_refused_and_leaves_nothing_behind() {
                     while !is_enough() {
                         let amount = number * 1_000_000 + told.len() as i64;
                         let (id, _) = &accounts[told.len() % accounts.len()];
-                        let answer = http.send(&client::deposit(id, amount));
+                        let answer = http.send_once(&client::deposit(id, amount));
                         let again = answer.header("Retry-After").is_some();
                         assert_eq!(answer.status == 503, again, "{}", answer.text());
                         match answer.status {
@@ -107,10 +107,10 @@ fn a_hot_aggregate_leaves_room_for_others_while_its_shard_has_no_leader() {
     const OF_SHARD: usize = 12;
     const OF_AGGREGATE: usize = 2;
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         let patience = SOON.as_millis();
         setup
+            .production_timers()
             .set("CLUSTER__SHARDS", 1)
             .set("CLUSTER__LEADER_WAIT_MS", patience)
             .set("CLUSTER__ISOLATED_WAIT_MS", patience)
@@ -118,7 +118,6 @@ fn a_hot_aggregate_leaves_room_for_others_while_its_shard_has_no_leader() {
             .set("ACTORS__MAX_IN_FLIGHT_PER_SHARD", OF_SHARD)
             .set("ACTORS__MAX_IN_FLIGHT_PER_AGGREGATE", OF_AGGREGATE)
     });
-    cluster.start_all();
     let accounts = cluster.open_accounts(2);
     cluster.drain(1, 1);
     cluster.kill(2);
@@ -148,6 +147,7 @@ fn a_hot_aggregate_leaves_room_for_others_while_its_shard_has_no_leader() {
     let mut cold = deposit(1);
     wait_in_flight(hot.len() + 1);
     cluster.start(2);
+    cold.set_read_timeout(SOON).expect("a timeout");
     let answer = cold.read_response(false).expect("an answer");
     assert_eq!(answer.status, 200, "{}", answer.text());
 }
@@ -170,9 +170,7 @@ fn read_large_state(what: &str, asking: fn(&str) -> String) {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| {
-        harness::load::patient(setup)
-            .set("ACTORS__MAX_IN_FLIGHT_BYTES", 8 * STATE_BYTES)
-            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+        harness::load::patient(setup).set("ACTORS__MAX_IN_FLIGHT_BYTES", 8 * STATE_BYTES)
     });
     let cluster = ready(cluster);
     let body = json!({"customer": "c".repeat(STATE_BYTES)}).to_string();

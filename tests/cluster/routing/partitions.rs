@@ -30,16 +30,22 @@ fn partitions_and_transactions_wait_for_the_last_upgrade() {
     for node in [1, 2] {
         // A node can be ready before it has spoken to node 3.
         let refused = wait::until("the older member is named", SOON, || {
-            let refused = cluster.send(node, &transfer);
+            let refused = cluster.send_once(node, &transfer);
             assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
             let is_named = refused.text().contains("node 3 runs a release");
             is_named.then_some(refused)
         });
         assert_eq!(refused.code(), "not-ready");
-        for request in [&open, &read, &history, &transfer, &list] {
-            let refused = cluster.send(node, request);
-            assert_eq!(refused.status, 503, "{}", refused.text());
-        }
+        // At once, because a refusal waits for the gate first.
+        std::thread::scope(|scope| {
+            for request in [&open, &read, &history, &transfer, &list] {
+                let mut http = cluster.client(node);
+                scope.spawn(move || {
+                    let refused = http.send_once(request);
+                    assert_eq!(refused.status, 503, "{}", refused.text());
+                });
+            }
+        });
     }
 
     cluster.kill(3);

@@ -230,19 +230,16 @@ fn memory(cluster: &Cluster, nodes: &[u64]) -> String {
 }
 
 fn start(directory: &std::path::Path, slots: Option<u32>) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    for setup in &mut cluster.setups {
-        let mut changed = setup
-            .clone()
+    Cluster::started_with(directory, |setup| {
+        let setup = setup
+            .production_timers()
             .set("CLUSTER__SHARDS", SHARDS)
             .set("ACTORS__IDLE_TIMEOUT_S", 3_600);
-        if let Some(slots) = slots {
-            changed = changed.set("ACTORS__MAX_CONCURRENT_ACTIVATIONS", slots);
+        match slots {
+            Some(slots) => setup.set("ACTORS__MAX_CONCURRENT_ACTIVATIONS", slots),
+            None => setup,
         }
-        *setup = changed;
-    }
-    cluster.start_all();
-    cluster
+    })
 }
 
 /// What was seen of one kill.

@@ -118,10 +118,7 @@ fn same(nodes: &mut [Client], request: &Request, status: u16) -> Value {
 }
 
 fn try_same(nodes: &mut [Client], request: &Request, status: u16) -> Result<Value, String> {
-    let answers: Vec<Response> = nodes
-        .iter_mut()
-        .map(|node| node.send(request))
-        .collect();
+    let answers: Vec<Response> = nodes.iter_mut().map(|node| node.send(request)).collect();
     let comparable = |answer: &Response| {
         assert_eq!(answer.status, status, "{request:?}: {}", answer.text());
         let mut body = answer.json();
