@@ -112,9 +112,10 @@ fn open_account(id: &str, owner: &str) -> Request {
     )
 }
 
-/// A node with [`policy`].
+/// A node with a policy: [`policy`], unless a test gives another.
 struct Secured {
     node: Node,
+    setup: NodeSetup,
     policy: PathBuf,
     _directory: tempfile::TempDir,
 }
@@ -125,11 +126,18 @@ impl Secured {
     }
 
     fn with(change: impl FnOnce(NodeSetup) -> NodeSetup) -> Self {
+        Self::with_policy(&policy(), change)
+    }
+
+    fn with_policy(text: &str, change: impl FnOnce(NodeSetup) -> NodeSetup) -> Self {
         let directory = temp_dir();
-        let policy = write_policy(directory.path());
+        let policy = directory.path().join("policy.toml");
+        fs::write(&policy, text).unwrap();
         let setup = NodeSetup::new(directory.path()).set("AUTH__POLICY_FILE", policy.display());
+        let setup = change(setup);
         Self {
-            node: change(setup).start(),
+            node: setup.start(),
+            setup,
             policy,
             _directory: directory,
         }
@@ -139,8 +147,16 @@ impl Secured {
         self.node.send(&by(principal, request))
     }
 
+    fn send_once(&self, principal: &str, request: Request) -> Response {
+        self.node.send_once(&by(principal, request))
+    }
+
     fn get(&self, principal: &str, target: &str) -> Response {
         self.send(principal, Request::get(target))
+    }
+
+    fn get_once(&self, principal: &str, target: &str) -> Response {
+        self.send_once(principal, Request::get(target))
     }
 
     /// Opens an account and waits until the view shows it.

@@ -28,13 +28,13 @@ use harness::http::Client;
 use harness::node::{NodeSetup, binary};
 
 /// A backup directory, and room for nodes beside it.
-struct Site {
+struct BackupSite {
     directory: tempfile::TempDir,
     store: PathBuf,
     url: String,
 }
 
-impl Site {
+impl BackupSite {
     fn new() -> Self {
         let directory = harness::temp_dir();
         let store = directory.path().join("store");

@@ -246,13 +246,12 @@ fn alerts_and_dashboard_query_what_real_nodes_expose() {
 #[test]
 fn a_node_without_a_quorum_or_disk_space_says_so_in_its_metrics() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
+    let mut cluster = Cluster::started(directory.path());
     let becomes = |cluster: &Cluster, name: &str, value: f64| {
         wait::until(name, SOON, || {
             (cluster.node(1).metric(name) == Some(value)).then_some(())
         });
     };
-    cluster.start_all();
     becomes(&cluster, "phalanx_ready", 1.0);
     becomes(&cluster, "phalanx_shards", 4.0);
     becomes(&cluster, "phalanx_disk_full", 0.0);

@@ -76,7 +76,7 @@ fn in_parallel(fixture: &Fixture, requests: impl IntoIterator<Item = Request>) -
             let mut http = fixture.node.client();
             scope.spawn(move || {
                 start.wait();
-                http.send(&request)
+                http.send_once(&request)
             })
         };
         let sent: Vec<_> = requests.into_iter().map(send).collect();

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{SOON, Secured};
 
 /// The entries, once there are at least `count`.
-fn entries(secured: &Secured, count: usize) -> Vec<Value> {
+pub(super) fn entries(secured: &Secured, count: usize) -> Vec<Value> {
     wait::until("the entries are stored", SOON, || {
         let page = secured.get("ops", "/v1/audit?limit=1000").json();
         let entries = page["entries"].as_array()?.clone();
@@ -43,7 +43,7 @@ fn every_change_that_operate_admits_is_recorded() {
             // No parameter names anything that exists.
             let (method, path) = (method.to_uppercase(), template.replace(['{', '}'], ""));
             let is_admitted = |principal| {
-                let answer = secured.send(principal, Request::new(&method, &path));
+                let answer = secured.send_once(principal, Request::new(&method, &path));
                 answer.status != 403
             };
             if !is_admitted("nobody") && is_admitted("ops") {

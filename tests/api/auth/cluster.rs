@@ -123,7 +123,7 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
         .clone()
         .set("NODE__ROLES", "command,gateway");
     cluster.start_all();
-    let mut http = Client::new(cluster.address(3));
+    let mut http = cluster.client(3);
     let drain = by("ops", Request::new("POST", "/v1/nodes/3/drain"));
     wait::until("node 3 leads nothing", SOON, || {
         let answer = client::expect_success(&mut http, &drain).json();
@@ -137,8 +137,7 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
     for position in positions {
         let caught_up = Request::get(&format!("/v1/views/accounts?after={position}&wait=5s"));
         for node in 1..=2 {
-            let mut there = Client::new(cluster.address(node));
-            client::expect_success(&mut there, &by("root", caught_up.clone()));
+            client::expect_success(&mut cluster.client(node), &by("root", caught_up.clone()));
         }
     }
     let get = |target: &str| by("grace", Request::get(target));
@@ -146,21 +145,14 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
     assert_eq!(ids(&page), ["g-1"]);
     let known = get("/v1/views/accounts").header("If-None-Match", page.header("ETag").unwrap());
     assert_eq!(http.send(&known).status, 304);
-    assert_eq!(
-        http.send(&get("/v1/views/accounts/ada"))
-            .status,
-        404
-    );
+    assert_eq!(http.send(&get("/v1/views/accounts/ada")).status, 404);
 
     let deposit = client::deposit("ada", 5).key("k");
     client::store(&mut http, &by("till-1", deposit.clone()));
     let replayed = http.send(&by("till-2", deposit));
     assert_problem(&replayed, 422, "idempotency-key-reused");
     let history = by("audit", Request::get("/v1/aggregates/account/ada/events"));
-    assert_eq!(
-        http.send(&history).json()[1]["authid"],
-        "till-1"
-    );
+    assert_eq!(http.send(&history).json()[1]["authid"], "till-1");
 
     // One that another member carries out, and one with a body.
     let pause = Request::new("POST", "/v1/projections/accounts/pause?node=1");
@@ -169,7 +161,7 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
     wait::until("the shard is moved", SOON, || {
         (http.send(&by("ops", transfer.clone())).status == 200).then_some(())
     });
-    let mut other = Client::new(cluster.address(1));
+    let mut other = cluster.client(1);
     let entries = wait::until("all actions are stored", SOON, || {
         let entries = trail(&mut other, "")["entries"].as_array()?.clone();
         let done = entries.iter().filter(|entry| entry["status"] == 200);
@@ -203,7 +195,7 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
     cluster.kill(2);
     cluster.kill(3);
     let resume = Request::new("POST", "/v1/projections/accounts/resume");
-    assert_eq!(other.send(&by("ops", resume)).status, 200);
+    assert_eq!(other.send_once(&by("ops", resume)).status, 200);
     cluster.wait_log(1, "/v1/projections/accounts/resume");
     cluster.start(2);
     wait::until("the entry is stored", SOON, || {
@@ -221,9 +213,9 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
 fn a_member_whose_view_has_not_caught_up_shows_a_caller_only_their_own_rows() {
     let directory = temp_dir();
     let policy = write_policy(directory.path());
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| setup.set("AUTH__POLICY_FILE", policy.display()));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        setup.set("AUTH__POLICY_FILE", policy.display())
+    });
     let pause = |cluster: &Cluster, node| {
         let request = Request::post("/v1/projections/accounts/pause", "");
         assert_eq!(cluster.send(node, &by("ops", request)).status, 200);
@@ -232,8 +224,10 @@ fn a_member_whose_view_has_not_caught_up_shows_a_caller_only_their_own_rows() {
         let position = client::store(&mut cluster.anywhere(), &open_account(id, owner));
         let target = format!("/v1/views/accounts?after={position}&wait=5s");
         for node in nodes {
-            let mut there = Client::new(cluster.address(*node));
-            client::expect_success(&mut there, &by("root", Request::get(&target)));
+            client::expect_success(
+                &mut cluster.client(*node),
+                &by("root", Request::get(&target)),
+            );
         }
     };
     store(&cluster, "ada", "ada", &[1, 2, 3]);
@@ -249,7 +243,7 @@ fn a_member_whose_view_has_not_caught_up_shows_a_caller_only_their_own_rows() {
             Request::get(&format!("/v1/views/accounts{target}")),
         )
     };
-    let mut http = Client::new(cluster.address(3));
+    let mut http = cluster.client(3);
     assert_eq!(http.send(&get("/g-1")).status, 200);
     assert_eq!(ids(&http.send(&get(""))), ["g-1"]);
     assert_eq!(http.send(&get("/ada")).status, 404);
@@ -258,7 +252,7 @@ fn a_member_whose_view_has_not_caught_up_shows_a_caller_only_their_own_rows() {
     // Only old rows are left. Their refusal must not tell a foreign row from a missing one.
     pause(&cluster, 1);
     pause(&cluster, 2);
-    let [foreign, missing] = ["/ada", "/nobody"].map(|key| http.send(&get(key)));
+    let [foreign, missing] = ["/ada", "/nobody"].map(|key| http.send_once(&get(key)));
     assert_problem(&foreign, 503, "not-ready");
     assert_eq!(foreign.json()["detail"], missing.json()["detail"]);
 }

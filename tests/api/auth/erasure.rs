@@ -1,27 +1,16 @@
 //! Only `erase:` allows an erasure, and erasures and purges are in the audit trail.
 
-use std::fs;
-
 use harness::http::Request;
-use harness::node::NodeSetup;
-use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
-use super::{SOON, Secured, block, policy};
+use super::audit::entries;
+use super::{Secured, block, policy};
 use crate::cases::assert_problem;
 
 /// `eve` may erase her own account, and do nothing else. That account is closed, like `ada`'s.
 fn secured() -> Secured {
-    let directory = temp_dir();
-    let file = directory.path().join("policy.toml");
     let role = "[roles.eraser]\nallow = [\"erase:account/{subject}\"]\n";
-    fs::write(&file, policy() + role + &block("eve", "eraser")).unwrap();
-    let setup = NodeSetup::new(directory.path()).set("AUTH__POLICY_FILE", file.display());
-    let secured = Secured {
-        node: setup.start(),
-        policy: file,
-        _directory: directory,
-    };
+    let secured = Secured::with_policy(&(policy() + role + &block("eve", "eraser")), |setup| setup);
     for id in ["ada", "eve"] {
         secured.open(id, id);
         let close = Request::command("account", id, "CloseAccount", "{}");
@@ -57,12 +46,8 @@ fn erasing_and_purging_need_their_permissions_and_are_audited() {
     assert_problem(&secured.get("eve", "/v1/erasures"), 403, "forbidden");
     assert_eq!(secured.send("ops", purge()).status, 202);
 
-    let mut recorded = wait::until("both entries are stored", SOON, || {
-        let entries = secured.get("ops", "/v1/audit").json()["entries"].take();
-        let summary = |it: &Value| json!([it["principal"], it["path"], it["body"], it["status"]]);
-        let recorded: Vec<Value> = entries.as_array()?.iter().map(summary).collect();
-        (recorded.len() >= 2).then_some(recorded)
-    });
+    let summary = |it: &Value| json!([it["principal"], it["path"], it["body"], it["status"]]);
+    let mut recorded: Vec<Value> = entries(&secured, 2).iter().map(summary).collect();
     recorded.sort_by_key(Value::to_string);
     let expected = [
         json!(["eve", "/v1/aggregates/account/eve/erase", null, 200]),

@@ -1,6 +1,5 @@
 //! No caller uses up what all share, and replays do not use up a caller's own rate limit.
 
-use std::fs;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
@@ -23,9 +22,7 @@ const QUEUE_LENGTH: usize = 14;
 
 /// A node with these settings, whose policy has `more` besides the usual.
 fn start(more: &str, settings: &[(&str, u32)]) -> Secured {
-    Secured::with(|setup| {
-        let file = setup.data_dir.with_file_name("policy.toml");
-        fs::write(file, policy() + more).unwrap();
+    Secured::with_policy(&(policy() + more), |setup| {
         let settings = settings.iter();
         settings.fold(setup, |setup, (key, value)| setup.set(key, value))
     })
@@ -47,7 +44,9 @@ fn stream(secured: &Secured, principal: &str, target: &str) -> Stream {
 
 /// The status that a further stream would get.
 fn probe(secured: &Secured, principal: &str, target: &str) -> u16 {
-    secured.send(principal, Request::new("HEAD", target)).status
+    secured
+        .send_once(principal, Request::new("HEAD", target))
+        .status
 }
 
 /// Sends a request many times at once. The answers come as they arrive.
@@ -84,7 +83,7 @@ fn openings(count: usize) -> Vec<Value> {
 /// How many items of a batch succeed.
 fn successes(secured: &Secured, principal: &str, items: &[Value]) -> usize {
     let batch = json!({"commands": items}).to_string();
-    let answer = secured.send(principal, Request::post("/v1/commands", batch));
+    let answer = secured.send_once(principal, Request::post("/v1/commands", batch));
     assert_eq!(answer.status, 200, "{}", answer.text());
     let results = answer.json()["results"].as_array().unwrap().clone();
     let is_success = |result: &&Value| result["status"].as_u64().unwrap() < 300;
@@ -100,7 +99,7 @@ fn a_customer_leaves_streams_to_others_under_a_policy_without_limits() {
     for target in [WATCH, changes] {
         assert_eq!(probe(&secured, "ada", target), 429);
     }
-    assert_eq!(secured.send("ada", deposit("ada", 1)).status, 200);
+    assert_eq!(secured.send_once("ada", deposit("ada", 1)).status, 200);
     let _others = ["till-1", "till-2"].map(|teller| stream(&secured, teller, WATCH));
 
     drop(hers);
@@ -120,7 +119,7 @@ fn max_streams_replaces_the_share_of_each_principal() {
     let events = "/v1/events?aggregate_type=account";
     let _held = [events; 4].map(|target| stream(&secured, "v-1", target));
     assert_eq!(probe(&secured, "v-1", events), 429);
-    let refused = secured.get("v-1", "/v1/aggregates/account/v-1/watch");
+    let refused = secured.get_once("v-1", "/v1/aggregates/account/v-1/watch");
     assert_problem(&refused, 429, "rate-limited");
     assert!(refused.text().contains("max_streams"), "{}", refused.text());
 
@@ -164,7 +163,7 @@ fn a_consumer_leaves_pulls_to_the_others() {
         let refused = answers.recv_timeout(SOON).unwrap();
         assert_problem(&refused, 429, "rate-limited");
     }
-    assert_eq!(secured.send("root", post("other/pull")).status, 200);
+    assert_eq!(secured.send_once("root", post("other/pull")).status, 200);
 }
 
 #[test]
@@ -181,8 +180,8 @@ fn a_customer_who_waits_leaves_room_for_other_requests() {
     let refused = answers.recv_timeout(SOON).unwrap();
     assert_problem(&refused, 429, "rate-limited");
     assert!(refused.text().contains("requests in flight"));
-    assert_eq!(secured.get("ada", "/v1/scheduled").status, 429);
-    assert_eq!(secured.send("till-1", deposit("ada", 1)).status, 200);
+    assert_eq!(secured.get_once("ada", "/v1/scheduled").status, 429);
+    assert_eq!(secured.send_once("till-1", deposit("ada", 1)).status, 200);
 }
 
 #[test]
@@ -206,7 +205,7 @@ fn an_offline_queue_finishes_although_each_attempt_starts_with_replays() {
         let target = format!("{}/commands/Deposit{query}", account_target("ada"));
         let is_accepted = |n: &usize| {
             let request = Request::post(&target, cent.to_string()).key(&format!("{principal}-{n}"));
-            secured.send(principal, request).status < 300
+            secured.send_once(principal, request).status < 300
         };
         (0..QUEUE_LENGTH).take_while(is_accepted).count()
     };

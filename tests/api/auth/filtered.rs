@@ -229,13 +229,13 @@ fn cluster_with_accounts(directory: &Path, change: impl Fn(NodeSetup) -> NodeSet
 
 /// Stores a command, and waits until both copies of the view show it.
 fn project(cluster: &Cluster, request: &Request) {
-    let position = client::store(&mut Client::new(cluster.address(3)), request);
+    let position = client::store(&mut cluster.client(3), request);
     let caught_up = by(
         "root",
         Request::get(&format!("{VIEW}?after={position}&wait=5s")),
     );
     for node in 1..=2 {
-        client::expect_success(&mut Client::new(cluster.address(node)), &caught_up);
+        client::expect_success(&mut cluster.client(node), &caught_up);
     }
 }
 
@@ -266,7 +266,7 @@ fn a_view_shows_only_the_callers_rows_also_through_a_node_that_forwards() {
     let secure = |setup: NodeSetup| setup.set("AUTH__POLICY_FILE", policy.display());
     let cluster = cluster_with_accounts(directory.path(), secure);
     for node in [1, 3] {
-        let http = &mut Client::new(cluster.address(node));
+        let http = &mut cluster.client(node);
         let cases: [(&str, &str, &[&str]); 8] = [
             ("ann", "", &["acme:1", "acme:2"]),
             ("ann", "&owner[in]=acme2,beta", &[]),
@@ -313,7 +313,7 @@ fn members_of_release_0_2_0_serve_the_filters_that_they_know_and_no_others() {
     let binary = build::named_by("PHALANX_RELEASE_0_2").expect("the path of release 0.2.0");
     let directory = temp_dir();
     let cluster = cluster_with_accounts(directory.path(), |setup| setup.built_as(&binary));
-    let http = &mut Client::new(cluster.address(3));
+    let http = &mut cluster.client(3);
     assert_eq!(ids(&get(http, "acme", VIEW)), ["acme"]);
     assert_eq!(ids(&get(http, "ann", VIEW)), ["acme:1", "acme:2"]);
     assert_changes(&cluster, 3, "acme", "", "acme");
@@ -321,7 +321,7 @@ fn members_of_release_0_2_0_serve_the_filters_that_they_know_and_no_others() {
         assert_eq!(get(http, "bea", &format!("{VIEW}/{key}")).status, status);
     }
     for (principal, rest) in [("bea", ""), ("bea", "/changes"), ("ann", "/changes")] {
-        let refused = http.send(&by(principal, Request::get(&format!("{VIEW}{rest}"))));
+        let refused = http.send_once(&by(principal, Request::get(&format!("{VIEW}{rest}"))));
         assert_problem(&refused, 503, "not-ready");
         assert!(refused.text().contains("0.3.0"), "{}", refused.text());
     }

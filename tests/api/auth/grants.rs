@@ -5,11 +5,7 @@ mod patterns;
 mod transactions;
 mod warnings;
 
-use std::fs;
-
 use harness::http::Request;
-use harness::node::NodeSetup;
-use harness::temp_dir;
 use serde_json::json;
 
 use super::{Secured, block};
@@ -33,15 +29,7 @@ fn with_root(policy: &str) -> String {
 }
 
 fn start_with(policy: &str, settings: &str) -> Secured {
-    let directory = temp_dir();
-    let file = directory.path().join("policy.toml");
-    fs::write(&file, with_root(policy)).unwrap();
-    let setup = NodeSetup::new(directory.path()).with_config(settings);
-    Secured {
-        node: setup.set("AUTH__POLICY_FILE", file.display()).start(),
-        policy: file,
-        _directory: directory,
-    }
+    Secured::with_policy(&with_root(policy), |setup| setup.with_config(settings))
 }
 
 fn start(policy: &str) -> Secured {

@@ -113,9 +113,7 @@ fn a_node_without_room_for_connections_is_alive_over_both_protocols() {
 #[test]
 fn curl_speaks_both_protocols_and_gets_a_renewed_certificate() {
     let Some(https) = Https::start("curl over HTTPS", |setup| {
-        setup
-            .set("HTTP__HEADER_TIMEOUT_MS", 2000)
-            .set("HTTP__MAX_EVENT_STREAMS", 1)
+        setup.set("HTTP__MAX_EVENT_STREAMS", 1)
     }) else {
         return;
     };
@@ -142,9 +140,6 @@ fn curl_speaks_both_protocols_and_gets_a_renewed_certificate() {
     let plain = https.node.send(&Request::get("/livez"));
     assert_problem(&plain, 400, "malformed-request");
     assert!(plain.text().contains("https://"));
-    for mut socket in stalled {
-        assert_eq!(std::io::Read::read(&mut socket, &mut [0]).unwrap(), 0);
-    }
 
     // A reader that leaves frees its place, long before a heartbeat would show it.
     let watch = "/v1/aggregates/account/ada/watch";
@@ -173,6 +168,9 @@ fn curl_speaks_both_protocols_and_gets_a_renewed_certificate() {
             .curl("/metrics", &[])
             .filter(|metrics| metrics.contains(&expiry))
     });
+    for mut socket in stalled {
+        assert_eq!(std::io::Read::read(&mut socket, &mut [0]).unwrap(), 0);
+    }
 }
 
 #[test]

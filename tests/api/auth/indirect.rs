@@ -8,6 +8,7 @@ use harness::http::{Client, Request};
 use harness::wait;
 use serde_json::{Value, json};
 
+use super::audit::entries;
 use super::{SOON, Secured, block, by, policy};
 use crate::cases::assert_problem;
 
@@ -22,7 +23,7 @@ fn item(id: &str, command: &str) -> Value {
 
 /// The results of a batch that is itself admitted.
 fn batch(secured: &Secured, principal: &str, batch: &Value) -> Vec<Value> {
-    let answer = secured.send(principal, Request::post("/v1/commands", batch.to_string()));
+    let answer = secured.send_once(principal, Request::post("/v1/commands", batch.to_string()));
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer.json()["results"].as_array().unwrap().clone()
 }
@@ -172,8 +173,7 @@ fn effects_and_exports_need_the_permission_for_what_they_show() {
             assert_eq!(status, expected, "{principal}: {request:?}");
         }
     }
-    let trail = secured.get("ops", "/v1/audit").json();
-    assert_eq!(trail["entries"][0]["path"], "/v1/effects/pause");
+    assert_eq!(entries(&secured, 1)[0]["path"], "/v1/effects/pause");
     let hidden = secured.get("root", "/v1/aggregates/_audit/0/events");
     assert_problem(&hidden, 404, "unknown-aggregate-type");
 }
@@ -218,13 +218,14 @@ fn a_consumer_pulls_only_its_subscription_and_only_while_its_token_is_valid() {
     assert_eq!(secured.send("billing", extend).status, 200);
     let ack = Request::post("/v1/subscriptions/billing/ack", ack);
     assert_eq!(secured.send("billing", ack).status, 200);
-    let trail = secured.get("ops", "/v1/audit").json();
-    assert_eq!(trail["entries"].as_array().unwrap().len(), 2, "{trail}");
-    assert_eq!(trail["entries"][0]["body"]["publication"], "payments");
+    let trail = entries(&secured, 2);
+    assert_eq!(trail.len(), 2, "{trail:?}");
+    assert_eq!(trail[0]["body"]["publication"], "payments");
 
     std::thread::scope(|scope| {
         let mut http = Client::new(secured.node.address).patient_for(SOON);
-        let waiting = scope.spawn(move || http.send(&by("billing", post("billing/pull?wait=30s"))));
+        let waiting =
+            scope.spawn(move || http.send_once(&by("billing", post("billing/pull?wait=30s"))));
         fs::write(
             &secured.policy,
             policy().replace(&block("billing", "consumer"), ""),

@@ -1,86 +1,16 @@
 //! JWTs that PyJWT has signed, from an issuer with discovery and from a key file.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use harness::http::{Request, Response};
 use harness::sse::Stream;
 use harness::{temp_dir, tools, wait};
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use super::providers::site::Site;
 use super::{SOON, Secured, bearing};
 use crate::cases::assert_problem;
-
-#[derive(Default)]
-struct IssuerState {
-    /// `None` during an outage.
-    keys: Mutex<Option<Value>>,
-    fetches: AtomicUsize,
-    stopped: AtomicBool,
-}
-
-/// Serves a discovery document and a key set.
-struct Issuer {
-    address: SocketAddr,
-    url: String,
-    state: Arc<IssuerState>,
-}
-
-impl Issuer {
-    fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let url = format!("http://{address}/realm");
-        let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
-        let state = Arc::new(IssuerState::default());
-        let shared = Arc::clone(&state);
-        std::thread::spawn(move || {
-            for mut socket in listener.incoming().flatten() {
-                if shared.stopped.load(Ordering::SeqCst) {
-                    return;
-                }
-                let lines = BufReader::new(&socket).lines().map_while(Result::ok);
-                let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-                let path = head.first().and_then(|line| line.split(' ').nth(1));
-                let (status, body) = match (path, shared.keys.lock().clone()) {
-                    (Some("/realm/.well-known/openid-configuration"), Some(_)) => {
-                        (200, discovery.to_string())
-                    }
-                    (Some("/realm/keys"), Some(keys)) => {
-                        shared.fetches.fetch_add(1, Ordering::SeqCst);
-                        (200, keys.to_string())
-                    }
-                    _ => (503, String::new()),
-                };
-                let length = body.len();
-                let head =
-                    format!("HTTP/1.1 {status} \r\nConnection: close\r\nContent-Length: {length}");
-                write!(socket, "{head}\r\n\r\n{body}").ok();
-            }
-        });
-        Self {
-            address,
-            url,
-            state,
-        }
-    }
-
-    fn publish(&self, keys: Option<&Value>) {
-        *self.state.keys.lock() = keys.cloned();
-    }
-}
-
-impl Drop for Issuer {
-    fn drop(&mut self) {
-        self.state.stopped.store(true, Ordering::SeqCst);
-        TcpStream::connect(self.address).ok();
-    }
-}
 
 /// What `make_jwts.py` writes; `None` skips the test.
 fn make_jwts(test: &str, issuer: &str) -> Option<Value> {
@@ -98,7 +28,7 @@ fn make_jwts(test: &str, issuer: &str) -> Option<Value> {
 
 fn whoami(secured: &Secured, jwt: &Value) -> Response {
     let request = bearing(jwt.as_str().unwrap(), Request::get("/v1/whoami"));
-    secured.node.send(&request)
+    secured.node.send_once(&request)
 }
 
 fn wait_for_status(secured: &Secured, jwt: &Value, status: u16) {
@@ -109,18 +39,21 @@ fn wait_for_status(secured: &Secured, jwt: &Value, status: u16) {
 
 #[test]
 fn an_issuers_tokens_are_verified_through_outages_and_key_rotation() {
-    let issuer = Issuer::start();
-    let Some(jwts) = make_jwts("JWTs of an issuer", &issuer.url) else {
+    let issuer = Site::start("http");
+    let url = issuer.url("realm");
+    issuer.set_down(true);
+    let Some(jwts) = make_jwts("JWTs of an issuer", &url) else {
         return;
     };
-    let block = format!("[{{url = '{}/', audience = 'phalanx'}}]", issuer.url);
+    let block = format!("[{{url = '{url}/', audience = 'phalanx'}}]");
     let secured = Secured::with(|setup| setup.set("AUTH__ISSUERS", block));
     let rsa = &jwts["accepted"]["RS256"];
 
     // The node starts while the issuer is down, and API tokens work.
     secured.open("ada", "ada");
     assert_problem(&whoami(&secured, rsa), 503, "not-ready");
-    issuer.publish(Some(&jwts["keys"]));
+    issuer.publish(&url, &jwts["keys"]);
+    issuer.set_down(false);
     wait_for_status(&secured, rsa, 200);
 
     for (what, jwt) in jwts["accepted"].as_object().unwrap() {
@@ -138,20 +71,17 @@ fn an_issuers_tokens_are_verified_through_outages_and_key_rotation() {
             );
         }
     }
-    let (before, began) = (
-        issuer.state.fetches.load(Ordering::SeqCst),
-        std::time::Instant::now(),
-    );
+    let (before, began) = (issuer.requests_for("realm/keys"), std::time::Instant::now());
     for _ in 0..30 {
         assert_eq!(whoami(&secured, &jwts["next"]).status, 401);
     }
-    let fetches = issuer.state.fetches.load(Ordering::SeqCst) - before;
+    let fetches = issuer.requests_for("realm/keys") - before;
     assert!(
         fetches as u64 <= 1 + began.elapsed().as_secs() / 5,
         "{fetches}"
     );
 
-    issuer.publish(None);
+    issuer.set_down(true);
     let failures = || {
         let metrics = secured.metrics();
         metrics
@@ -169,7 +99,8 @@ fn an_issuers_tokens_are_verified_through_outages_and_key_rotation() {
 
     let watch = "/v1/aggregates/account/ada/watch";
     let mut stream = Stream::open_as(secured.node.address, watch, rsa.as_str().unwrap());
-    issuer.publish(Some(&jwts["rotated_keys"]));
+    issuer.publish(&url, &jwts["rotated_keys"]);
+    issuer.set_down(false);
     wait_for_status(&secured, &jwts["next"], 200);
     stream.drain(SOON);
     assert_eq!(whoami(&secured, rsa).status, 401);

@@ -3,7 +3,6 @@
 use harness::cases::Fixture;
 use harness::live::{self, Live};
 use harness::sse::Stream;
-use harness::wait;
 use serde_json::{Value, json};
 
 use super::{SOON, Secured, block, by, policy};
@@ -49,9 +48,8 @@ fn equal_queries_show_each_caller_its_own_rows_until_its_token_is_revoked() {
 
 #[test]
 fn only_new_queries_count_against_the_rate_and_a_stream_counts_once() {
-    let site = Secured::new();
     let role = "[roles.screen]\nallow = [\"view:accounts\"]\nmax_streams = 1\n";
-    std::fs::write(&site.policy, policy() + role + &block("screen", "screen")).unwrap();
+    let site = Secured::with_policy(&(policy() + role + &block("screen", "screen")), |it| it);
     let by_name = |value: &str| (0..100).map(|n| (n.to_string(), value)).collect::<Value>();
     let (address, new) = (site.node.address, live::request(&by_name(VIEW), &json!({})));
     let _open = Live::send(address, &by("screen", new.clone()));
@@ -63,10 +61,9 @@ fn only_new_queries_count_against_the_rate_and_a_stream_counts_once() {
         address,
         &by("slow-2", live::request(&by_name(VIEW), &by_name("0:0"))),
     );
-    wait::until("one request is paid off", SOON, || {
-        (site.get("slow-2", "/v1/whoami").status == 200).then_some(())
-    });
-    assert_problem(&site.get("slow-1", "/v1/whoami"), 429, "rate-limited");
+    // The retries pay off one request, but not a hundred.
+    assert_eq!(site.get("slow-2", "/v1/whoami").status, 200);
+    assert_problem(&site.get_once("slow-1", "/v1/whoami"), 429, "rate-limited");
 }
 
 #[test]

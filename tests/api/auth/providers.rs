@@ -38,15 +38,14 @@ fn ada(issuer: &str, changes: &Value) -> Value {
 }
 
 fn whoami(secured: &Secured, jwt: &str) -> Response {
-    secured.node.send(&bearing(jwt, Request::get("/v1/whoami")))
+    secured
+        .node
+        .send_once(&bearing(jwt, Request::get("/v1/whoami")))
 }
 
 /// The principal and the roles. It retries a 503, because a first fetch may time out on a busy machine.
 fn caller(secured: &Secured, jwt: &str) -> Value {
-    let answer = wait::poll(SOON, || {
-        Some(whoami(secured, jwt)).filter(|answer| answer.status != 503)
-    });
-    let answer = answer.unwrap_or_else(|| panic!("no keys:\n{}", secured.node.log()));
+    let answer = secured.node.send(&bearing(jwt, Request::get("/v1/whoami")));
     assert_eq!(answer.status, 200, "{}", answer.text());
     json!([answer.json()["principal"], answer.json()["roles"]])
 }

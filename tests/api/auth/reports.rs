@@ -5,12 +5,12 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use harness::cluster::Cluster;
-use harness::http::{Client, Request, Response};
+use harness::http::{Client, Request};
 use harness::{client, temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::{SOON, Secured, block, by, ids, policy};
-use crate::cases::assert_problem;
+use crate::cases::{Fixture, assert_problem};
 
 /// Each command puts rows into the view `edges`, whose `note` is repeated `size` times.
 const MODULE: &str = r#"
@@ -59,18 +59,6 @@ fn csv(principal: &str, rest: &str) -> Request {
     edges(principal, rest).header("Accept", "text/csv")
 }
 
-/// Asks until the view is neither unavailable nor behind.
-#[track_caller]
-fn read(http: &mut Client, request: &Request) -> Response {
-    let answer = wait::until("the view answers", SOON, || {
-        http.try_send(request)
-            .ok()
-            .filter(|it| !matches!(it.status, 503 | 504))
-    });
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    answer
-}
-
 #[test]
 fn reports_show_a_caller_the_same_own_rows_at_every_node() {
     let directory = temp_dir();
@@ -87,7 +75,7 @@ fn reports_show_a_caller_the_same_own_rows_at_every_node() {
         *setup = setup.clone().set("NODE__ROLES", "command,gateway");
     }
     cluster.start_all();
-    let http = &mut Client::new(cluster.address(1));
+    let http = &mut cluster.client(1);
     deploy(http);
     // A chain, of which the fourth link is somebody else's.
     let link = |n: u32| {
@@ -106,22 +94,22 @@ fn reports_show_a_caller_the_same_own_rows_at_every_node() {
         .map(|n| format!("{n:04}"))
         .collect();
     for (node, caller) in [(2, "one"), (2, "some"), (1, "one"), (1, "some")] {
-        let http = &mut Client::new(cluster.address(node));
+        let http = &mut cluster.client(node);
         let sum = edges(caller, "?group[by]=owner&group[select]=sum:cents")
             .header("Phalanx-Max-Lag", "0s");
         assert_eq!(
-            read(http, &sum).json()["groups"],
+            http.send(&sum).json()["groups"],
             json!([{"by": {"owner": "ann"}, "sum": {"cents": 2398}}])
         );
         let walk = edges(caller, "?walk[edge]=id,next&walk[from]=0001&walk[depth]=9");
-        assert_eq!(ids(&read(http, &walk)), ["0001", "0002"]);
-        assert!(ids(&read(http, &edges(caller, "?and1.owner=bob"))).is_empty());
-        let rows = read(http, &csv(caller, "?page[fields]=id")).text();
+        assert_eq!(ids(&http.send(&walk)), ["0001", "0002"]);
+        assert!(ids(&http.send(&edges(caller, "?and1.owner=bob"))).is_empty());
+        let rows = http.send(&csv(caller, "?page[fields]=id")).text();
         assert_eq!(rows, format!("id\r\n{}\r\n", own.join("\r\n")));
-        let groups = read(http, &csv(caller, "?group[by]=id")).text();
+        let groups = http.send(&csv(caller, "?group[by]=id")).text();
         assert_eq!(groups, format!("id,count\r\n{},1\r\n", own.join(",1\r\n")));
         assert_eq!(
-            read(http, &csv(caller, "?id=0003")).text(),
+            http.send(&csv(caller, "?id=0003")).text(),
             "id,next,owner,cents,note\r\n"
         );
         assert_problem(
@@ -135,7 +123,7 @@ fn reports_show_a_caller_the_same_own_rows_at_every_node() {
     cluster.kill(3);
     let bounded = edges("root", "").header("Phalanx-Max-Lag", "100ms");
     wait::until("a node without a quorum refuses", SOON, || {
-        let answer = http.send(&bounded);
+        let answer = http.send_once(&bounded);
         (answer.status == 504).then(|| assert_problem(&answer, 504, "view-behind"))
     });
 }
@@ -174,7 +162,7 @@ fn csv_quotes_texts_disarms_formulas_and_says_what_it_lacks() {
     ] {
         let request =
             csv("root", &format!("?after={after}&{query}")).header("Origin", "https://app.example");
-        let answer = read(http, &request);
+        let answer = http.send(&request);
         assert_eq!(answer.text(), lines.replace('|', "\r\n"));
         assert_eq!(answer.header("Phalanx-Truncated"), Some(truncated));
         assert!(
@@ -193,7 +181,7 @@ fn csv_quotes_texts_disarms_formulas_and_says_what_it_lacks() {
         ("application/json, text/csv", "application/json"),
         ("text/csv;q=0", "application/json"),
     ] {
-        let answer = read(http, &edges("root", "").header("Accept", accept));
+        let answer = http.send(&edges("root", "").header("Accept", accept));
         assert_eq!(answer.header("Content-Type"), Some(media_type), "{accept}");
     }
     let preflight = Request::new("OPTIONS", "/v1/views/edges")
@@ -213,7 +201,7 @@ fn a_bound_on_the_lag_refuses_old_rows_and_those_with_dead_letters() {
     deploy(http);
     put(http, &json!([["a", "b", "ann", 1]]));
     let within = |lag: &str, request: Request| request.header("Phalanx-Max-Lag", lag);
-    read(http, &within("0s", edges("root", "/a")));
+    client::expect_success(http, &within("0s", edges("root", "/a")));
     assert_problem(
         &http.send(&within("soon", edges("root", ""))),
         400,
@@ -235,26 +223,26 @@ fn a_bound_on_the_lag_refuses_old_rows_and_those_with_dead_letters() {
     {
         let refused = within("1ms", request.clone());
         let answer = wait::until("the lag exceeds the bound", SOON, || {
-            Some(http.send(&refused)).filter(|it| it.status == 504)
+            Some(http.send_once(&refused)).filter(|it| it.status == 504)
         });
         assert_problem(&answer, 504, "view-behind");
         assert!(matches!(
-            http.send(&within("1h", request)).status,
+            http.send_once(&within("1h", request)).status,
             200 | 404
         ));
     }
     client::expect_success(http, &operate("resume"));
     wait::until("the sum names its dead letter", SOON, || {
-        (read(http, &edges("root", total)).json()["lag"]["dead_letters"] == 1).then_some(())
+        (http.send(&edges("root", total)).json()["lag"]["dead_letters"] == 1).then_some(())
     });
     assert!(
-        read(http, &csv("root", total))
+        http.send(&csv("root", total))
             .header("Phalanx-Lag")
             .unwrap()
             .ends_with("dead_letters=1")
     );
     assert_problem(
-        &http.send(&within("1h", edges("root", total))),
+        &http.send_once(&within("1h", edges("root", total))),
         504,
         "view-behind",
     );
@@ -262,22 +250,19 @@ fn a_bound_on_the_lag_refuses_old_rows_and_those_with_dead_letters() {
 
 #[test]
 fn old_rows_that_stand_still_give_no_sum() {
-    let directory = temp_dir();
-    let setup = harness::node::NodeSetup::new(directory.path());
-    let mut node = setup.start();
-    let http = &mut node.client();
+    let mut fixture = Fixture::new();
+    let http = &mut fixture.node.client();
     let after = client::store(http, &client::open("a"));
     let total = Request::get(&format!(
         "/v1/views/accounts?group[select]=count&after={after}"
     ));
-    read(http, &total);
+    client::expect_success(http, &total);
     client::expect_success(http, &Request::post("/v1/projections/accounts/pause", ""));
     client::store(http, &client::open("b"));
-    node.stop();
-    let node = setup.start();
-    let http = &mut node.client();
-    assert_eq!(ids(&read(http, &Request::get("/v1/views/accounts"))), ["a"]);
-    assert_problem(&http.send(&total), 503, "not-ready");
+    fixture.stop_and_restart();
+    let http = &mut fixture.node.client();
+    assert_eq!(ids(&http.send(&Request::get("/v1/views/accounts"))), ["a"]);
+    assert_problem(&http.send_once(&total), 503, "not-ready");
 }
 
 #[test]
@@ -290,7 +275,7 @@ fn a_download_that_fails_or_loses_its_token_does_not_end_regularly() {
     for id in 0..48 {
         put(http, &json!([[id.to_string(), "", "ann", 1, "x", 500_000]]));
     }
-    read(http, &edges("root", "/47").header("Phalanx-Max-Lag", "0s"));
+    client::expect_success(http, &edges("root", "/47").header("Phalanx-Max-Lag", "0s"));
     // The second page finds no row whose sort value fits into a cursor.
     assert!(
         site.node

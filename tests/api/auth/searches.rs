@@ -1,9 +1,7 @@
 //! Who may search past events and sagas, and what the steps of a saga show to whom.
 
-use std::fs;
-
 use harness::http::Request;
-use harness::{client, temp_dir, wait};
+use harness::{client, wait};
 use serde_json::json;
 
 use super::{SOON, Secured, block, by, policy};
@@ -17,11 +15,8 @@ allow = ["operate", "events:account"]
 
 #[test]
 fn searches_need_operate_and_a_saga_hides_the_data_of_its_targets() {
-    let directory = temp_dir();
-    let file = directory.path().join("policy.toml");
     let tokens = [block("support", "support"), block("analyst", "analyst")].concat();
-    fs::write(&file, format!("{}{ROLES}{tokens}", policy())).unwrap();
-    let secured = Secured::with(|setup| setup.set("AUTH__POLICY_FILE", file.display()));
+    let secured = Secured::with_policy(&(policy() + ROLES + &tokens), |setup| setup);
     secured.open("ada", "ada");
     let body = json!({"from": "ada", "to": "bob", "amount_cents": 5}).to_string();
     let transfer = Request::command("transfer", "t", "StartTransfer", body).key("k");

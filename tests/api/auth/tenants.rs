@@ -1,14 +1,14 @@
 //! Two tenants with the manual's role walk every operation of the OpenAPI document, on nodes that lead nothing.
 
+mod cluster;
 mod cost;
 mod probes;
-mod site;
 mod walk;
 
 use serde_json::json;
 
+use self::cluster::TenantCluster;
 use self::probes::Operation;
-use self::site::Site;
 use self::walk::{Kind, Walk};
 
 const MANUAL: &str = include_str!("../../../docs/security/tenants.md");
@@ -22,13 +22,13 @@ fn manual_role() -> String {
 
 #[test]
 fn neither_tenant_sees_or_changes_anything_of_the_other_on_any_route() {
-    let site = Site::start(&manual_role());
-    let document = site.document();
+    let cluster = TenantCluster::start(&manual_role());
+    let document = cluster.document();
     let operations = Operation::all(&document);
     assert!(operations.len() > 150, "{}", operations.len());
-    let [acme, globex] = &site.tenants;
+    let [acme, globex] = &cluster.tenants;
     for (walker, other) in [(acme, globex), (globex, acme)] {
-        let report = Walk::run(&site, &operations, walker, other);
+        let report = Walk::run(&cluster, &operations, walker, other);
         assert!(report.findings.is_empty(), "{}:\n{report}", walker.name);
         // Refusing everything would pass too.
         for operation in [
@@ -62,8 +62,8 @@ fn neither_tenant_sees_or_changes_anything_of_the_other_on_any_route() {
 fn the_walk_finds_the_leaks_of_a_careless_role_and_a_route_that_it_cannot_reach() {
     let careless = r#"allow = [
         "history:order/*", "view:orders", "command:transfer/{claim:tenant}!*/StartTransfer","#;
-    let site = Site::start(&manual_role().replacen("allow = [", careless, 1));
-    let mut document = site.document();
+    let cluster = TenantCluster::start(&manual_role().replacen("allow = [", careless, 1));
+    let mut document = cluster.document();
     document["paths"]["/v1/later"] = json!({"get": {"operationId": "later"}});
     let mut operations = Operation::all(&document);
     let chosen = [
@@ -75,8 +75,8 @@ fn the_walk_finds_the_leaks_of_a_careless_role_and_a_route_that_it_cannot_reach(
         "later",
     ];
     operations.retain(|it| chosen.contains(&it.id));
-    let [acme, globex] = &site.tenants;
-    let report = Walk::run(&site, &operations, acme, globex);
+    let [acme, globex] = &cluster.tenants;
+    let report = Walk::run(&cluster, &operations, acme, globex);
     for expected in [
         (Kind::ShowsSecret, "order.history"),
         (Kind::ServesForeignPath, "order.history"),

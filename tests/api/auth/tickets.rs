@@ -143,7 +143,7 @@ fn a_ticket_works_on_every_member_while_its_issuer_runs() {
 
     cluster.kill(3);
     let orphaned = Request::get(&format!("{WATCH}?ticket={ticket}"));
-    assert_problem(&cluster.node(1).send(&orphaned), 503, "not-ready");
+    assert_problem(&cluster.send_once(1, &orphaned), 503, "not-ready");
 }
 
 #[test]

@@ -153,14 +153,13 @@ fn a_reload_revokes_tokens_and_ends_their_streams_and_a_broken_file_changes_noth
 fn each_principal_has_a_rate_limit_of_its_own() {
     let secured = Secured::new();
     let limited = wait::until("the limit is reached", SOON, || {
-        Some(secured.get("slow-1", WHOAMI)).filter(|answer| answer.status != 200)
+        Some(secured.get_once("slow-1", WHOAMI)).filter(|answer| answer.status != 200)
     });
     assert_problem(&limited, 429, "rate-limited");
     assert_eq!(limited.header("Retry-After"), Some("1"));
-    assert_eq!(secured.get("slow-2", WHOAMI).status, 200);
-    wait::until("the limit has refilled", SOON, || {
-        (secured.get("slow-1", WHOAMI).status == 200).then_some(())
-    });
+    assert_eq!(secured.get_once("slow-2", WHOAMI).status, 200);
+    // It is retried until the limit has refilled.
+    assert_eq!(secured.get("slow-1", WHOAMI).status, 200);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use harness::{client, views};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::{Site, files, fund, phalanx, split};
+use super::{BackupSite, files, fund, phalanx, split};
 
 /// The JSON that a command printed before it ended with this code.
 #[track_caller]
@@ -30,7 +30,7 @@ fn reason<'a>(result: &'a Value, name: &str) -> &'a Value {
     found.unwrap_or_else(|| panic!("no {name} in {result}"))
 }
 
-fn verify(site: &Site, more: &[&str]) -> Ran {
+fn verify(site: &BackupSite, more: &[&str]) -> Ran {
     let arguments = [&["backup", "verify", "--from", &site.url], more].concat();
     let setup = site.plain("verify").set("BACKUP__INTERVAL_S", 1);
     Ran::of(setup.subcommand(&arguments))
@@ -57,7 +57,7 @@ impl Snapshot {
 
 /// A backup in which shard 1 lacks a withdrawal, whose deposit is in shard 2 between those of a bystander.
 struct Stalled {
-    site: Site,
+    site: BackupSite,
     payer: String,
     payee: String,
     bystander: String,
@@ -72,7 +72,7 @@ struct Stalled {
 
 impl Stalled {
     fn new() -> Self {
-        let site = Site::new();
+        let site = BackupSite::new();
         let node = site.node("a").start();
         let mut http = node.client();
         let (payer, payee) = (id_in(1, "account", "payer"), id_in(2, "account", "payee"));
@@ -214,7 +214,7 @@ fn verify_waits_for_a_cause_that_a_running_cluster_is_about_to_copy() {
 }
 
 /// A node whose account `id` was opened an hour ago, and has a deposit of 7 that is dated 30 minutes ahead.
-fn with_future_event(site: &Site, id: &str) -> NodeSetup {
+fn with_future_event(site: &BackupSite, id: &str) -> NodeSetup {
     let line = |kind: &str, minutes: i64, data: Value| {
         let time = Timestamp::now() + SignedDuration::from_mins(minutes);
         let source = format!("/account/{id}");
@@ -235,7 +235,7 @@ fn with_future_event(site: &Site, id: &str) -> NodeSetup {
 
 #[test]
 fn an_event_that_is_dated_ahead_costs_only_itself_and_what_follows_from_it() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let [early, payee, bystander] = ["early", "payee", "other"].map(|it| id_in(1, "account", it));
     let node = with_future_event(&site, &early).start();
     let mut http = node.client();
@@ -284,7 +284,7 @@ fn recommended(said: &str, option: &str) -> String {
 
 #[test]
 fn a_lost_segment_names_the_way_out_and_only_earlier_targets_are_restored() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let (id, other) = (id_in(1, "account", "a"), id_in(2, "account", "b"));
@@ -334,7 +334,7 @@ fn a_lost_segment_names_the_way_out_and_only_earlier_targets_are_restored() {
 
 #[test]
 fn the_recommended_target_is_before_the_damage_of_every_shard() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let (idle, busy) = (id_in(1, "account", "a"), id_in(2, "account", "b"));
@@ -355,7 +355,7 @@ fn the_recommended_target_is_before_the_damage_of_every_shard() {
 
 #[test]
 fn an_event_that_is_dated_ahead_does_not_hide_a_lost_segment_behind_it() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let [early, other] = ["early", "other"].map(|it| id_in(1, "account", it));
     let node = with_future_event(&site, &early).start();
     let mut http = node.client();
@@ -373,7 +373,7 @@ fn an_event_that_is_dated_ahead_does_not_hide_a_lost_segment_behind_it() {
 
 #[test]
 fn a_shard_without_a_head_is_restored_as_far_as_it_goes_and_reported() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let (shard, _) = split(&fund(&mut http, "a-1", 1));
@@ -401,7 +401,7 @@ fn a_shard_without_a_head_is_restored_as_far_as_it_goes_and_reported() {
 
 #[test]
 fn a_backup_without_its_manifest_is_restored_with_the_right_count_of_shards() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     fund(&mut node.client(), "a-1", 5);
     point(&mut node.client(), "end");
@@ -421,7 +421,7 @@ fn a_backup_without_its_manifest_is_restored_with_the_right_count_of_shards() {
 
 #[test]
 fn a_lost_end_that_only_a_point_shows_is_reported() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let (shard, last) = split(&fund(&mut http, "a-1", 1));
@@ -448,7 +448,7 @@ fn a_lost_end_that_only_a_point_shows_is_reported() {
 
 #[test]
 fn restore_asks_whenever_two_timelines_fit_and_ignores_empty_folders() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let original = site.node("a").start();
     let mut http = original.client();
     fund(&mut http, "a-1", 1);

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use harness::backup::{Ran, point, restore, resume_effects, state, status_when};
 use harness::doctor::wait_findings;
-use harness::erasure::places;
+use harness::erasure::{self, places};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::store::{Fault, TestStore};
 use harness::{client, wait};
 use serde_json::{Value, json};
 
-use super::{Site, files, phalanx};
+use super::{BackupSite, files, phalanx};
 
 const SOON: Duration = Duration::from_secs(90);
 const ADA: &str = "/v1/aggregates/customer/ada";
@@ -68,12 +68,7 @@ fn waiting_for(http: &mut Client) -> Value {
 }
 
 fn wait_for_only(http: &mut Client, obstacles: &[&str]) {
-    let mut last = Value::Null;
-    let found = wait::poll(SOON, || {
-        last = waiting_for(http);
-        (last == json!(obstacles)).then_some(())
-    });
-    assert!(found.is_some(), "the erasure waits for {last}");
+    erasure::wait_for_only(http, &["customer/ada"], obstacles);
 }
 
 fn holds(path: &Path, text: &str) -> bool {
@@ -81,7 +76,7 @@ fn holds(path: &Path, text: &str) -> bool {
 }
 
 /// Restores, and returns what it reports of erasures.
-fn restored(setup: &NodeSetup, site: &Site, more: &[&str]) -> Value {
+fn restored(setup: &NodeSetup, site: &BackupSite, more: &[&str]) -> Value {
     let ran = restore(setup, &site.url, &[more, &["--json"]].concat());
     let said: Value = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{ran:?}"));
     let is_whole = said["erasures"]["withheld"] == json!([]);
@@ -91,7 +86,7 @@ fn restored(setup: &NodeSetup, site: &Site, more: &[&str]) -> Value {
 
 #[test]
 fn an_earlier_point_keeps_the_aggregate_erased_and_frees_its_claim() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = small(site.node("a"));
     let mut node = setup.start();
     erase_ada(&mut node.client());
@@ -136,7 +131,7 @@ fn an_earlier_point_keeps_the_aggregate_erased_and_frees_its_claim() {
 
 #[test]
 fn an_undone_erasure_keeps_its_claim_and_stays_undone() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = small(site.node("a")).start();
     erase_ada(&mut node.client());
     drop(node);
@@ -163,7 +158,7 @@ fn an_undone_erasure_keeps_its_claim_and_stays_undone() {
 
 #[test]
 fn a_purged_backup_goes_on_and_restores_everything_else() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = small(site.node("a"));
     let node = setup.start();
     let mut http = node.client();
@@ -203,7 +198,7 @@ fn a_purged_backup_goes_on_and_restores_everything_else() {
 
 #[test]
 fn a_restored_cluster_purges_its_own_timeline_and_names_the_other() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = small(site.node("a")).start();
     erase_ada(&mut node.client());
     drop(node);
@@ -223,7 +218,7 @@ fn a_restored_cluster_purges_its_own_timeline_and_names_the_other() {
 
 #[test]
 fn a_restore_names_what_a_later_erasure_or_a_drill_withholds() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = small(site.node("a")).start();
     erase_ada(&mut node.client());
     drop(node);
@@ -248,7 +243,7 @@ fn a_restore_names_what_a_later_erasure_or_a_drill_withholds() {
 
 #[test]
 fn a_drill_leaves_the_backup_alone_across_restarts() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = small(site.node("a")).start();
     register(&mut node.client(), "ada", "ada@example.com");
     point(&mut node.client(), "registered");
@@ -267,10 +262,7 @@ fn a_drill_leaves_the_backup_alone_across_restarts() {
         wait_for_only(&mut http, &[]);
         status_when(&mut http, |it| it["state"] == "off" && it["drill"] == true);
         let point = Request::post("/v1/backup/points", r#"{"name":"x"}"#);
-        assert_eq!(
-            http.send(&point).json()["rejection"],
-            "backup-off"
-        );
+        assert_eq!(http.send(&point).json()["rejection"], "backup-off");
         node.stop();
     }
     assert_eq!(files(&site.store), [site.store.join("timeline-0")]);
@@ -279,7 +271,7 @@ fn a_drill_leaves_the_backup_alone_across_restarts() {
 
 #[test]
 fn schedules_do_not_count_as_aggregates_after_a_restore_into_more_shards() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = small(site.node("a")).start();
     let mut http = node.client();
     let later = format!("{ADA}/commands/RegisterCustomer?delay=30d");
@@ -299,7 +291,7 @@ fn schedules_do_not_count_as_aggregates_after_a_restore_into_more_shards() {
 
 #[test]
 fn a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     let setup = store.reached_by(small(site.node("a")));
     let node = setup.set("BACKUP__URL", store.url()).start();
@@ -326,7 +318,7 @@ fn refuse_version_lists(store: &TestStore) {
 
 #[test]
 fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     store.keep_versions();
     let url = format!("{}/bank", store.url());
@@ -357,7 +349,7 @@ fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired() {
 
 #[test]
 fn a_bucket_without_versions_need_not_allow_listing_them() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     refuse_version_lists(&store);
     let setup = store.reached_by(small(site.node("a")));
@@ -370,7 +362,7 @@ fn a_bucket_without_versions_need_not_allow_listing_them() {
 
 #[test]
 fn a_lost_or_damaged_note_of_a_tombstone_is_reported() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = small(site.node("a")).start();
     erase_ada(&mut node.client());
     drop(node);
@@ -393,7 +385,7 @@ fn a_lost_or_damaged_note_of_a_tombstone_is_reported() {
 
 #[test]
 fn a_pending_claim_is_discarded_and_an_undo_reports_the_next_holder() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = small(site.node("a")).start();
     let mut http = node.client();
     client::expect_success(&mut http, &Request::new("POST", "/v1/effects/pause"));

@@ -9,9 +9,9 @@ use harness::node::NodeSetup;
 use harness::{client, erasure, wait};
 use serde_json::{Value, json};
 
-use super::{Site, fund, phalanx};
+use super::{BackupSite, fund, phalanx};
 
-pub(super) fn import(site: &Site, setup: &NodeSetup, text: &[u8]) -> Ran {
+pub(super) fn import(site: &BackupSite, setup: &NodeSetup, text: &[u8]) -> Ran {
     let file = site.directory.path().join("events.ndjson");
     fs::write(&file, text).unwrap();
     Ran::of(setup.subcommand(&["import", file.to_str().unwrap()]))
@@ -49,7 +49,7 @@ fn opened(id: &str) -> String {
 
 #[test]
 fn every_source_exports_the_same_and_an_import_gives_it_back() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.node("a");
     let mut node = setup.start();
     let mut http = node.client();
@@ -99,7 +99,7 @@ fn every_source_exports_the_same_and_an_import_gives_it_back() {
 
 #[test]
 fn an_export_warns_of_the_timers_claims_and_commands_that_it_drops() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.node("a");
     let mut node = setup.start();
     let mut http = node.client();
@@ -140,7 +140,7 @@ fn an_export_warns_of_the_timers_claims_and_commands_that_it_drops() {
 
 #[test]
 fn an_export_counts_the_erasures_that_it_drops() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.node("a");
     let mut node = setup.start();
     let mut http = node.client();
@@ -161,7 +161,7 @@ fn an_export_counts_the_erasures_that_it_drops() {
 
 #[test]
 fn an_export_of_a_backup_reports_what_the_cut_leaves_out() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let (shard, _) = super::split(&fund(&mut http, "payer", 100));
@@ -192,7 +192,7 @@ fn an_export_of_a_backup_reports_what_the_cut_leaves_out() {
 
 #[test]
 fn a_long_history_is_exported_in_pages_and_backed_up_in_segments() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site
         .node("a")
         .set("CLUSTER__SHARDS", 1)
@@ -216,7 +216,7 @@ fn a_long_history_is_exported_in_pages_and_backed_up_in_segments() {
 
 #[test]
 fn events_of_another_store_are_renumbered_and_their_times_kept_in_order() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let more =
         json!({"sequence": 5, "time": "2020-01-01T00:00:00+01:00", "data": {"amount_cents": 7}});
     let text = format!("{}\n{}", opened("a-1"), line("a-1", "MoneyDeposited", more));
@@ -240,7 +240,7 @@ fn events_of_another_store_are_renumbered_and_their_times_kept_in_order() {
 
 #[test]
 fn a_bad_line_is_named_by_its_number_and_nothing_is_left() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.plain("a");
     let deposit = |mut more: Value| {
         let fields = more.as_object_mut().unwrap();

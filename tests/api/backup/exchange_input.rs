@@ -7,7 +7,7 @@ use harness::node::NodeSetup;
 use serde_json::{Value, json};
 
 use super::exchange::import;
-use super::{Site, phalanx};
+use super::{BackupSite, phalanx};
 
 fn event(id: &str, name: &str, data: Value, more: Value) -> Value {
     let mut event = json!({
@@ -39,14 +39,14 @@ fn export(setup: &NodeSetup) -> String {
 
 /// Imports a text, and returns the summary and the export of the result.
 fn round_trip(text: &str) -> (String, String) {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.plain("a");
     (import(&site, &setup, text.as_bytes()).ok(), export(&setup))
 }
 
 #[track_caller]
 fn assert_refused(text: &str, words: &str) {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.plain("a");
     import(&site, &setup, text.as_bytes()).fails(1, words);
     assert!(!setup.data_dir.exists());
@@ -93,7 +93,7 @@ fn subjects_of_one_source_are_never_one_aggregate() {
     assert_refused(&events("/account/europe"), "line 2: its `subject` is `b`");
     let unnamed = opened("1", json!({"source": "/bank/account"}));
     assert_refused(&lines(&[unnamed]), "with the id in `subject`");
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.plain("a");
     let text = events("https://bank.example/account");
     import(&site, &setup, text.as_bytes()).ok();
@@ -172,7 +172,7 @@ fn every_form_of_the_json_format_gives_the_same() {
 
 #[test]
 fn the_limit_of_size_is_that_of_an_event_and_not_of_a_batch() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.plain("a").set("TRANSPORT__MAX_MESSAGE_BYTES", 4 << 20);
     let batch = |count: usize, bytes: usize| {
         let padded = |n: usize| deposit(&n.to_string(), 1, json!({"note": "x".repeat(bytes)}));

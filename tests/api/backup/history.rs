@@ -9,7 +9,7 @@ use harness::node::{Node, NodeSetup};
 use harness::{client, wait};
 use serde_json::json;
 
-use super::{Site, fund};
+use super::{BackupSite, fund};
 
 /// Starts a node that stays unready, for a reason with these words.
 fn refusing(setup: &NodeSetup, words: &str) -> Node {
@@ -25,7 +25,7 @@ fn refusing(setup: &NodeSetup, words: &str) -> Node {
 }
 
 /// A node whose volume was emptied, after its backup got a balance of 5.
-fn emptied(site: &Site) -> NodeSetup {
+fn emptied(site: &BackupSite) -> NodeSetup {
     let setup = site.node("a");
     let node = setup.start();
     fund(&mut node.client(), "a-1", 5);
@@ -37,10 +37,10 @@ fn emptied(site: &Site) -> NodeSetup {
 
 #[test]
 fn an_emptied_node_refuses_remembers_that_and_is_restored_in_place() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = emptied(&site);
     let mut node = refusing(&setup, "phalanx restore");
-    assert_eq!(node.send(&client::open("a-1")).status, 503);
+    assert_eq!(node.send_once(&client::open("a-1")).status, 503);
     restore(&setup, &site.url, &[]).fails(1, "in use");
     node.stop();
 
@@ -65,7 +65,7 @@ fn an_emptied_node_refuses_remembers_that_and_is_restored_in_place() {
 
 #[test]
 fn a_refusing_node_begins_anew_in_the_ways_that_it_names() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = emptied(&site);
     drop(refusing(&setup, "another backup.url"));
     let elsewhere = file_url(&site.store.with_extension("other"));
@@ -83,7 +83,7 @@ fn a_refusing_node_begins_anew_in_the_ways_that_it_names() {
 
 #[test]
 fn a_new_node_waits_for_a_store_that_cannot_be_asked() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let manifest = site.store.join("timeline-0/manifest");
     fs::create_dir_all(manifest.parent().unwrap()).unwrap();
     fs::write(&manifest, "unreadable").unwrap();
@@ -99,7 +99,7 @@ fn a_new_node_waits_for_a_store_that_cannot_be_asked() {
 
 #[test]
 fn the_backup_of_an_unused_node_is_no_history_and_makes_room() {
-    let site = Site::new();
+    let site = BackupSite::new();
     for (name, shards) in [("a", 4), ("b", 4), ("c", 2)] {
         let node = site.node(name).set("CLUSTER__SHARDS", shards).start();
         // The record of the event shapes.
@@ -119,7 +119,7 @@ fn the_backup_of_an_unused_node_is_no_history_and_makes_room() {
 
 #[test]
 fn an_import_does_not_continue_the_backup_of_its_rehearsal() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.node("a");
     let import_and_run = |amount_cents: i64| {
         // The corrected event is not the last one of its shard.

@@ -11,7 +11,7 @@ use harness::node::NodeSetup;
 use harness::{client, measured, number_from_env, wait};
 use serde_json::Value;
 
-use super::{Site, phalanx};
+use super::{BackupSite, phalanx};
 
 const ACCOUNTS: u64 = 10_000;
 
@@ -25,7 +25,7 @@ fn the_loss_with_all_disks() {
     let rounds = number_from_env("PHALANX_ROUNDS", 5);
     let mut worst = Duration::ZERO;
     for round in 0..rounds {
-        let site = Site::new();
+        let site = BackupSite::new();
         let mut node = under_test(site.node("a"))
             .set("BACKUP__INTERVAL_S", 2)
             .start();
@@ -85,7 +85,7 @@ fn import(setup: &NodeSetup, events: u64) {
 #[ignore = "a measurement: PHALANX_BINARY=<optimised node> PHALANX_EVENTS=1000000"]
 fn the_speed_and_memory_of_a_restore() {
     let events = number_from_env("PHALANX_EVENTS", 1_000_000);
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = under_test(site.node("a")).set("PROJECTIONS__ENABLED", false);
     let began = Instant::now();
     import(&setup, events);

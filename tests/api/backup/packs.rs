@@ -12,7 +12,7 @@ use harness::node::{Node, NodeSetup};
 use harness::store::{Fault, TestStore};
 use harness::{client, repository, wait};
 
-use super::{Site, files, phalanx};
+use super::{BackupSite, files, phalanx};
 
 const SOON: Duration = Duration::from_secs(90);
 /// Enough for one pack.
@@ -24,7 +24,7 @@ fn one_shard(setup: NodeSetup) -> NodeSetup {
 }
 
 /// Gives a stopped node whose backup has a segment for each command, and the point `early` at a balance of 100.
-fn aged(site: &Site) -> NodeSetup {
+fn aged(site: &BackupSite) -> NodeSetup {
     let setup = one_shard(site.node("a"));
     let node = setup.start();
     let mut http = node.client();
@@ -42,7 +42,7 @@ fn aged(site: &Site) -> NodeSetup {
 }
 
 /// Starts the node, and waits until it has written its pack and deleted those segments.
-fn merging(site: &Site, setup: &NodeSetup) -> (Node, PathBuf) {
+fn merging(site: &BackupSite, setup: &NodeSetup) -> (Node, PathBuf) {
     let node = setup.start();
     wait::until("the old segments are merged", SOON, || {
         (objects(&site.shard(0), "segment").len() < 30).then_some(())
@@ -58,7 +58,7 @@ fn restored_balance(setup: NodeSetup, url: &str, more: &[&str]) -> i64 {
 
 #[test]
 fn a_single_node_compresses_its_own_timeline_and_not_that_of_an_earlier_release() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = one_shard(site.node("a"));
     let compresses = |name: &str| {
         let node = setup.start();
@@ -75,7 +75,7 @@ fn a_single_node_compresses_its_own_timeline_and_not_that_of_an_earlier_release(
 
 #[test]
 fn old_segments_become_a_pack_that_keeps_every_point() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = aged(&site);
     let manifest = || fs::read_to_string(site.store.join("timeline-0/manifest")).unwrap();
     lower_format(&site.store);
@@ -97,7 +97,7 @@ fn old_segments_become_a_pack_that_keeps_every_point() {
 
 #[test]
 fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let (setup, folder) = (aged(&site), site.shard(0));
     let read = |path: PathBuf| (fs::read(&path).unwrap(), path);
     let mut merged: Vec<_> = objects(&folder, "segment").into_iter().map(read).collect();
@@ -129,7 +129,7 @@ fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge() {
 
 #[test]
 fn a_store_that_refuses_deletes_gets_packs_and_is_not_failing() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     store.set_fault(Some(Fault::RefusesDeletes));
     let setup = store.reached_by(aged(&site).set("BACKUP__URL", store.url()));
@@ -155,7 +155,7 @@ fn a_store_that_refuses_deletes_gets_packs_and_is_not_failing() {
 
 #[test]
 fn a_truncated_or_missing_pack_fails_the_node_s_backup_verify_and_restore() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = aged(&site).set("HTTP__REQUEST_TIMEOUT_MS", 1000);
     let (node, pack) = merging(&site, &setup);
     let (mut http, whole) = (node.client(), fs::read(&pack).unwrap());
@@ -163,7 +163,7 @@ fn a_truncated_or_missing_pack_fails_the_node_s_backup_verify_and_restore() {
     let mut assert_fails = |words: &str| {
         restore(&target, &site.url, &[]).fails(1, words);
         phalanx(&["backup", "verify", "--from", &site.url]).fails(1, words);
-        let refused = http.send(&Request::post("/v1/backup/points", r#"{"name":"x"}"#));
+        let refused = http.send_once(&Request::post("/v1/backup/points", r#"{"name":"x"}"#));
         assert_eq!(refused.status, 503, "{}", refused.text());
         status_when(&mut http, |status| {
             status["state"] == "failing" && status.to_string().contains(words)
@@ -185,7 +185,7 @@ fn backups_of_formats_2_and_3_are_restored() {
     for format in [2, 3] {
         let fixture = repository().join(format!("tests/fixtures/backup-{format}"));
         let url = fixture.to_str().unwrap();
-        let site = Site::new();
+        let site = BackupSite::new();
         assert_eq!(restored_balance(site.plain("a"), url, &[]), 260);
     }
 }

@@ -9,11 +9,11 @@ use harness::{client, repository, views, wait};
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::{Site, files, fund, phalanx, split};
+use super::{BackupSite, files, fund, phalanx, split};
 
 #[test]
 fn the_newest_state_a_time_and_a_point_are_restored_with_keys_and_views() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     fund(&mut http, "a-1", 1);
@@ -63,7 +63,7 @@ fn the_newest_state_a_time_and_a_point_are_restored_with_keys_and_views() {
 
 #[test]
 fn a_missing_or_damaged_segment_is_named_and_leaves_no_directory() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let (shard, _) = split(&fund(&mut http, "a-1", 1));
@@ -108,7 +108,7 @@ fn two_accounts(http: &mut Client) -> (&'static str, String, u32) {
 
 #[test]
 fn a_deposit_is_left_out_when_its_withdrawal_is_not_in_the_backup() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let (payer, payee, shard) = two_accounts(&mut http);
@@ -150,7 +150,7 @@ fn a_deposit_is_left_out_when_its_withdrawal_is_not_in_the_backup() {
 
 #[test]
 fn another_shard_count_keeps_histories_keys_outcomes_and_timers() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let ids: Vec<String> = (0..12).map(|n| format!("a-{n}")).collect();
@@ -211,7 +211,7 @@ fn another_shard_count_keeps_histories_keys_outcomes_and_timers() {
 /// Views in time order take each log as it is.
 #[test]
 fn fewer_shards_get_their_records_in_time_order() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let mut node = site.node("a").start();
     let mut http = node.client();
     let ids: Vec<String> = (0..12).map(|n| format!("a-{n}")).collect();
@@ -246,7 +246,7 @@ fn fewer_shards_get_their_records_in_time_order() {
 fn a_backup_of_format_1_is_restored() {
     let fixture = repository().join("tests/fixtures/backup-1");
     let url = fixture.to_str().unwrap();
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.plain("a").set("CLUSTER__SHARDS", 2);
     restore(&setup, url, &["--point", "paid"]).ok();
     let node = setup.start();
@@ -259,7 +259,7 @@ fn a_backup_of_format_1_is_restored() {
 
 #[test]
 fn a_subscription_starts_paused_and_then_misses_nothing() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let subscribe = Request::new("PUT", "/v1/subscriptions/s")

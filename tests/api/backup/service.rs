@@ -9,9 +9,8 @@ use harness::backup::{balance, point, restore, resume_effects, status_when};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
 use harness::{client, wait};
-use serde_json::Value;
 
-use super::{Site, files, fund, phalanx, split};
+use super::{BackupSite, files, fund, phalanx, split};
 
 const FAILING: &str = "phalanx_backup_failing_shards";
 
@@ -22,11 +21,11 @@ fn impatient(setup: NodeSetup, interval_s: u32) -> NodeSetup {
 }
 
 /// Brings `a-1` to 7 in two segments or more, and returns its shard's folder.
-fn fill(site: &Site, node: &Node) -> PathBuf {
+fn fill(site: &BackupSite, node: &Node) -> PathBuf {
     let mut http = node.client();
     let (shard, _) = split(&fund(&mut http, "a-1", 5));
     point(&mut http, "five");
-    client::store(&mut http, &client::deposit("a-1", 2));
+    client::store(&mut http, &client::deposit("a-1", 2).key("two"));
     point(&mut http, "seven");
     site.shard(shard)
 }
@@ -49,22 +48,21 @@ fn wait_metric(node: &Node, name: &str, is_wanted: impl Fn(f64) -> bool) {
 }
 
 /// Waits for the state `failing` with these words, and checks the metric.
-fn wait_failing(node: &Node, words: &str) -> Value {
-    let status = status_when(&mut node.client(), |status| {
+fn wait_failing(node: &Node, words: &str) {
+    status_when(&mut node.client(), |status| {
         status["state"] == "failing" && status.to_string().contains(words)
     });
     wait_metric(node, FAILING, |shards| shards > 0.0);
-    status
 }
 
-fn assert_no_point(site: &Site, node: &Node) {
-    let answer = node.send(&Request::post("/v1/backup/points", r#"{"name":"refused"}"#));
+fn assert_no_point(site: &BackupSite, node: &Node) {
+    let answer = node.send_once(&Request::post("/v1/backup/points", r#"{"name":"refused"}"#));
     assert_eq!(answer.status, 503, "{}", answer.text());
     assert!(!site.store.join("timeline-0/points/refused").exists());
 }
 
 /// The node runs again, and its backup verifies and restores to this balance.
-fn assert_whole(site: &Site, node: &Node, expected: i64) {
+fn assert_whole(site: &BackupSite, node: &Node, expected: i64) {
     point(&mut node.client(), "whole");
     status_when(&mut node.client(), |status| status["state"] == "running");
     wait_metric(node, FAILING, |shards| shards == 0.0);
@@ -72,7 +70,7 @@ fn assert_whole(site: &Site, node: &Node, expected: i64) {
     assert_eq!(restored_balance(site), expected);
 }
 
-fn restored_balance(site: &Site) -> i64 {
+fn restored_balance(site: &BackupSite) -> i64 {
     let restored = site.plain("restored");
     restore(&restored, &site.url, &[]).ok();
     balance(&mut restored.start().client(), "a-1")
@@ -80,17 +78,19 @@ fn restored_balance(site: &Site) -> i64 {
 
 #[test]
 fn a_lost_segment_refuses_the_next_point_until_it_is_put_back() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = impatient(site.node("a"), 3600).start();
     let segment = oldest_segment(&fill(&site, &node));
     let kept = site.store.with_extension("kept");
     fs::rename(&segment, &kept).unwrap();
 
-    client::store(&mut node.client(), &client::deposit("a-1", 10));
+    client::store(&mut node.client(), &client::deposit("a-1", 10).key("ten"));
     assert_no_point(&site, &node);
-    let status = wait_failing(&node, "00000000000000000001.segment");
+    wait_failing(&node, "00000000000000000001.segment");
     // New events are copied all the same.
-    assert_eq!(status["lag"]["events"], 0, "{status}");
+    status_when(&mut node.client(), |status| {
+        status["state"] == "failing" && status["lag"]["events"] == 0
+    });
     let url = format!("http://{}", node.address);
     phalanx(&["backup", "status", "--url", &url]).fails(1, "put it back");
 
@@ -100,7 +100,7 @@ fn a_lost_segment_refuses_the_next_point_until_it_is_put_back() {
 
 #[test]
 fn a_lost_segment_is_noticed_without_a_point_and_its_shard_is_copied_again() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = impatient(site.node("a"), 1).start();
     let folder = fill(&site, &node);
     fs::remove_file(oldest_segment(&folder)).unwrap();
@@ -112,7 +112,7 @@ fn a_lost_segment_is_noticed_without_a_point_and_its_shard_is_copied_again() {
 
 #[test]
 fn a_damaged_old_segment_is_found_and_stays_known_after_a_restart() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let mut node = impatient(site.node("a"), 1).start();
     let folder = fill(&site, &node);
     flip_a_bit(&oldest_segment(&folder));
@@ -130,7 +130,7 @@ fn a_damaged_old_segment_is_found_and_stays_known_after_a_restart() {
 
 #[test]
 fn a_damaged_manifest_fails_and_a_missing_one_is_written_again() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = impatient(site.node("a"), 3600).start();
     let folder = fill(&site, &node);
     let manifest = site.store.join("timeline-0/manifest");
@@ -145,7 +145,7 @@ fn a_damaged_manifest_fails_and_a_missing_one_is_written_again() {
 
 #[test]
 fn a_point_waits_until_a_lost_tail_is_copied_again() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let folder = fill(&site, &node);
     let mut objects = files(&folder);
@@ -159,7 +159,7 @@ fn a_point_waits_until_a_lost_tail_is_copied_again() {
 
 #[test]
 fn a_directory_that_vanishes_is_not_created_again() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = impatient(site.node("a"), 1);
     let node = setup.start();
     fill(&site, &node);
@@ -178,13 +178,13 @@ fn a_directory_that_vanishes_is_not_created_again() {
 
 #[test]
 fn a_store_that_hangs_is_failing_within_seconds() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     let setup = store.reached_by(impatient(site.plain("a"), 1));
     let node = setup.set("BACKUP__URL", store.url()).start();
     fill(&site, &node);
     store.set_fault(Some(Fault::Hang));
-    client::store(&mut node.client(), &client::deposit("a-1", 10));
+    client::store(&mut node.client(), &client::deposit("a-1", 10).key("ten"));
     wait_failing(&node, "has not answered for more than 5 s");
 
     store.set_fault(None);
@@ -193,10 +193,10 @@ fn a_store_that_hangs_is_failing_within_seconds() {
 
 #[test]
 fn a_clean_stop_completes_the_backup() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let mut node = site.node("a").start();
     fill(&site, &node);
-    client::store(&mut node.client(), &client::deposit("a-1", 10));
+    client::store(&mut node.client(), &client::deposit("a-1", 10).key("ten"));
     node.stop();
     assert!(!node.log().contains("backup lacks"), "{}", node.log());
     assert_eq!(restored_balance(&site), 17);
@@ -205,7 +205,7 @@ fn a_clean_stop_completes_the_backup() {
 #[test]
 fn a_stop_that_cannot_complete_the_backup_counts_the_events() {
     for fault in [Fault::Hang, Fault::Unavailable] {
-        let site = Site::new();
+        let site = BackupSite::new();
         let store = TestStore::serve(&site.store);
         let setup = store.reached_by(site.node("a"));
         let setup = setup.set("NODE__SHUTDOWN_GRACE_MS", 2000);
@@ -224,7 +224,7 @@ fn a_stop_that_cannot_complete_the_backup_counts_the_events() {
 
 #[test]
 fn a_stop_that_never_reached_the_store_says_that_it_may_lack_more() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     let setup = store.reached_by(site.node("a"));
     let setup = setup.set("NODE__SHUTDOWN_GRACE_MS", 2000);
@@ -239,7 +239,7 @@ fn a_stop_that_never_reached_the_store_says_that_it_may_lack_more() {
 
 #[test]
 fn effects_that_a_restore_paused_show_in_the_metric_of_their_alert() {
-    let site = Site::new();
+    let site = BackupSite::new();
     fill(&site, &site.node("a").start());
     let restored = site.plain("b");
     restore(&restored, &site.url, &[]).ok();

@@ -7,7 +7,7 @@ use harness::backup::{balance, point, restore, status_when};
 use harness::http::Request;
 use harness::{client, wait};
 
-use super::{Site, files, fund, phalanx, split};
+use super::{BackupSite, files, fund, phalanx, split};
 use crate::cases::{self, case};
 
 fn post_point(body: &str) -> Request {
@@ -16,8 +16,13 @@ fn post_point(body: &str) -> Request {
 
 #[test]
 fn points_are_named_once_and_need_a_backup() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
+    // A late first round would ship the commands.
+    status_when(&mut node.client(), |status| {
+        let shards = status["shards"].as_array();
+        shards.is_some_and(|shards| shards.iter().all(|shard| shard["stored"].is_u64()))
+    });
     fund(&mut node.client(), "a-1", 5);
     let url = format!("http://{}", node.address);
     let status = node.client().get("/v1/backup").json();
@@ -67,7 +72,7 @@ fn points_are_named_once_and_need_a_backup() {
 
 #[test]
 fn commands_go_on_while_the_store_is_away_and_an_emptied_store_is_filled_again() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.node("a").set("BACKUP__INTERVAL_S", 1);
     let node = setup.set("HTTP__REQUEST_TIMEOUT_MS", 3000).start();
     let mut http = node.client();
@@ -80,11 +85,11 @@ fn commands_go_on_while_the_store_is_away_and_an_emptied_store_is_filled_again()
         fs::remove_dir_all(&site.store).ok();
         fs::write(&site.store, "").ok()
     });
-    client::store(&mut http, &client::deposit("a-1", 2));
+    client::store(&mut http, &client::deposit("a-1", 2).key("two"));
     let status = status_when(&mut http, |status| status["state"] == "failing");
     assert!(status["lag"]["events"].as_u64() >= Some(1), "{status}");
     assert_eq!(
-        http.send(&post_point(r#"{"name":"x"}"#)).code(),
+        http.send_once(&post_point(r#"{"name":"x"}"#)).code(),
         "not-ready"
     );
     wait::until("the lag shows as a metric", Duration::from_secs(60), || {
@@ -102,7 +107,7 @@ fn commands_go_on_while_the_store_is_away_and_an_emptied_store_is_filled_again()
 
 #[test]
 fn a_new_cluster_adds_nothing_to_the_backup_of_an_earlier_one() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let first = site.node("a").start();
     let (used, _) = split(&fund(&mut first.client(), "a-1", 5));
     point(&mut first.client(), "kept");
@@ -137,7 +142,7 @@ fn a_new_cluster_adds_nothing_to_the_backup_of_an_earlier_one() {
 /// Two processes that lead the same log, as a deposed leader and its successor do.
 #[test]
 fn a_second_writer_never_overwrites_a_segment() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let (one, other) = (site.node("a"), site.node("b"));
     let mut node = one.start();
     fund(&mut node.client(), "a-1", 5);
@@ -159,9 +164,12 @@ fn a_second_writer_never_overwrites_a_segment() {
     point(&mut loser.client(), "still-same");
 
     client::store(&mut winner.client(), &client::deposit("a-1", 10));
-    client::store(&mut loser.client(), &client::deposit("a-1", 100));
+    client::store(&mut loser.client(), &client::deposit("a-1", 100).key("k"));
     point(&mut winner.client(), "won");
-    assert_eq!(loser.send(&post_point(r#"{"name":"lost"}"#)).status, 503);
+    assert_eq!(
+        loser.send_once(&post_point(r#"{"name":"lost"}"#)).status,
+        503
+    );
     let restored = site.plain("c");
     restore(&restored, &site.url, &[]).ok();
     assert_eq!(balance(&mut restored.start().client(), "a-1"), 15);
@@ -169,7 +177,7 @@ fn a_second_writer_never_overwrites_a_segment() {
 
 #[test]
 fn s3_without_a_credentials_file_is_refused_at_the_start() {
-    let site = Site::new();
+    let site = BackupSite::new();
     // Nobody listens there, and nothing is sent.
     let endpoint = format!("http://{}", harness::ports::free_address());
     let setup = site.plain("a").set("BACKUP__ENDPOINT", endpoint);

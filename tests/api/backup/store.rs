@@ -16,9 +16,9 @@ use harness::s3::{BUCKET, S3};
 use harness::store::{Fault, TestStore};
 use harness::{client, number_from_env, ports, skipped};
 
-use super::{Site, fund};
+use super::{BackupSite, fund};
 
-fn node_on(store: &TestStore, site: &Site) -> NodeSetup {
+fn node_on(store: &TestStore, site: &BackupSite) -> NodeSetup {
     let setup = store.reached_by(site.plain("a"));
     setup
         .set("BACKUP__URL", store.url())
@@ -34,8 +34,8 @@ fn failing_with(http: &mut Client, words: &str) -> String {
 }
 
 /// A backup in the site's directory, in which `a-1` has 5.
-fn backed_up() -> Site {
-    let site = Site::new();
+fn backed_up() -> BackupSite {
+    let site = BackupSite::new();
     let node = site.node("original").start();
     fund(&mut node.client(), "a-1", 5);
     point(&mut node.client(), "funded");
@@ -48,7 +48,7 @@ fn a_real_server_is_reached_over_https_and_its_refusals_are_named() {
         Ok(server) => server,
         Err(why) => return skipped("S3 over HTTPS", &why.to_string()),
     };
-    let (site, url) = (Site::new(), format!("s3://{BUCKET}/secure"));
+    let (site, url) = (BackupSite::new(), format!("s3://{BUCKET}/secure"));
     let setup = server.reached_over_https_by(site.plain("a"));
     let node = setup.set("BACKUP__URL", &url).start();
     fund(&mut node.client(), "a-1", 5);
@@ -68,7 +68,7 @@ fn a_real_server_is_reached_over_https_and_its_refusals_are_named() {
 
 #[test]
 fn a_bucket_with_object_lock_gets_its_checksum() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     store.set_fault(Some(Fault::NeedsChecksum));
     let node = node_on(&store, &site).start();
@@ -81,7 +81,7 @@ fn a_bucket_with_object_lock_gets_its_checksum() {
 
 #[test]
 fn a_store_that_ignores_if_none_match_gets_nothing_until_it_is_mended() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     store.set_fault(Some(Fault::IgnoresIfNoneMatch));
     let node = node_on(&store, &site).start();
@@ -95,7 +95,7 @@ fn a_store_that_ignores_if_none_match_gets_nothing_until_it_is_mended() {
 
 #[test]
 fn a_node_reports_each_refusal_with_the_stores_code() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     let node = node_on(&store, &site).start();
     let mut http = node.client();
@@ -162,7 +162,7 @@ fn a_listing_goes_on_where_an_outage_interrupted_it() {
 
 #[test]
 fn a_restore_does_not_wait_for_a_wrong_address_or_wrong_keys() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     store.set_fault(Some(Fault::Refuses(403, "InvalidAccessKeyId")));
     let setup = store.reached_by(site.plain("a"));

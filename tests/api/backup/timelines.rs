@@ -8,12 +8,12 @@ use harness::postgres::Postgres;
 use harness::sse::Stream;
 use harness::{client, skipped, views, wait};
 
-use super::{Site, files, fund, split};
+use super::{BackupSite, files, fund, split};
 use crate::cases::{self, case};
 
 #[test]
 fn a_lost_position_is_refused_however_far_the_log_grows_again() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let kept = fund(&mut http, "a-1", 1);
@@ -97,7 +97,7 @@ fn a_lost_position_is_refused_however_far_the_log_grows_again() {
 
 #[test]
 fn a_restored_cluster_has_a_backup_of_its_own_and_can_be_restored_in_turn() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let original = site.node("a").start();
     let (shard, _) = split(&fund(&mut original.client(), "a-1", 1));
     point(&mut original.client(), "first");
@@ -135,7 +135,7 @@ fn the_views_of_another_timeline_in_postgres_are_refused() {
         Ok(server) => server,
         Err(why) => return skipped("PostgreSQL after a restore", &why),
     };
-    let (site, database) = (Site::new(), server.database());
+    let (site, database) = (BackupSite::new(), server.database());
     let node = site
         .node("a")
         .set("PROJECTIONS__STORE", server.url(&database))
@@ -160,7 +160,8 @@ fn the_views_of_another_timeline_in_postgres_are_refused() {
             .contains("another cluster")
             .then_some(())
     });
-    assert_eq!(http.get("/v1/views/accounts/a-1").status, 503);
+    let row = Request::get("/v1/views/accounts/a-1");
+    assert_eq!(http.send_once(&row).status, 503);
     server.sql(&database, "DROP SCHEMA phalanx CASCADE");
     let position = client::store(&mut http, &client::deposit("a-1", 10));
     assert_eq!(

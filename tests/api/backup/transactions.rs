@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::exchange::import;
-use super::{Site, files, fund, phalanx, split};
+use super::{BackupSite, files, fund, phalanx, split};
 
 const TENANTS: [&str; 3] = ["acme", "globex", "initech"];
 
@@ -43,7 +43,7 @@ fn verify(setup: &NodeSetup) {
 
 #[test]
 fn every_target_and_shard_count_keeps_totals_and_keys() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = site.node("a");
     point(&mut setup.start().client(), "begun");
     lower_format(&site.store);
@@ -101,7 +101,7 @@ fn every_target_and_shard_count_keeps_totals_and_keys() {
 
 #[test]
 fn one_shard_to_several_splits_the_transactions_without_a_partition_and_warns() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").set("CLUSTER__SHARDS", 1).start();
     let mut http = node.client();
     let plain: Vec<String> = (0..6).map(|n| format!("a-{n}")).collect();
@@ -135,7 +135,7 @@ fn one_shard_to_several_splits_the_transactions_without_a_partition_and_warns() 
 
 #[test]
 fn a_transaction_is_left_out_whole_with_a_state_that_it_changed_or_read() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let node = site.node("a").start();
     let mut http = node.client();
     let ids = [
@@ -201,7 +201,7 @@ fn a_transaction_is_left_out_whole_with_a_state_that_it_changed_or_read() {
 
 #[test]
 fn an_import_takes_a_partition_in_every_spelling() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let opened = |source: &str, subject: Option<&str>| {
         let data = json!({"owner": "ada", "currency": "EUR"});
         json!({"specversion": "1.0", "source": source, "subject": subject, "type": "AccountOpened", "data": data})

@@ -28,11 +28,16 @@ fn the_run_begins_when_the_view_has_caught_up() {
     assert!(succeeds(&fixture, "projections pause accounts"));
     let mut bench = phalanx(&fixture, &format!("{READS} --timeout 60s"));
     let bench = bench.spawn().unwrap();
-    wait::until("the set-up", Duration::from_secs(60), || {
-        succeeds(&fixture, "entity history account/bench-00000019").then_some(())
+    // A run that did not wait would fail by these reads.
+    wait::until("the view is polled", Duration::from_secs(60), || {
+        let metrics = fixture.node.client().get("/metrics").text();
+        let is_view = |line: &&str| {
+            line.starts_with("phalanx_http_requests_total{") && line.contains("/v1/views/")
+        };
+        let counts = metrics.lines().filter(is_view);
+        let counts = counts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
+        (counts.sum::<u64>() >= 10).then_some(())
     });
-    // A run that did not wait would read now.
-    wait::let_pass(Duration::from_millis(500));
     assert!(succeeds(&fixture, "projections resume accounts"));
 
     let output = bench.wait_with_output().unwrap();

@@ -81,9 +81,7 @@ fn a_refusal_or_a_wrong_argument_erases_nothing_and_says_why() {
         text.contains("will be erased at 2100-01-01T00:00:00"),
         "{text}"
     );
-    let schedules = http
-        .send(&Request::get("/v1/scheduled"))
-        .json();
+    let schedules = http.send(&Request::get("/v1/scheduled")).json();
     let id = schedules["schedules"][0]["schedule_id"].as_str().unwrap();
     assert!(text.contains(id), "{text}");
     expect_success(&mut http, &client::deposit("a", 1));

@@ -144,9 +144,7 @@ fn with_full_total() -> Fixture {
 
 fn wait_for_view(fixture: &Fixture, position: &str) {
     let target = format!("/v1/views/account_totals?after={position}&wait=5s");
-    wait::until("the view", Duration::from_secs(60), || {
-        (fixture.send(&Request::get(&target)).status == 200).then_some(())
-    });
+    client::expect_success(&mut fixture.node.client(), &Request::get(&target));
 }
 
 /// Opens accounts with these deposits, and returns the dead letters once they and all earlier accounts have one.

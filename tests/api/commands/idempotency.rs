@@ -6,7 +6,7 @@ use std::time::Duration;
 use harness::audit::assert_same_reply;
 use harness::client;
 use harness::http::{Client, Request, Response};
-use harness::node::{Node, NodeSetup};
+use harness::node::Node;
 use harness::wait;
 use serde_json::json;
 
@@ -157,7 +157,7 @@ fn concurrent_requests_with_one_key_store_one_event_and_get_one_reply() {
                         let mut http = Client::new(fixture.node.address);
                         http.get("/livez");
                         together.wait();
-                        http.send(&request)
+                        http.send_once(&request)
                     })
                 })
                 .collect();
@@ -227,42 +227,34 @@ fn a_retry_with_its_precondition_gets_the_stored_reply_although_the_aggregate_mo
 
 #[test]
 fn new_keys_need_no_lookup_and_those_from_before_a_crash_are_known() {
-    let directory = harness::temp_dir();
-    let setup = NodeSetup::new(directory.path());
-    let mut node = setup.start();
+    let mut fixture = opened();
     let deposits = |node: &Node, count: usize| -> Vec<Response> {
         let mut http = node.client();
         let send =
             |number: usize| client::expect_success(&mut http, &deposit(1, &format!("k{number}")));
         (0..count).map(send).collect()
     };
-    client::expect_success(&mut node.client(), &client::open("i-1"));
-    let before = deposits(&node, 20);
-    node.kill();
-    let node = setup.start();
-    for (first, again) in before.iter().zip(&deposits(&node, 40)) {
+    let before = deposits(&fixture.node, 20);
+    fixture.kill_and_restart();
+    for (first, again) in before.iter().zip(&deposits(&fixture.node, 40)) {
         assert_replay(first, again);
     }
-    assert!(node.metric("phalanx_key_lookups_saved_total") >= Some(20.0));
+    assert!(fixture.node.metric("phalanx_key_lookups_saved_total") >= Some(20.0));
 }
 
 #[test]
 fn an_idle_node_removes_expired_keys_from_its_files() {
-    let directory = harness::temp_dir();
-    let setup = NodeSetup::new(directory.path()).set("JOURNAL__IDEMPOTENCY_RETENTION_S", 1);
-    let mut node = setup.start();
-    client::expect_success(&mut node.client(), &client::open("i-1"));
+    let mut fixture = Fixture::with(|setup| setup.set("JOURNAL__IDEMPOTENCY_RETENTION_S", 1));
+    let mut http = fixture.node.client();
+    client::expect_success(&mut http, &client::open("i-1"));
     for number in 0..20 {
-        client::expect_success(&mut node.client(), &deposit(1, &format!("k{number}")));
+        client::expect_success(&mut http, &deposit(1, &format!("k{number}")));
     }
+    drop(http);
     // That moves the index from memory into a file.
-    node.stop();
-    let node = setup.start();
+    fixture.stop_and_restart();
     wait::until("the keys are swept", Duration::from_secs(120), || {
-        (node.metric("phalanx_expired_keys_swept_total")? > 0.0).then_some(())
+        (fixture.node.metric("phalanx_expired_keys_swept_total")? > 0.0).then_some(())
     });
-    assert_eq!(
-        client::history(&mut node.client(), "i-1").unwrap().len(),
-        21
-    );
+    assert_eq!(events_of(&fixture), 21);
 }

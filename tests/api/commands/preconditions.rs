@@ -89,7 +89,7 @@ fn of_many_commands_at_the_same_sequence_number_one_runs() {
                 .map(|_| {
                     let tag = format!("\"{sequence}\"");
                     let fixture = &fixture;
-                    scope.spawn(move || fixture.send(&deposit_if("If-Match", &tag)).status)
+                    scope.spawn(move || fixture.send_once(&deposit_if("If-Match", &tag)).status)
                 })
                 .collect();
             clients

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use harness::cluster::SOON;
-use harness::node::{NodeSetup, binary};
+use harness::node::binary;
 use harness::tools::run;
-use harness::{build, skipped, temp_dir, wait};
+use harness::{build, skipped, wait};
 
+use crate::cases::Fixture;
 use crate::docs::history_page::has_curl_with_json;
 use crate::tooling::npm::{has_sdk_tools, script};
 
@@ -119,14 +120,13 @@ fn the_steps_of_the_page_give_what_it_shows() {
     if !has_sdk_tools(TEST) {
         return;
     }
-    let home = temp_dir();
-    run(script("npm").arg(home.path()));
-    let setup = NodeSetup::new(home.path());
-    let _node = setup.start();
+    let fixture = Fixture::new();
+    let home = fixture.directory();
+    run(script("npm").arg(home));
     let mut terminal = Terminal {
-        home: home.path().to_owned(),
-        directory: home.path().to_owned(),
-        address: setup.address.to_string(),
+        home: home.to_owned(),
+        directory: home.to_owned(),
+        address: fixture.setup.address.to_string(),
         variables: String::new(),
     };
 

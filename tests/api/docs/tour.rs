@@ -1,9 +1,9 @@
 //! `docs/tour.md`: its commands, run in their order against a fresh node, do what it says.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use harness::skipped;
+use harness::{skipped, wait};
 use serde_json::Value;
 
 use crate::cases::Fixture;
@@ -48,7 +48,7 @@ pub(crate) fn steps(address: &str) -> Vec<(String, &'static str)> {
     let scripts: Vec<String> = commands
         .lines()
         .filter(|line| line.starts_with("curl "))
-        .map(|command| command.replace("curl -N", "curl --max-time 2 -N"))
+        .map(|command| command.replace("curl -N", "curl --max-time 0.5 -N"))
         .map(|command| format!("{base}\n{command}"))
         .collect();
     assert_eq!(scripts.len(), SHOWN.len());
@@ -80,14 +80,13 @@ fn the_tour_does_what_it_says() {
     let address = fixture.setup.address.to_string();
     let mut deposited = Value::Null;
     for (script, expected) in steps(&address) {
-        let mut shown = run(&script);
-        if script.contains("/v1/views/") || script.contains("--max-time") {
-            // A view is a moment behind, and a stream is read for so long only.
-            let deadline = Instant::now() + LAG;
-            while !shown.contains(expected) && Instant::now() < deadline {
-                shown = run(&script);
-            }
-        }
+        // A view is a moment behind, and a stream is read for so long only.
+        let may_lag = script.contains("/v1/views/") || script.contains("--max-time");
+        let mut shown = String::new();
+        wait::poll(LAG, || {
+            shown = run(&script);
+            (!may_lag || shown.contains(expected)).then_some(())
+        });
         assert!(shown.contains(expected), "{script}\n{shown}");
         if expected == SHOWN[1] {
             deposited = serde_json::from_str(&shown).expect("JSON");

@@ -1,18 +1,15 @@
 //! `docs/transactions.md`: its commands, run in their order against a node, give what the page shows.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use harness::skipped;
+use harness::{client, skipped};
 use serde_json::Value;
 
 use crate::cases::Fixture;
 use crate::docs::history_page::has_curl_with_json;
+use crate::transactions::{condition, list};
 
 const PAGE: &str = include_str!("../../../docs/transactions.md");
-
-/// Stores nothing, and is refused until the node writes the format of transactions.
-const PROBE: &str = r#"curl --json '{"commands": [{"aggregate_type": "account", "aggregate_id": "p!a", "if_match": 0}]}' http://127.0.0.1:8080/v1/transactions"#;
 
 /// The page leaves out some members of an answer.
 fn shows(found: &Value, shown: &Value) -> bool {
@@ -42,11 +39,9 @@ fn the_commands_of_the_page_give_what_it_shows() {
         assert!(output.status.success(), "{script}\n{output:?}");
         String::from_utf8(output.stdout).expect("UTF-8")
     };
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !run(PROBE).contains(r#""results""#) {
-        assert!(Instant::now() < deadline, "{}", run(PROBE));
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    // It stores nothing, and is retried until the node writes the format of transactions.
+    let probe = list("", &[condition("p!a", 0)]);
+    client::expect_success(&mut fixture.node.client(), &probe);
     let (mut printed, mut compared) = (String::new(), 0);
     for block in PAGE.split("\n```").skip(1).step_by(2) {
         match block.split_once('\n').expect("a language") {

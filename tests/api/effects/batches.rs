@@ -1,13 +1,11 @@
 //! `POST /v1/commands`.
 
-use std::time::Duration;
-
 use harness::client;
 use harness::http::Request;
 use harness::wait;
 use serde_json::{Value, json};
 
-use super::{balance, bank, get};
+use super::{SOON, balance, bank, get};
 use crate::cases::{Fixture, assert_problem};
 
 fn item(id: &str, command: &str, amount_cents: i64) -> Value {
@@ -95,8 +93,9 @@ fn a_queue_with_lasting_keys_can_be_sent_again_after_ordinary_keys_have_expired(
         client::expect_success(&mut fixture.node.client(), &request);
     }
     fixture.kill_and_restart();
-    wait::let_pass(Duration::from_millis(1100));
-    assert_eq!(results(&fixture, &ordinary)[0]["replayed"], false);
+    wait::until("an ordinary key expires", SOON, || {
+        (results(&fixture, &ordinary)[0]["replayed"] == false).then_some(())
+    });
     let again = results(&fixture, &lasting);
     assert_eq!(column(&again, "status"), json!([200, 422, 422]));
     assert_eq!(column(&again, "replayed"), json!([true, true, true]));

@@ -165,7 +165,7 @@ fn a_request_that_waits_through_a_pause_is_answered_when_its_saga_is_settled() {
     post(&fixture, "/v1/effects/pause");
     let mut http = fixture.node.client();
     let began = Instant::now();
-    let waiting = std::thread::spawn(move || http.send(&transfer("t", "wait=9s", "b", 30)));
+    let waiting = std::thread::spawn(move || http.send_once(&transfer("t", "wait=9s", "b", 30)));
     wait::until("the withdrawal is pending", SOON, || {
         (get(&fixture, "/v1/effects")["effects"] != json!([])).then_some(())
     });

@@ -1,7 +1,7 @@
 //! The search of sagas, the steps of one, and the activity of a cluster.
 
 use harness::cluster::Cluster;
-use harness::http::{Client, Request};
+use harness::http::Request;
 use harness::{client, temp_dir, wait};
 use serde_json::{Value, json};
 
@@ -139,13 +139,13 @@ fn a_parked_step_and_a_discarded_one_show() {
 fn every_member_finds_a_saga_and_counts_the_commands_of_all() {
     let directory = temp_dir();
     let mut cluster = Cluster::started(directory.path());
-    let mut http = Client::new(cluster.address(1));
+    let mut http = cluster.client(1);
     for account in 0..12 {
         http.send(&client::open(&format!("a-{account}")));
     }
     http.send(&transfer("t", "b", ""));
     for node in 1..=3 {
-        let mut http = Client::new(cluster.address(node));
+        let mut http = cluster.client(node);
         wait::until("the failed transfer is found", SOON, || {
             let page = http.get("/v1/sagas?status=rejected").json();
             (page["sagas"][0]["last_event"] == "TransferFailed").then_some(())

@@ -188,11 +188,11 @@ fn paused_effects_wait_across_a_kill_and_history_fires_nothing() {
 
     fixture.kill_and_restart();
     let rebuild = fixture.send(&Request::post("/v1/projections/transfers/rebuild", ""));
-    assert!(
-        rebuild.status < 300 || rebuild.status == 503,
-        "{}",
-        rebuild.text()
-    );
+    assert!(rebuild.status < 300, "{}", rebuild.text());
+    wait::until("the rebuild ends", SOON, || {
+        let status = get(&fixture, "/v1/projections/transfers");
+        status["rebuild"].is_null().then_some(())
+    });
     let event = json!({"after_sequence": 1, "type": "TransferDebited", "data": {}});
     let what_if = json!({"insert": [event]}).to_string();
     assert_eq!(

@@ -83,15 +83,12 @@ fn an_erased_aggregate_is_gone_before_and_after_a_restart_and_a_purge() {
 #[test]
 fn every_member_erases_and_answers_410() {
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    let cluster = Cluster::started(directory.path());
     for node in 1..=3 {
-        erased_account(
-            &mut Client::new(cluster.address(node)),
-            &format!("a-{node}"),
-        );
+        erased_account(&mut cluster.client(node), &format!("a-{node}"));
     }
     for node in 1..=3 {
-        assert_gone(&mut Client::new(cluster.address(node)), "a-1");
+        assert_gone(&mut cluster.client(node), "a-1");
     }
 }
 

@@ -33,10 +33,7 @@ fn an_id_with_only_a_schedule_is_erased_and_leaves_no_byte() {
         assert_eq!(places(path, MARKER), [""; 0]);
     }
     fixture.kill_and_restart();
-    let opened = fixture
-        .node
-        .client()
-        .send(&open("cancelled"));
+    let opened = fixture.send(&open("cancelled"));
     assert_problem(&opened, 410, "aggregate-erased");
 }
 

@@ -19,11 +19,11 @@ fn two_clusters_apply_each_payment_once_under_kills() {
         Cluster::new(&home)
     });
     let (inbox, sink) = (section(0, directory.path()), section(1, directory.path()));
-    receiver.set_up(|setup| load::patient(setup.with_config(&inbox)));
+    receiver.set_up(|setup| load::patient(setup.production_timers().with_config(&inbox)));
     // Each node sends to another receiver, in place of a load balancer.
     for (setup, address) in sender.setups.iter_mut().zip(receiver.addresses()) {
         let sink = sink.replace("https://ledger.example.com", &format!("http://{address}"));
-        *setup = load::patient(setup.clone().with_config(&sink));
+        *setup = load::patient(setup.clone().production_timers().with_config(&sink));
     }
     receiver.start_all();
     sender.start_all();
@@ -57,9 +57,7 @@ fn two_clusters_apply_each_payment_once_under_kills() {
     let sent: Vec<Vec<i64>> = accounts.iter().map(|id| amounts(&mut here, id)).collect();
     let mut assert_applied_once = |here: &mut harness::http::Client| {
         let status = wait::until("the subscription catches up", SOON, || {
-            let status = here
-                .send(&Request::get("/v1/subscriptions/ledger"))
-                .json();
+            let status = here.send(&Request::get("/v1/subscriptions/ledger")).json();
             let is_done = status["lag"]["events"] == 0 && status["unavailable_shards"] == json!([]);
             is_done.then_some(status)
         });
@@ -86,9 +84,9 @@ fn two_clusters_apply_each_payment_once_under_kills() {
 #[test]
 fn without_a_quorum_an_event_is_not_acknowledged_and_its_repeat_applies_it_once() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| setup.set("HTTP__REQUEST_TIMEOUT_MS", 3000));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        setup.set("HTTP__REQUEST_TIMEOUT_MS", 3000)
+    });
     let accounts = cluster.open_accounts(4);
     let payments = accounts.iter().map(|(id, _)| payment(id, id, 5));
     let batch = structured(&payments.collect());
@@ -97,7 +95,7 @@ fn without_a_quorum_an_event_is_not_acknowledged_and_its_repeat_applies_it_once(
     cluster.kill(2);
     cluster.kill(3);
 
-    let reply = cluster.node(1).send(&batch);
+    let reply = cluster.send_once(1, &batch);
     let outcome = reply.json()["outcome"].clone();
     let is_honest = matches!(
         (reply.status, outcome.as_str()),
@@ -106,10 +104,7 @@ fn without_a_quorum_an_event_is_not_acknowledged_and_its_repeat_applies_it_once(
     assert!(is_honest, "{}", reply.text());
 
     cluster.start(2);
-    let reply = wait::until("the batch is acknowledged", SOON, || {
-        Some(cluster.node(1).send(&batch)).filter(|reply| reply.status == 200)
-    });
-    assert_eq!(outcomes(&reply).len(), 4);
+    assert_eq!(outcomes(&cluster.send(1, &batch)).len(), 4);
     for (id, _) in &accounts {
         assert_eq!(amounts(&mut cluster.anywhere(), id), [5]);
     }

@@ -115,7 +115,7 @@ fn a_batch_keeps_each_accounts_order_and_passes_over_unknown_types() {
     batch.extend((1..=40).map(|n| payment(&n.to_string(), account(n), n)));
     batch.push(payment("2", "a", 2));
 
-    let reply = http.send(&structured(&json!(batch)));
+    let reply = http.send_once(&structured(&json!(batch)));
 
     let expected = [
         &["amount-not-positive"][..],

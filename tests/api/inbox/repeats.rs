@@ -82,7 +82,8 @@ fn concurrent_repeats_and_a_reused_id_apply_nothing() {
     let mut all: Vec<String> = std::thread::scope(|scope| {
         let clients = [(); 8].map(|()| fixture.node.client());
         let request = &request;
-        let senders = clients.map(|mut http| scope.spawn(move || outcomes(&http.send(request))));
+        let senders =
+            clients.map(|mut http| scope.spawn(move || outcomes(&http.send_once(request))));
         senders.map(|sender| sender.join().unwrap()).concat()
     });
     all.sort();

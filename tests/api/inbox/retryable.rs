@@ -11,7 +11,7 @@ use crate::cases::assert_problem;
 /// Repeats a request until the account has decided it.
 fn decided(cluster: &Cluster, node: u64, request: &Request) -> Response {
     wait::until("the account decides", SOON, || {
-        let reply = cluster.send(node, request);
+        let reply = cluster.client(node).try_send(request).ok()?;
         let is_busy = matches!(reply.status, 503 | 504);
         (!is_busy || reply.text().contains("account-not-open")).then_some(reply)
     })

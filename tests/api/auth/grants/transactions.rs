@@ -1,11 +1,7 @@
 //! A named transaction has one permission, and each item of a list its own.
 
-use std::fs;
-
 use harness::client::{self, deposit};
 use harness::http::Request;
-use harness::node::NodeSetup;
-use harness::temp_dir;
 use serde_json::{Value, json};
 
 use super::super::{Secured, block, by};
@@ -76,15 +72,8 @@ fn a_named_transaction_needs_its_permission_and_no_other() {
 fn conditions_confine_a_named_transaction_to_a_partition_on_one_shard() {
     let role = "[roles.payer]\nallow = [\"transaction:MoveMoney?from={subject}\"]\n";
     let tokens = [block("bank!ada", "payer"), block("cy", "payer")];
-    let directory = temp_dir();
-    let policy = directory.path().join("policy.toml");
-    fs::write(&policy, with_root(&format!("{role}{}", tokens.concat()))).unwrap();
-    let setup = NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1);
-    let secured = Secured {
-        node: setup.set("AUTH__POLICY_FILE", policy.display()).start(),
-        policy,
-        _directory: directory,
-    };
+    let policy = with_root(&format!("{role}{}", tokens.concat()));
+    let secured = Secured::with_policy(&policy, |setup| setup.set("CLUSTER__SHARDS", 1));
     open_accounts(&secured, &["bank!ada", "bank!bob", "acme!a", "cy", "di"]);
     for (from, to) in [("bank!ada", "acme!a"), ("bank!ada", "di"), ("cy", "acme!a")] {
         let before = count_events(&secured, to);
@@ -227,8 +216,8 @@ fn every_item_counts_against_the_rate_limit() {
     let secured = start(&format!("{role}{}", block("slow", "slow")));
     open_accounts(&secured, &["acme!a"]);
     let hundred = list("", &vec![item("acme!a", "Deposit", 1); 100]);
-    assert_eq!(secured.send("slow", hundred).status, 200);
-    let refused = secured.send("slow", deposit("acme!a", 1));
+    assert_eq!(secured.send_once("slow", hundred).status, 200);
+    let refused = secured.send_once("slow", deposit("acme!a", 1));
     assert_problem(&refused, 429, "rate-limited");
     let seconds: u64 = refused.header("Retry-After").unwrap().parse().unwrap();
     assert!((2..=100).contains(&seconds), "{seconds}");

@@ -226,9 +226,7 @@ fn a_replaced_ca_file_is_used_without_a_restart() {
 
     fs::copy(&site.ca, &file).unwrap();
     let jwt = signer.sign(&json!({"iss": url, "aud": "phalanx", "sub": "ada"}));
-    wait::until("the keys are fetched", SOON, || {
-        (whoami(&secured, &jwt).status == 200).then_some(())
-    });
+    assert_eq!(caller(&secured, &jwt)[0], "ada");
 }
 
 fn tinyproxy_config(address: SocketAddr, connect_port: u16) -> String {

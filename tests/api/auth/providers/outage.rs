@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::signer::Signer;
 use super::site::Site;
-use super::{SOON, Secured, ada, assert_refused, caller, issuer, wait_for_log, whoami};
+use super::{SOON, Secured, ada, assert_refused, caller, issuer, trusting, wait_for_log, whoami};
 use crate::cases::assert_problem;
 
 #[test]
@@ -15,17 +15,15 @@ fn known_keys_survive_a_restart_and_an_unknown_one_is_503() {
     let site = Site::start("http");
     let (url, first, second) = (site.url("id"), Signer::new("1"), Signer::new("2"));
     site.publish(&url, &first.key_set());
-    let mut kept = None;
-    let mut secured =
-        Secured::with(|setup| kept.insert(setup.with_config(&issuer(&url, ""))).clone());
-    let setup = kept.unwrap();
+    let mut secured = trusting(&[issuer(&url, "")]);
+    let stored_keys = secured.setup.data_dir.join("issuer-keys");
     let restart = |secured: &mut Secured| {
         secured.node.kill();
-        secured.node = setup.start();
+        secured.node = secured.setup.start();
     };
     let stored = |signer: &Signer| {
         wait::until("the key set is stored", SOON, || {
-            let files = fs::read_dir(setup.data_dir.join("issuer-keys")).ok()?;
+            let files = fs::read_dir(&stored_keys).ok()?;
             let mut files = files.flatten().map(|file| file.path());
             let file = files.find(|file| file.extension().is_some_and(|it| it == "json"))?;
             let text = fs::read_to_string(&file).ok()?;
@@ -75,7 +73,7 @@ fn a_new_key_under_the_old_id_is_fetched_for_its_first_tokens() {
     let site = Site::start("http");
     let (url, first, second) = (site.url("id"), Signer::new("1"), Signer::new("1"));
     site.publish(&url, &first.key_set());
-    let secured = Secured::with(|setup| setup.with_config(&issuer(&url, "")));
+    let secured = trusting(&[issuer(&url, "")]);
     let claims = ada(&url, &json!({}));
     let (old, new) = (first.sign(&claims), second.sign(&claims));
     assert_eq!(caller(&secured, &old)[0], "ada");

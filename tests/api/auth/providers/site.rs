@@ -86,7 +86,7 @@ impl Site {
     }
 
     /// Serves an issuer's discovery document and its key set.
-    pub(super) fn publish(&self, issuer: &str, key_set: &Value) {
+    pub(crate) fn publish(&self, issuer: &str, key_set: &Value) {
         let keys = format!("{issuer}/keys");
         self.serve(&keys, key_set);
         let discovery = json!({"issuer": issuer, "jwks_uri": keys});
@@ -101,8 +101,13 @@ impl Site {
     }
 
     /// While it is down, it answers 503.
-    pub(super) fn set_down(&self, is_down: bool) {
+    pub(crate) fn set_down(&self, is_down: bool) {
         self.state.is_down.store(is_down, Ordering::SeqCst);
+    }
+
+    pub(crate) fn requests_for(&self, path: &str) -> usize {
+        let (seen, start) = (self.state.seen.lock(), format!("GET /{path} "));
+        seen.iter().filter(|line| line.starts_with(&start)).count()
     }
 
     /// Whether a request had this header.

@@ -8,7 +8,7 @@ use harness::node::{Node, NodeSetup};
 use harness::{measured, number_from_env, temp_dir};
 use serde_json::{Value, json};
 
-use super::site::Auth;
+use super::cluster::Auth;
 use crate::auth::bearing;
 use crate::auth::cli::{outcome, phalanx};
 use crate::cases::assert_problem;

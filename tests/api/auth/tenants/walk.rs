@@ -11,8 +11,8 @@ use harness::sse::Stream;
 use harness::{client, wait};
 use serde_json::Value;
 
+use super::cluster::{Tenant, TenantCluster};
 use super::probes::{Names, Operation, Probe, TICKET};
-use super::site::{Site, Tenant};
 use crate::auth::{SOON, bearing};
 
 /// What differs from one answer to the next, or describes the cluster.
@@ -115,7 +115,7 @@ pub(super) struct Walk<'a, 't> {
 
 impl<'a, 't> Walk<'a, 't> {
     pub(super) fn run(
-        site: &Site,
+        cluster: &TenantCluster,
         operations: &[Operation<'a>],
         walker: &'t Tenant,
         other: &'t Tenant,
@@ -126,7 +126,7 @@ impl<'a, 't> Walk<'a, 't> {
             cursors: BTreeMap::new(),
             report: Report::default(),
         };
-        site.settle();
+        cluster.settle();
         let before = walk.read_as_other(operations);
         let streams = walk.follow_as_other(operations);
         for operation in operations {
@@ -135,7 +135,7 @@ impl<'a, 't> Walk<'a, 't> {
         }
         // So that every view has a change of the walker's, whatever its commands did.
         walker.plant(&format!("{}-more", walker.secret));
-        site.settle();
+        cluster.settle();
         let after = walk.read_as_other(operations);
         for ((operation, probe, before), (_, _, after)) in before.iter().zip(&after) {
             if before != after {
@@ -324,26 +324,26 @@ fn exchange(operation: &Operation<'_>, sender: &Tenant, probe: &Probe) -> Vec<Re
         probe.target = (probe.target).replace(TICKET, ticket["ticket"].as_str().unwrap());
         probe.request()
     };
-    let send = |method: &str| sender.send_without_token(&request(method));
-    if operation.is_stream() && !operation.is_read() {
-        return vec![wait::until("the head of a stream", SOON, || {
+    if operation.is_stream() {
+        let method = if operation.is_read() {
+            "HEAD"
+        } else {
+            probe.method.as_str()
+        };
+        // A head has no body that would mark it as retryable.
+        let head = wait::until("the head of a stream", SOON, || {
             let mut connection = Connection::open(sender.address).ok()?;
             connection
-                .write(&request(&probe.method).to_bytes(sender.address))
+                .write(&request(method).to_bytes(sender.address))
                 .ok()?;
-            connection
-                .read_response(true)
-                .ok()
-                .filter(|it| it.status != 503)
-        })];
-    }
-    if operation.is_stream() {
-        let head = send("HEAD");
-        if head.status == 200 {
+            let head = connection.read_response(true).ok();
+            head.filter(|it| !matches!(it.status, 429 | 503 | 504))
+        });
+        if head.status == 200 || !operation.is_read() {
             return vec![head];
         }
     }
-    let mut pages = vec![send(&probe.method)];
+    let mut pages = vec![sender.send_without_token(&request(&probe.method))];
     while let Some(next) = pages.last().and_then(client::next_page) {
         assert!(pages.len() < MAX_PAGES, "{probe:?} has no last page");
         pages.push(sender.send(Request::get(&next)));

@@ -11,7 +11,7 @@ use harness::{measured, number_from_env, wait};
 use serde_json::Value;
 
 use crate::backup::measurements::under_test;
-use crate::backup::{Site, phalanx};
+use crate::backup::{BackupSite, phalanx};
 
 const PAIRS_PER_ROUND: u64 = 4;
 
@@ -62,7 +62,7 @@ fn the_cost_for_commands() {
     let seconds = number_from_env("PHALANX_SECONDS", 3);
     let (mut rates, mut costs) = (Vec::new(), Vec::new());
     for round in 0..number_from_env("PHALANX_ROUNDS", 4) {
-        let site = Site::new();
+        let site = BackupSite::new();
         let with = site.node("with").set("BACKUP__INTERVAL_S", interval_s());
         let [without, with] = [site.plain("without"), with].map(|it| under_test(it).start());
         take_turn(&without, 1, true);

@@ -16,7 +16,7 @@ use harness::{measured, number_from_env, wait};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use crate::backup::{Site, files, phalanx};
+use crate::backup::{BackupSite, files, phalanx};
 
 const SHARDS: u32 = 8;
 const ACCOUNTS: u64 = 10_000;
@@ -53,7 +53,7 @@ fn import(setup: &NodeSetup, events: u64) {
 }
 
 /// Restores from the directory and from the store in turn, and reports the median ratio of their rates.
-fn compare(what: &str, site: &Site, events: u64, rounds: u64) {
+fn compare(what: &str, site: &BackupSite, events: u64, rounds: u64) {
     let store = TestStore::serve(&site.store);
     store.set_latency(LATENCY);
     let setup = store.reached_by(under_test(site.plain("restored")));
@@ -87,7 +87,7 @@ fn a_simulated_year_is_restored_from_a_distant_store() {
     let segments = number_from_env("PHALANX_SEGMENTS", 250_000);
     let events_each = number_from_env("PHALANX_SEGMENT_EVENTS", 4);
     let events = segments * events_each;
-    let site = Site::new();
+    let site = BackupSite::new();
     let setup = under_test(site.node("a"));
     import(&setup, events);
     let node = setup.start();

@@ -9,7 +9,7 @@ use harness::cluster::Cluster;
 use harness::{is_root, skipped, temp_dir};
 
 use super::super::files;
-use super::{Site, backed_up, fund};
+use super::{BackupSite, backed_up, fund};
 
 const SERVICE: (u32, u32) = (10_001, 10_002);
 
@@ -61,7 +61,7 @@ fn import_gives_new_directories_to_the_owner_of_the_one_above() {
     if !is_root() {
         return skipped("sudo import", "only root may change owners");
     }
-    let site = Site::new();
+    let site = BackupSite::new();
     let (home, file) = ["home", "events"]
         .map(|name| site.directory.path().join(name))
         .into();

@@ -13,7 +13,7 @@ use harness::store::server::{Received, Reply, Server};
 use harness::wait;
 use jiff::Timestamp;
 
-use super::{Site, backed_up, failing_with, fund};
+use super::{BackupSite, backed_up, failing_with, fund};
 
 const ROLE: &str = "arn:aws:iam::123456789012:role/backup+1";
 
@@ -60,17 +60,17 @@ fn recording(
     (server, methods)
 }
 
-fn token_file(site: &Site) -> PathBuf {
+fn token_file(site: &BackupSite) -> PathBuf {
     site.directory.path().join("token")
 }
 
-fn set_token(site: &Site, text: &str) {
+fn set_token(site: &BackupSite, text: &str) {
     let draft = token_file(site).with_extension("new");
     fs::write(&draft, text).unwrap();
     fs::rename(draft, token_file(site)).unwrap();
 }
 
-fn with_identity(site: &Site, s3: SocketAddr, sts: SocketAddr) -> NodeSetup {
+fn with_identity(site: &BackupSite, s3: SocketAddr, sts: SocketAddr) -> NodeSetup {
     site.plain("a")
         .set("BACKUP__URL", "s3://backups")
         .set("BACKUP__ENDPOINT", format!("http://{s3}"))
@@ -84,7 +84,7 @@ fn with_identity(site: &Site, s3: SocketAddr, sts: SocketAddr) -> NodeSetup {
 
 #[test]
 fn a_node_renews_its_keys_with_the_token_that_the_file_holds_then() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let store = TestStore::serve(&site.store);
     let sts = Server::start(|request| exchange(request, Duration::from_secs(2)));
     set_token(&site, "\u{feff}good.1+/=\r\n");
@@ -120,7 +120,7 @@ fn a_restore_exchanges_the_token_once() {
 
 #[test]
 fn the_token_goes_only_where_the_settings_say() {
-    let site = Site::new();
+    let site = BackupSite::new();
     set_token(&site, "good");
     let (other, strays) = recording(|_| Reply::new(404, ""));
     let elsewhere = format!("http://{}", other.address);
@@ -142,7 +142,7 @@ fn the_token_goes_only_where_the_settings_say() {
 
 #[test]
 fn unusable_settings_are_refused_before_anything_is_sent() {
-    let site = Site::new();
+    let site = BackupSite::new();
     let (mock, requests) = recording(|_| Reply::new(404, ""));
     let setup = with_identity(&site, mock.address, mock.address);
     let refused = |setup: NodeSetup, words| Ran::of(setup.command()).fails(2, words);

@@ -148,13 +148,13 @@ impl Tenant {
 }
 
 /// Node 1 leads all shards. One tenant asks node 2, which has views, and the other node 3, which has none.
-pub(super) struct Site {
+pub(super) struct TenantCluster {
     pub(super) tenants: [Tenant; 2],
     cluster: Cluster,
     _directory: tempfile::TempDir,
 }
 
-impl Site {
+impl TenantCluster {
     pub(super) fn start(roles: &str) -> Self {
         let directory = temp_dir();
         let auth = Auth::new(directory.path(), roles);
@@ -165,7 +165,7 @@ impl Site {
         cluster.start_all();
         for node in [3, 2] {
             let drain = Request::new("POST", &format!("/v1/nodes/{node}/drain"));
-            let (drain, mut http) = (by("root", drain), Client::new(cluster.address(node)));
+            let (drain, mut http) = (by("root", drain), cluster.client(node));
             wait::until("the node leads nothing", SOON, || {
                 let answer = client::expect_success(&mut http, &drain).json();
                 answer["kept"].as_array()?.is_empty().then_some(())
@@ -187,7 +187,7 @@ impl Site {
     }
 
     fn get(&self, target: &str) -> Response {
-        let mut http = Client::new(self.cluster.address(1));
+        let mut http = self.cluster.client(1);
         client::expect_success(&mut http, &by("root", Request::get(target)))
     }
 
@@ -211,10 +211,7 @@ impl Site {
             let page = Request::get(&format!("/v1/views/{view}?limit=1&after={after}&wait=5s"));
             let page = by("root", page);
             for node in [1, 2] {
-                let mut http = Client::new(self.cluster.address(node));
-                wait::until("the view has caught up", SOON, || {
-                    (http.send(&page).status == 200).then_some(())
-                });
+                client::expect_success(&mut self.cluster.client(node), &page);
             }
         }
     }
