@@ -38,12 +38,8 @@ fn a_cluster_is_restored_from_a_directory_and_grows_again() {
     for node in 2..=3 {
         let setup = &mut cluster.setups[node - 1];
         *setup = setup.clone().set("CLUSTER__BOOTSTRAP", false);
-        let join = json!({"id": node, "address": setup.cluster_address.to_string()});
         cluster.start(node as u64);
-        let join = Request::post("/v1/nodes", join.to_string());
-        wait::until("a node has joined", SOON, || {
-            (cluster.send(1, &join).status == 200).then_some(())
-        });
+        cluster.admit(node as u64);
     }
     wait::until("every shard has three voters", SOON, || {
         let shards = cluster.send(1, &Request::get("/v1/shards")).json();
@@ -96,13 +92,11 @@ fn verify_own_timeline(setup: &NodeSetup, http: &mut Client) {
 
 /// Returns the cluster with node 1 running alone, restored to the point.
 fn drill(directory: &Path, url: &str, reach: impl Fn(NodeSetup) -> NodeSetup) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| {
-        reach(load::patient(setup))
+    let mut cluster = Cluster::started_with(directory, |setup| {
+        reach(load::patient(setup.production_timers()))
             .set("BACKUP__URL", url)
             .set("BACKUP__INTERVAL_S", 1)
     });
-    cluster.start_all();
     let mut http = cluster.anywhere();
     for id in (0..ACCOUNTS).map(account) {
         client::store(&mut http, &client::open(&id));
@@ -196,9 +190,9 @@ fn audit(http: &mut Client, moment: &Moment, all: usize) {
 fn a_restored_node_and_the_original_nodes_refuse_each_other() {
     let directory = temp_dir();
     let url = file_url(&directory.path().join("store"));
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| load::patient(setup).set("BACKUP__URL", &url));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        load::patient(setup).set("BACKUP__URL", &url)
+    });
     let mut http = cluster.anywhere();
     client::store(&mut http, &client::open("a-1"));
     point(&mut http, "p");
@@ -216,14 +210,14 @@ fn a_restored_node_and_the_original_nodes_refuse_each_other() {
     let join = json!({"id": 2, "address": members[1].1.to_string()}).to_string();
     let mut there = restored.client();
     wait::until("the mistaken join is refused by the node", SOON, || {
-        there.send(&Request::post("/v1/nodes", join.clone()));
+        there.send_once(&Request::post("/v1/nodes", join.clone()));
         there
             .get("/v1/cluster")
             .text()
             .contains("timeline")
             .then_some(())
     });
-    client::store(&mut there, &client::deposit("a-1", 1));
+    client::store(&mut there, &client::deposit("a-1", 1).key("restored"));
     client::store(&mut http, &client::deposit("a-1", 20).key("original"));
     assert_eq!(
         (balance(&mut there, "a-1"), balance(&mut http, "a-1")),

@@ -9,11 +9,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use harness::cases::Fixture;
 use harness::cluster::SOON;
 use harness::http::{Client, Request, Response};
-use harness::node::{Node, NodeSetup};
 use harness::sse::Stream;
-use harness::{client, temp_dir, wait};
+use harness::{client, wait};
 use serde_json::{Value, json};
 
 const MANUAL: &str = include_str!("../../docs/security/teams.md");
@@ -104,20 +104,13 @@ impl User {
     }
 
     fn once(self, request: &Request) -> Response {
-        Client::new(self.1).send(&self.sign(request))
+        Client::new(self.1).send_once(&self.sign(request))
     }
 
     /// Repeats after 503, 504, and a download that was aborted because its claim could not be renewed.
     #[track_caller]
     fn send(self, request: &Request) -> Response {
-        let mut last = String::new();
-        let answer = wait::poll(SOON, || {
-            let answer = Client::new(self.1).try_send(&self.sign(request));
-            let answer = answer.inspect_err(|error| last = error.to_string()).ok()?;
-            last = answer.text();
-            (answer.status < 503).then_some(answer)
-        });
-        answer.unwrap_or_else(|| panic!("{self:?}: {last}"))
+        Client::new(self.1).send(&self.sign(request))
     }
 
     #[track_caller]
@@ -170,23 +163,14 @@ impl User {
 }
 
 /// A node with one shard, so that one position stands for all earlier writes.
-struct Single {
-    node: Node,
-    directory: tempfile::TempDir,
-}
-
-impl Single {
-    fn start(rules: &str) -> Self {
-        let directory = temp_dir();
-        let policy = write_policy(directory.path(), rules);
-        let setup = NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1);
-        let node = setup.set("AUTH__POLICY_FILE", policy.display()).start();
-        Self { node, directory }
-    }
-
-    fn users(&self) -> [User; 3] {
-        ["root", "ada", "bob"].map(|name| User(name, self.node.address))
-    }
+fn single(rules: &str) -> (Fixture, [User; 3]) {
+    let fixture = Fixture::with(|setup| {
+        let policy = write_policy(setup.data_dir.parent().expect("its directory"), rules);
+        let setup = setup.set("CLUSTER__SHARDS", 1);
+        setup.set("AUTH__POLICY_FILE", policy.display())
+    });
+    let users = ["root", "ada", "bob"].map(|name| User(name, fixture.node.address));
+    (fixture, users)
 }
 
 /// The data of the messages up to one that has these words, or to the stream's end.

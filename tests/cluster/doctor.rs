@@ -206,13 +206,11 @@ fn stores_that_are_away_are_findings_without_their_passwords() {
 #[test]
 fn more_members_than_shards_are_a_finding() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
+    let cluster = Cluster::started_with(directory.path(), |setup| {
         setup
             .set("CLUSTER__SHARDS", 1)
             .set("CLUSTER__REPLICATION_FACTOR", 1)
     });
-    cluster.start_all();
     let run = || Ran::asking(cluster.address(3), &["doctor", "--json"]);
     let found = wait_findings(
         run,

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use harness::audit::audit_by;
 use harness::backup::{Ran, point};
-use harness::client::expect_success;
 use harness::cluster::Cluster;
 use harness::erasure::{
     MARKER, PERSON, PURGED_WITHIN, assert_erased, assert_purged, erase_and_start_purge,
@@ -40,11 +39,8 @@ fn start_and_plant(cluster: &mut Cluster) {
 
 fn plant_everywhere(cluster: &Cluster) {
     plant(&mut cluster.anywhere());
-    for setup in &cluster.setups {
-        expect_success(
-            &mut Client::new(setup.address),
-            &Request::get("/v1/erasures"),
-        );
+    for (node, setup) in (1..).zip(&cluster.setups) {
+        cluster.store_at(node, &Request::get("/v1/erasures"));
         wait_found(&setup.data_dir.join("db"), ".log");
     }
 }
@@ -143,9 +139,7 @@ fn no_table_of_postgresql_holds_a_purged_text() {
 #[test]
 fn an_export_from_a_follower_omits_what_was_just_erased() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| setup.set("CLUSTER__SHARDS", 1));
-    cluster.start_all();
+    let cluster = Cluster::started_with(directory.path(), |setup| setup.set("CLUSTER__SHARDS", 1));
     for (round, node) in (1..=3).cycle().take(18).enumerate() {
         let account = format!("account/{round}-gone");
         for (command, body) in [

@@ -12,9 +12,9 @@ mod unknown_names;
 
 use std::path::Path;
 
-use harness::client::expect_success;
 use harness::cluster::Cluster;
-use harness::http::{Client, Request};
+use harness::http::Request;
+use harness::node::NodeSetup;
 use harness::repository;
 use serde_json::{Value, json};
 
@@ -47,10 +47,14 @@ fn put(name: &str, source: &str) -> Request {
         .body(source)
 }
 
+fn member(setup: NodeSetup) -> NodeSetup {
+    harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS)
+}
+
 /// Three nodes that are not started yet.
 fn three(directory: &Path) -> Cluster {
     let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS));
+    cluster.set_up(member);
     cluster
 }
 
@@ -60,11 +64,7 @@ fn deploy(cluster: &Cluster, node: u64, name: &str, source: &str) -> Value {
 }
 
 fn get(cluster: &Cluster, node: u64, target: &str) -> Value {
-    expect_success(
-        &mut Client::new(cluster.address(node)),
-        &Request::get(target),
-    )
-    .json()
+    cluster.store_at(node, &Request::get(target)).json()
 }
 
 /// Sends `Add` to each of [`IDS`] through one node, and asserts that the version with this mark decides them all.

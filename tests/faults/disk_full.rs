@@ -163,10 +163,7 @@ fn fill_from(client: u64, address: SocketAddr) -> Vec<String> {
     let most = DISK_BYTES / LARGE_BYTES as u64 + 1;
     for n in 0..most {
         let id = format!("large-{client}-{n}");
-        let response = wait::until("a definite answer", Duration::from_secs(60), || {
-            let response = http.send(&large_account(&id));
-            (!matches!(response.status, 503 | 504)).then_some(response)
-        });
+        let response = http.send(&large_account(&id));
         match response.status {
             201 => stored.push(id),
             507 => {
@@ -204,11 +201,7 @@ fn large_owner(id: &str) -> String {
 fn assert_all_there(http: &mut Client, ids: &[String]) {
     for id in ids {
         let owner = large_owner(id);
-        let state = wait::until("an answer to a fresh read", Duration::from_secs(60), || {
-            let response = http.send(&client::fresh(id));
-            (!matches!(response.status, 429 | 503)).then_some(response)
-        });
-        assert_eq!(state.status, 200, "{id}: {}", state.text());
+        let state = client::expect_success(http, &client::fresh(id));
         assert!(
             state.json()["state"]["owner"].as_str() == Some(&owner),
             "{id}: another owner than the one that was stored"

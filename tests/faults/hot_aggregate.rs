@@ -4,10 +4,9 @@
 use std::sync::Barrier;
 use std::time::Instant;
 
-use harness::client;
+use harness::cases::Fixture;
 use harness::http::Client;
-use harness::node::NodeSetup;
-use harness::{measured, temp_dir};
+use harness::{client, measured};
 
 const CLIENTS: i64 = 64;
 const COMMANDS_EACH: i64 = 100;
@@ -15,8 +14,8 @@ const COMMANDS_EACH: i64 = 100;
 #[test]
 fn sixty_four_clients_on_one_account_get_each_sequence_number_once() {
     let _alone = crate::exclusive();
-    let directory = temp_dir();
-    let node = NodeSetup::new(directory.path()).start();
+    let fixture = Fixture::new();
+    let node = &fixture.node;
     client::expect_success(&mut node.client(), &client::open("hot"));
     let together = Barrier::new(usize::try_from(CLIENTS).expect("fits"));
     let started = Instant::now();
@@ -58,7 +57,7 @@ fn pay_in(http: &mut Client, number: i64, together: &Barrier) -> Vec<(u64, i64)>
     (1..=COMMANDS_EACH)
         .map(|n| {
             let amount = number * 1_000_000 + n;
-            let reply = client::expect_success(http, &client::deposit("hot", amount)).json();
+            let reply = crate::expect_first_success(http, &client::deposit("hot", amount)).json();
             let sequence = reply["sequence_number"]
                 .as_u64()
                 .expect("a sequence number");

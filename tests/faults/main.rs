@@ -19,12 +19,21 @@ mod write_error;
 use std::fs;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use harness::http::{Client, Request, Response};
 use harness::repository;
 
 /// Keeps every other test of this binary waiting until the guard is dropped.
 fn exclusive() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Sends a request whose first answer must be a success, as a retry would hide an overloaded node.
+#[track_caller]
+fn expect_first_success(http: &mut Client, request: &Request) -> Response {
+    let response = http.send_once(request);
+    assert!(response.status < 300, "{request:?}: {}", response.text());
+    response
 }
 
 #[test]

@@ -23,4 +23,4 @@ mod partitions;
 mod pauses;
 mod readiness;
 mod sentries;
-mod site;
+mod testbed;

@@ -17,7 +17,6 @@ use serde_json::Value;
 
 const ERASED: u64 = 1_000;
 const ENDS_WITHIN: Duration = Duration::from_secs(1_800);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TURNS: usize = 5;
 const MIB: u64 = 1 << 20;
 
@@ -58,7 +57,6 @@ fn filled(directory: &Path, count: u64) -> (Node, Vec<String>) {
     assert!(import.wait().expect("it was started").success());
     let node = setup.start();
     wait::until("the views have caught up", ENDS_WITHIN, || {
-        wait::let_pass(POLL_INTERVAL);
         let totals = node
             .send(&Request::get("/v1/views/account_totals/EUR"))
             .json();
@@ -105,7 +103,6 @@ fn the_memory_of_a_purge() {
         let mut peak = before;
         start_purge(&node, &closed);
         wait::until("the purge ends", ENDS_WITHIN, || {
-            wait::let_pass(POLL_INTERVAL);
             peak = peak.max(node.resident_bytes());
             is_purged(&node).then_some(())
         });

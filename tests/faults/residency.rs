@@ -46,8 +46,8 @@ fn many_aggregates_pass_through_a_small_memory_and_all_stay_readable() {
     let peak = peak_while(&node, || {
         for_each_aggregate(aggregates, node.address, |http, n| {
             let id = format!("r-{n}");
-            client::expect_success(http, &client::open(&id));
-            client::expect_success(http, &client::deposit(&id, amount_of(n)));
+            crate::expect_first_success(http, &client::open(&id));
+            crate::expect_first_success(http, &client::deposit(&id, amount_of(n)));
         });
         for_each_aggregate(aggregates, node.address, read_back);
     });
@@ -132,7 +132,7 @@ fn read_back(http: &mut Client, n: u64) {
     let entries = client::history(http, &id).expect("a history");
     let last = entries.last().expect("it was opened");
     assert_eq!((last.sequence, last.amount), (2, amount_of(n)), "{id}");
-    let state = client::expect_success(http, &client::fresh_after(&id, &last.position)).json();
+    let state = crate::expect_first_success(http, &client::fresh_after(&id, &last.position)).json();
     assert_eq!(state["state"]["balance_cents"], json!(amount_of(n)), "{id}");
     assert_eq!(state["state"]["owner"], json!(format!("owner of {id}")));
 }

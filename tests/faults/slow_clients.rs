@@ -27,7 +27,7 @@ const LEAST_CONNECTED: f64 = 900.0;
 const NORMAL: usize = 4;
 const LASTS: Duration = Duration::from_secs(3);
 /// What a slow client is given, for its header as for its body.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Between two looks at who was thrown out.
 const LOOK: Duration = Duration::from_millis(10);
 /// Until then each slow client must have been thrown out, on a busy machine as well.
@@ -140,10 +140,10 @@ fn come_and_go(address: SocketAddr, stop: &AtomicBool, came: &AtomicUsize) -> Ve
 }
 
 /// Latencies of normal clients for a while, sorted; every request is answered rightly.
-fn serve_normal_clients(address: SocketAddr) -> Vec<Duration> {
+fn serve_normal_clients(address: SocketAddr, lasts: Duration) -> Vec<Duration> {
     let mut all: Vec<Duration> = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..NORMAL)
-            .map(|number| scope.spawn(move || deposits(address, number)))
+            .map(|number| scope.spawn(move || deposits(address, number, lasts)))
             .collect();
         clients
             .into_iter()
@@ -154,15 +154,15 @@ fn serve_normal_clients(address: SocketAddr) -> Vec<Duration> {
     all
 }
 
-fn deposits(address: SocketAddr, number: usize) -> Vec<Duration> {
+fn deposits(address: SocketAddr, number: usize, lasts: Duration) -> Vec<Duration> {
     let mut http = Client::new(address);
     let id = format!("normal-{number}");
-    client::expect_success(&mut http, &client::open(&id));
+    crate::expect_first_success(&mut http, &client::open(&id));
     let began = Instant::now();
     let mut times = Vec::new();
-    while began.elapsed() < LASTS {
+    while began.elapsed() < lasts {
         let started = Instant::now();
-        client::expect_success(&mut http, &client::deposit(&id, 1));
+        crate::expect_first_success(&mut http, &client::deposit(&id, 1));
         times.push(started.elapsed());
     }
     times
@@ -181,7 +181,9 @@ fn serve_beside(node: &Node) -> (Vec<Duration>, Vec<f64>) {
             seen
         });
         // Set even when a request fails, as the scope waits for who looks.
-        let times = scope.spawn(|| serve_normal_clients(node.address)).join();
+        let times = scope
+            .spawn(|| serve_normal_clients(node.address, LASTS))
+            .join();
         done.store(true, Ordering::Relaxed);
         let mut seen = looks.join().expect("whoever looks finishes");
         seen.sort_by(f64::total_cmp);
@@ -202,11 +204,11 @@ fn a_thousand_slow_clients_do_not_keep_others_from_being_served_and_are_thrown_o
         .set("HTTP__HEADER_TIMEOUT_MS", TIMEOUT.as_millis())
         .set("HTTP__BODY_TIMEOUT_MS", TIMEOUT.as_millis())
         .start();
-    serve_normal_clients(node.address);
+    serve_normal_clients(node.address, LASTS / 10);
     let pairs = number_from_env("PHALANX_SLOW_PAIRS", 3);
     let mut last = VecDeque::new();
     for pair in 1..=pairs {
-        let alone = serve_normal_clients(node.address);
+        let alone = serve_normal_clients(node.address, LASTS / 3);
         let crowd = Crowd::gather(node.address);
         let came = crowd.came();
         let (beside, connected) = serve_beside(&node);

@@ -9,14 +9,13 @@ use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::{client, load, ports, temp_dir, views, wait};
-use serde_json::json;
 
 /// Three running nodes with a balance of 5, also in the backup at the returned URL.
 fn funded(directory: &Path) -> (Cluster, String) {
     let url = file_url(&directory.join("store"));
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| load::patient(setup).set("BACKUP__URL", &url));
-    cluster.start_all();
+    let cluster = Cluster::started_with(directory, |setup| {
+        load::patient(setup).set("BACKUP__URL", &url)
+    });
     let mut http = cluster.anywhere();
     client::store(&mut http, &client::open("a-1"));
     client::store(&mut http, &client::deposit("a-1", 5).key("fund"));
@@ -43,19 +42,8 @@ fn assert_refuses(cluster: &Cluster, node: u64, words: &str) {
 
 fn assert_others_join(cluster: &Cluster) {
     cluster.wait_ready(1);
-    for node in [2, 3] {
-        let address = cluster.setups[node - 1].cluster_address.to_string();
-        let join = json!({"id": node, "address": address}).to_string();
-        wait::until("a node has joined", SOON, || {
-            (cluster
-                .send(1, &Request::post("/v1/nodes", join.clone()))
-                .status
-                == 200)
-                .then_some(())
-        });
-    }
+    (2..=3).for_each(|node| cluster.admit(node));
     for node in 1..=3 {
-        cluster.wait_ready(node);
         assert_eq!(balance(&mut Client::new(cluster.address(node)), "a-1"), 5);
     }
 }
@@ -100,23 +88,23 @@ fn a_drill_writes_no_backup_after_joins_restarts_and_a_recovery() {
     restore(&cluster.setups[0], &url, &["--drill"]).ok();
     (1..=3).for_each(|node| cluster.start(node));
     assert_others_join(&cluster);
-    let assert_drill = |cluster: &Cluster| {
+    let assert_drill = |cluster: &Cluster, key: &str| {
         let mut http = Client::new(cluster.address(2));
-        client::store(&mut http, &client::deposit("a-1", 1));
+        client::store(&mut http, &client::deposit("a-1", 1).key(key));
         status_when(&mut http, |it| it["state"] == "off" && it["drill"] == true);
         Ran::asking(cluster.address(2), &["backup", "point", "x"]).fails(1, "is a drill");
         let timelines = fs::read_dir(directory.path().join("store")).unwrap();
         assert_eq!(timelines.count(), 1);
     };
     cluster.transfer(0, 2);
-    assert_drill(&cluster);
+    assert_drill(&cluster, "joined");
 
     (1..=3).for_each(|node| cluster.kill(node));
     let other = cluster.setups[0].data_dir.to_str().unwrap();
     Ran::of(cluster.setups[1].subcommand(&["recover", "--from", other, "--yes"])).ok();
     cluster.start(2);
     cluster.wait_ready(2);
-    assert_drill(&cluster);
+    assert_drill(&cluster, "recovered");
 }
 
 #[test]

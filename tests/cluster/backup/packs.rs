@@ -1,7 +1,6 @@
 //! Packs and compression during a rolling upgrade.
 
 use std::fs;
-use std::time::Duration;
 
 use harness::backup::segments::{cut_up, decompressed, objects};
 use harness::backup::{balance, file_url, point, restore};
@@ -38,7 +37,8 @@ fn segments_are_merged_only_after_the_last_member_is_upgraded() {
 
     cluster.start_all();
     point(&mut cluster.anywhere(), "still-mixed");
-    wait::let_pass(Duration::from_secs(2));
+    // Each point waits for a check of the backup, and a leader merges between its first two checks.
+    point(&mut cluster.anywhere(), "checked-again");
     assert!(objects(&folder, "pack").is_empty());
 
     cluster.kill(3);

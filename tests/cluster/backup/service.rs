@@ -16,14 +16,11 @@ use serde_json::json;
 fn a_leader_without_a_backup_url_counts_as_lag_and_as_failing() {
     let directory = temp_dir();
     let url = file_url(&directory.path().join("store"));
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         load::patient(setup)
             .set("BACKUP__URL", &url)
             .set("BACKUP__INTERVAL_S", 1)
-            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
-    cluster.start_all();
     let mut http = Client::new(cluster.address(1));
     let position = client::store(&mut http, &client::open("a-1"));
     let shard: usize = position.split(':').next().unwrap().parse().unwrap();
@@ -35,7 +32,10 @@ fn a_leader_without_a_backup_url_counts_as_lag_and_as_failing() {
     cluster.wait_ready(3);
     cluster.transfer(shard, 3);
     for amount in 1..=5 {
-        client::store(&mut http, &client::deposit("a-1", amount));
+        client::store(
+            &mut http,
+            &client::deposit("a-1", amount).key(&amount.to_string()),
+        );
     }
     let status = status_when(&mut http, |status| {
         let row = &status["shards"][shard];
@@ -46,7 +46,7 @@ fn a_leader_without_a_backup_url_counts_as_lag_and_as_failing() {
     let row = &status["shards"][shard];
     let unsaved = row["committed"].as_u64().unwrap() - row["stored"].as_u64().unwrap();
     assert!(unsaved >= 5 && row["lag"]["events"] == unsaved, "{status}");
-    let refused = http.send(&Request::post("/v1/backup/points", r#"{"name":"x"}"#));
+    let refused = http.send_once(&Request::post("/v1/backup/points", r#"{"name":"x"}"#));
     assert!(refused.text().contains("has another backup.url, or none"));
     wait::until("another member's metric shows it", SOON, || {
         let failing = cluster.node(1).metric("phalanx_backup_failing_shards");
@@ -75,7 +75,7 @@ fn members_with_one_url_and_a_store_each_fail_until_they_share_one() {
             status["state"] == "failing" && status.to_string().contains("not one shared place")
         });
     }
-    let refused = http.send(&Request::post("/v1/backup/points", r#"{"name":"x"}"#));
+    let refused = http.send_once(&Request::post("/v1/backup/points", r#"{"name":"x"}"#));
     assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
 
     cluster.set_up(|setup| stores[0].reached_by(setup));
@@ -108,7 +108,6 @@ fn a_full_copy_under_the_same_url_fails_the_backup_and_holds_the_purge() {
             // No regular check comes before the purge.
             .set("BACKUP__INTERVAL_S", 3600)
             .set("CLUSTER__SHARDS", 1)
-            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
             .wrapped_by(&["env", "-C", home.to_str().unwrap()]);
     }
     let give_node_2 = |folder: &str| {
@@ -167,13 +166,11 @@ fn a_full_copy_under_the_same_url_fails_the_backup_and_holds_the_purge() {
 fn members_that_stop_together_complete_the_backup() {
     let directory = temp_dir();
     let url = file_url(&directory.path().join("store"));
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         load::patient(setup)
             .set("BACKUP__URL", &url)
             .set("BACKUP__INTERVAL_S", 3600)
     });
-    cluster.start_all();
     let mut http = cluster.anywhere();
     let ids: Vec<String> = (0..12).map(|n| format!("a-{n}")).collect();
     for id in &ids {
@@ -202,14 +199,11 @@ fn members_that_stop_together_complete_the_backup() {
 fn a_member_that_has_lost_its_quorum_completes_the_backup_when_it_stops() {
     let directory = temp_dir();
     let url = file_url(&directory.path().join("store"));
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         setup
             .set("BACKUP__URL", &url)
             .set("BACKUP__INTERVAL_S", 3600)
-            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
-    cluster.start_all();
     let mut http = Client::new(cluster.address(1));
     let position = client::store(&mut http, &client::open("a-1"));
     cluster.transfer(position.split(':').next().unwrap().parse().unwrap(), 1);

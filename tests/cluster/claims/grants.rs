@@ -6,14 +6,13 @@ use harness::{client, wait};
 use serde_json::json;
 
 use super::{
-    DOCUMENTS, Single, assert_refused, change, deployment, example, found, keyed, write,
+    DOCUMENTS, assert_refused, change, deployment, example, found, keyed, single, write,
     write_policy,
 };
 
 #[test]
 fn joining_and_leaving_a_team_changes_what_somebody_may_do() {
-    let single = Single::start(example("toml"));
-    let [root, ada, bob] = single.users();
+    let (fixture, [root, ada, bob]) = single(example("toml"));
     root.ok(&deployment(""));
     ada.ok(&found("red"));
     ada.ok(&write("red!plan"));
@@ -67,7 +66,7 @@ fn joining_and_leaving_a_team_changes_what_somebody_may_do() {
 
     let mut events = bob.follow("/v1/events");
     write_policy(
-        single.directory.path(),
+        fixture.directory(),
         &example("toml").replace("value = \"id\"", "value = \"members\""),
     );
     wait::until("the policy is reloaded", SOON, || {
@@ -82,8 +81,7 @@ fn no_check_of_a_body_refuses_a_team_that_was_just_founded() {
         "allow = [",
         "allow = ['command:document/shared/Write?text={claim:teams}',",
     );
-    let single = Single::start(&rules);
-    let [root, ada, _] = single.users();
+    let (_fixture, [root, ada, _]) = single(&rules);
     root.ok(&deployment(""));
     let about = |team: &str| {
         keyed(client::command(
@@ -122,8 +120,7 @@ fn values_are_text_and_their_number_is_limited() {
     let rules = example("toml")
         .replace("\"members\"", "\"person\"")
         .replace("\"id\"", "\"team\"");
-    let single = Single::start(&rules);
-    let [root, ada, bob] = single.users();
+    let (_fixture, [root, ada, bob]) = single(&rules);
     root.ok(&deployment(
         "const values = {odd: ['*', 'r*', 'red!', '{subject}', '%', ''], one: ['more'],
                          many: Array.from({length: 256}, (_, n) => `t${n}`), same: Array(241).fill('same')};

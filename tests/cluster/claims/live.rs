@@ -3,12 +3,11 @@
 use harness::live::{self, Live};
 use serde_json::json;
 
-use super::{DOCUMENTS, Single, change, deployment, example, found, operate, write};
+use super::{DOCUMENTS, change, deployment, example, found, operate, single, write};
 
 #[test]
 fn a_join_a_removal_and_a_paused_membership_reach_an_open_query() {
-    let single = Single::start(example("toml"));
-    let [root, ada, bob] = single.users();
+    let (_fixture, [root, ada, bob]) = single(example("toml"));
     root.ok(&deployment(""));
     ada.ok(&found("red"));
     ada.ok(&write("red!plan"));

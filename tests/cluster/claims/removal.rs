@@ -13,8 +13,8 @@ use harness::{client, skipped, temp_dir, wait};
 use serde_json::json;
 
 use super::{
-    DOCUMENTS, Single, User, assert_refused, change, deployment, example, found, keyed, operate,
-    read_until, write, write_policy,
+    DOCUMENTS, User, assert_refused, change, deployment, example, found, keyed, operate,
+    read_until, single, write, write_policy,
 };
 
 const LIMIT: Duration = Duration::from_secs(2);
@@ -199,8 +199,7 @@ fn a_removed_member_loses_everything_with_postgresql_and_at_a_node_without_views
 
 #[test]
 fn a_view_that_is_paused_everywhere_fails_only_what_needs_the_claim() {
-    let single = Single::start(example("toml"));
-    let [root, ada, bob] = single.users();
+    let (_fixture, [root, ada, bob]) = single(example("toml"));
     fill(&[root.1]);
     let session = Session::open(bob);
     root.ok(&operate("pause"));
@@ -214,8 +213,7 @@ fn a_view_that_is_paused_everywhere_fails_only_what_needs_the_claim() {
 
 #[test]
 fn the_stream_of_a_member_who_stays_outlasts_its_first_reading() {
-    let single = Single::start(example("toml"));
-    let [root, ada, _] = single.users();
+    let (_fixture, [root, ada, _]) = single(example("toml"));
     fill(&[root.1]);
     // A stalled machine ends it, as it must.
     wait::until("a stream survives", SOON, || {
@@ -230,8 +228,7 @@ fn the_stream_of_a_member_who_stays_outlasts_its_first_reading() {
 
 #[test]
 fn a_request_that_waits_does_not_outlast_a_removal() {
-    let single = Single::start(example("toml"));
-    let [root, _, bob] = single.users();
+    let (_fixture, [root, _, bob]) = single(example("toml"));
     fill(&[root.1]);
     let written = bob.store(&write("red!plan"));
     let last: u64 = written.strip_prefix("after=0:").unwrap().parse().unwrap();

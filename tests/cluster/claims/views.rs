@@ -5,15 +5,14 @@ use harness::http::Request;
 use harness::wait;
 use serde_json::json;
 
-use super::{Single, assert_refused, change, deployment, example, found, operate, write};
+use super::{assert_refused, change, deployment, example, found, operate, single, write};
 
 const UNSCOPED: &str = "delete m.views.teams.from;
     m.views.teams.on = {team: {Added: ({person}, {id}, rows) => rows.put({id, members: [person]})}}";
 
 #[test]
 fn an_unfit_view_grants_nothing_and_cannot_replace_a_fit_one() {
-    let single = Single::start(example("toml"));
-    let [root, ada, _] = single.users();
+    let (_fixture, [root, ada, _]) = single(example("toml"));
     let doctor = || root.ok(&Request::get("/v1/doctor")).to_string();
     let unfit = [
         ("delete m.views.teams", "no such view"),
@@ -43,8 +42,7 @@ fn an_unfit_view_grants_nothing_and_cannot_replace_a_fit_one() {
 
 #[test]
 fn a_dead_letter_withdraws_the_rows_of_its_aggregate_until_the_view_is_mended() {
-    let single = Single::start(example("toml"));
-    let [root, ada, bob] = single.users();
+    let (_fixture, [root, ada, bob]) = single(example("toml"));
     root.ok(&deployment(&format!(
         "{UNSCOPED}; m.views.teams.scope = 'aggregate'; m.views.teams.on.team.Removed = () => {{ throw new Error('a bug') }}"
     )));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use harness::client;
 use harness::cluster::Cluster;
 use harness::http::Client;
+use harness::node::NodeSetup;
 use harness::{measured, number_from_env, seeded, temp_dir, wait};
 use rand::Rng as _;
 use rustix::process::Signal;
@@ -38,10 +39,7 @@ fn work(mut http: Client, next: &AtomicUsize, stop: &AtomicBool) {
         assert_eq!(http.send(&start).status, 201);
         let delay = format!("Deposit?delay={}ms", n % 7 * 300);
         let later = command("account", "timers", &delay, &json!({"amount_cents": n + 1}));
-        assert_eq!(
-            http.send(&later.key(&n.to_string())).status,
-            202
-        );
+        assert_eq!(http.send(&later.key(&n.to_string())).status, 202);
         wait::let_pass(Duration::from_millis(40));
     }
 }
@@ -51,7 +49,7 @@ fn money_is_conserved_and_every_timer_fires_once_under_kills_and_pauses() {
     let rounds = number_from_env("PHALANX_CLUSTER_KILLS", 10);
     let mut rng = seeded("effects under faults");
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
     let mut http = cluster.anywhere();
     for id in (0..ACCOUNTS).map(|n| n.to_string()) {
         cluster.store_at(1, &client::open(&id));

@@ -15,12 +15,10 @@ const STUCK: usize = 60;
 #[test]
 fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
         let setup = setup.set("CLUSTER__REPLICATION_FACTOR", 1);
         setup.set("EFFECTS__MAX_IN_FLIGHT", 8)
     });
-    cluster.start_all();
     let accounts = cluster.open_accounts(20);
     cluster.wait_spread(&accounts);
     let leaders = cluster.leaders(&accounts);
@@ -45,9 +43,7 @@ fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
     for n in 0..STUCK {
         cluster.store_at(1, &transfer(n, &id_in(lost, "account", n), ""));
     }
-    let reply = http
-        .send(&transfer(STUCK, &payer, "?wait=9s"))
-        .json();
+    let reply = http.send(&transfer(STUCK, &payer, "?wait=9s")).json();
     assert_eq!(reply["settled"], true, "{reply}");
     for _ in 0..8 {
         let later = command(
@@ -56,7 +52,7 @@ fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
             "Withdraw?delay=0",
             &json!({"amount_cents": 1}),
         );
-        assert_eq!(http.send(&later).status, 202);
+        assert_eq!(http.send_once(&later).status, 202);
     }
     wait::until("the schedules have run", SETTLED_WITHIN, || {
         (state(&mut http, "account", &payer)["balance_cents"] == 0).then_some(())

@@ -49,7 +49,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
         &json!({"amount_cents": 1}),
     );
     for request in [&transfer, &later] {
-        let refused = cluster.send(1, request);
+        let refused = cluster.send_once(1, request);
         assert_eq!(
             (refused.status, &*refused.code()),
             (503, "not-ready"),
@@ -68,7 +68,9 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     });
     let batch = json!({"keys": "lasting", "commands": [item]}).to_string();
     assert_eq!(
-        cluster.send(2, &Request::post("/v1/commands", batch)).json()["results"][0]["status"],
+        cluster
+            .send(2, &Request::post("/v1/commands", batch))
+            .json()["results"][0]["status"],
         503
     );
 
@@ -109,7 +111,7 @@ fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     // It parks the deposit of a transfer, and the command of a schedule.
-    cluster.set_up(|setup| setup.set("EFFECTS__MAX_DEPTH", 1));
+    cluster.set_up(|setup| setup.balancing().set("EFFECTS__MAX_DEPTH", 1));
     let upgraded = cluster.setups[2].clone();
     cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_2") {
         Some(binary) => upgraded.clone().built_as(&binary),
@@ -161,7 +163,7 @@ fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
         get(http, &format!("/v1/scheduled/{id}"))["status"].take()
     };
     for request in [Request::get("/v1/scheduled"), action(0, "reject")] {
-        let refused = cluster.send(1, &request);
+        let refused = cluster.send_once(1, &request);
         assert!(
             refused.status == 503 && refused.text().contains("data format 3"),
             "{}",
@@ -178,10 +180,7 @@ fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
     let listed = get(&mut http, "/v1/scheduled")["schedules"].take();
     assert_eq!(listed.as_array().unwrap().len(), accounts.len() - 1);
     for (request, path) in &schedules {
-        assert_eq!(
-            http.send(request).header("Location"),
-            Some(&**path)
-        );
+        assert_eq!(http.send(request).header("Location"), Some(&**path));
     }
     for (n, name, ended) in [(1, "reject", "rejected"), (2, "retry", "done")] {
         assert_eq!(http.send(&action(n, name)).status, 200);

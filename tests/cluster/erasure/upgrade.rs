@@ -1,6 +1,5 @@
 //! Erasure during a rolling upgrade from release 0.2.0.
 
-use harness::client::expect_success;
 use harness::cluster::SOON;
 use harness::erasure::{
     PERSON, assert_erased, assert_purged, erase_and_start_purge, erase_request, plant,
@@ -38,30 +37,33 @@ fn erasing_waits_for_the_last_upgrade_and_then_purges_what_the_older_member_stor
         purge_request(),
         Request::get("/v1/erasures"),
     ];
+    let assert_refused = |node: u64, request: &Request| {
+        wait::until("the gate refuses, and no election", SOON, || {
+            let refused = cluster.send_once(node, request);
+            let text = refused.text();
+            assert!(matches!(refused.status, 503 | 504), "{request:?}: {text}");
+            (refused.status == 503 && refused.code() == "not-ready").then_some(text)
+        })
+    };
     // Under a leader of each release.
     for leader in [3, 1] {
         for shard in 0..2 {
             cluster.transfer(shard, leader);
         }
-        for (node, request) in requests.iter().flat_map(|it| [(1, it), (2, it)]) {
-            wait::until("the gate refuses, and no election", SOON, || {
-                let refused = cluster.send(node, request);
-                assert!(
-                    matches!(refused.status, 503 | 504),
-                    "{request:?}: {}",
-                    refused.text()
-                );
-                (refused.status == 503 && refused.code() == "not-ready").then_some(())
-            });
-        }
+        // At once, because a request may wait two seconds for the gate.
+        std::thread::scope(|scope| {
+            for (node, request) in requests.iter().flat_map(|it| [(1, it), (2, it)]) {
+                scope.spawn(move || assert_refused(node, request));
+            }
+        });
     }
-    let refused = cluster.send(1, &erase(""));
-    assert!(refused.text().contains("node 3"), "{}", refused.text());
-    let refused = cluster.send(1, &erase("?delay=0"));
-    assert!(refused.text().contains("format 3"), "{}", refused.text());
+    for (query, words) in [("", "node 3"), ("?delay=0", "format 3")] {
+        let refused = assert_refused(1, &erase(query));
+        assert!(refused.contains(words), "{refused}");
+    }
     for aggregate in PERSON {
         let history = Request::get(&format!("/v1/aggregates/{aggregate}/events"));
-        expect_success(&mut Client::new(cluster.address(3)), &history);
+        cluster.store_at(3, &history);
     }
 
     cluster.kill(3);

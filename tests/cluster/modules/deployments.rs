@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use harness::cluster::SOON;
 use harness::http::{Client, Connection, Request};
 use harness::load::{Load, assert_unharmed, audit};
-use harness::{temp_dir, wait};
+use harness::node::NodeSetup;
+use harness::temp_dir;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -44,9 +44,7 @@ fn after_each_success_every_node_decides_by_that_version_also_among_concurrent_o
                 let own = format!("own{node}");
                 deploy(cluster, node, &own, &tally(&own, node, ""));
                 let contest = put(&format!("rival{node}"), &tally("contested", node, ""));
-                let answer = wait::until("the deployment is decided", SOON, || {
-                    Some(cluster.send(node, &contest)).filter(|it| !matches!(it.status, 503 | 504))
-                });
+                let answer = cluster.send(node, &contest);
                 (node, version.expect("a version"), answer)
             })
         });
@@ -86,7 +84,7 @@ fn after_each_success_every_node_decides_by_that_version_also_among_concurrent_o
 fn no_command_fails_during_deployments_under_load() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
-    cluster.set_up(|setup| setup.set("MODULES__SAMPLES", false));
+    cluster.set_up(|setup| setup.balancing().set("MODULES__SAMPLES", false));
     cluster.start_all();
     let account = source("modules/examples/account.js");
     deploy(&cluster, 1, "account", &account);
@@ -144,6 +142,7 @@ fn looping_commands_cause_no_election() {
     // Each loop outlasts a leader's lease, and there are more of them than the node has threads.
     cluster.set_up(|setup| {
         setup
+            .production_timers()
             .set("CLUSTER__SHARDS", 1)
             .set("MODULES__CPU_LIMIT_MS", 1000)
             .set("MODULES__ENGINES", 3)
@@ -165,7 +164,7 @@ fn looping_commands_cause_no_election() {
         let codes = std::thread::scope(|scope| {
             let loops = [(1, "Loop"), (2, "Loop"), (3, "Sort")].map(|(node, name)| {
                 let request = Request::command("faulty", &node.to_string(), name, "{}");
-                scope.spawn(move || cluster.send(node, &request).code())
+                scope.spawn(move || cluster.send_once(node, &request).code())
             });
             loops.map(|it| it.join().expect("it is answered"))
         });
@@ -186,6 +185,7 @@ fn looping_commands_cause_no_election() {
 fn a_put_that_hung_at_a_stopped_node_does_not_revive_a_withdrawn_version() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
+    cluster.set_up(NodeSetup::production_timers);
     cluster.start_all();
     deploy(&cluster, 3, "tally", &tally("tally", 1, ""));
     let (second, address) = (put("tally", &tally("tally", 2, "")), cluster.address(3));

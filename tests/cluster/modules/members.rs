@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use harness::client::expect_success;
 use harness::cluster::{Cluster, SOON};
-use harness::http::{Client, Request};
+use harness::http::Request;
 use harness::node::NodeSetup;
 use harness::sse::Stream;
-use harness::{build, ports, temp_dir, wait};
+use harness::{build, temp_dir, wait};
 use serde_json::{Value, json};
 
-use super::{IDS, SHARDS, assert_decided_by, assert_totals, deploy, get, put, tally, three};
+use super::{
+    IDS, SHARDS, assert_decided_by, assert_totals, deploy, get, member, put, tally, three,
+};
 
 /// The second version of a tally's view counts twice.
 const DOUBLING: &str = "view.version = 2;
@@ -175,6 +176,7 @@ fn a_node_that_was_away_skips_no_event_and_takes_over_with_the_new_version() {
 fn a_leader_that_stood_still_during_a_deployment_does_not_revive_the_old_version() {
     let directory = temp_dir();
     let mut cluster = three(directory.path());
+    cluster.set_up(NodeSetup::production_timers);
     cluster.start_all();
     deploy(&cluster, 1, "tally", &tally("tally", 1, ""));
     for shard in 0..SHARDS {
@@ -193,7 +195,7 @@ fn a_leader_that_stood_still_during_a_deployment_does_not_revive_the_old_version
     // Without a quorum, nothing is deployed.
     cluster.kill(1);
     cluster.kill(2);
-    let refused = cluster.send(3, &put("tally", &tally("tally", 3, "")));
+    let refused = cluster.send_once(3, &put("tally", &tally("tally", 3, "")));
     assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
     cluster.start(1);
     assert_eq!(
@@ -213,24 +215,8 @@ fn a_node_that_joins_gets_the_modules() {
     let second = tally("tally", 2, DOUBLING);
     deploy(&cluster, 1, "tally", &second);
 
-    let address = ports::free_address();
-    let known = [(1, cluster.setups[0].cluster_address), (4, address)];
-    let setup = harness::load::patient(NodeSetup::member(directory.path(), 4, &known));
-    cluster.setups.push(
-        setup
-            .set("CLUSTER__SHARDS", SHARDS)
-            .set("CLUSTER__BOOTSTRAP", false),
-    );
-    cluster.nodes.push(None);
-    cluster.start(4);
-    let join = Request::post(
-        "/v1/nodes",
-        json!({"id": 4, "address": address.to_string()}).to_string(),
-    );
-    wait::until("the node has joined", SOON, || {
-        (cluster.send(1, &join).status == 200).then_some(())
-    });
-    cluster.wait_ready(4);
+    cluster.start_newcomer(directory.path(), member);
+    cluster.admit(4);
 
     assert_eq!(
         cluster
@@ -270,7 +256,7 @@ fn deploying_waits_for_the_last_upgrade() {
         }
         for node in [1, 2] {
             let refused = wait::until("the gate refuses, and no election", SOON, || {
-                let refused = cluster.send(node, &put("tally", &module));
+                let refused = cluster.send_once(node, &put("tally", &module));
                 assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
                 (refused.code() == "not-ready").then_some(refused)
             });
@@ -278,10 +264,7 @@ fn deploying_waits_for_the_last_upgrade() {
             assert_eq!(get(&cluster, node, "/v1/modules")["modules"], json!([]));
         }
     }
-    expect_success(
-        &mut Client::new(cluster.address(3)),
-        &harness::client::open("a"),
-    );
+    cluster.store_at(3, &harness::client::open("a"));
 
     cluster.kill(3);
     cluster.setups[2] = upgraded;

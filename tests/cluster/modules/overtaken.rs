@@ -61,7 +61,7 @@ fn fees(address: SocketAddr, [idle, busy]: [&str; 2], deployment: &Request) -> V
             });
         }
         let_some_pass();
-        let reply = scope.spawn(|| Client::new(address).send(&transaction));
+        let reply = scope.spawn(|| Client::new(address).send_once(&transaction));
         let_some_pass();
         send(deployment);
         reply.join().expect("the client ends")

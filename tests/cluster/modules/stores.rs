@@ -1,7 +1,7 @@
 //! Stores that only some members keep.
 
 use harness::cluster::SOON;
-use harness::http::{Client, Request};
+use harness::http::Request;
 use harness::{temp_dir, wait};
 
 use super::{assert_decided_by, assert_totals, deploy, get, tally, three};
@@ -36,7 +36,7 @@ fn a_view_moves_between_the_stores_of_two_members_while_every_node_answers() {
     let row = Request::get("/v1/views/tally_totals/a");
     wait::until("every node has switched", SOON, || {
         let has_switched = [1, 2, 3].map(|node| {
-            let answer = Client::new(cluster.address(node)).send(&row);
+            let answer = cluster.send_once(node, &row);
             assert_eq!(answer.json()["total"], 1, "node {node}: {}", answer.text());
             let listed = get(&cluster, node, "/v1/projections");
             let mut all = listed["projections"].as_array().unwrap().iter();
@@ -58,7 +58,7 @@ fn a_view_moves_between_the_stores_of_two_members_while_every_node_answers() {
 
     cluster.kill(3);
     wait::until("the store is reported as down", SOON, || {
-        let answer = Client::new(cluster.address(1)).send(&row);
+        let answer = cluster.send_once(1, &row);
         (answer.status == 503 && answer.text().contains("`stores.far.nodes` = [3]")).then_some(())
     });
     assert_eq!(

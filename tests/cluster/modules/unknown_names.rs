@@ -2,11 +2,10 @@
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
-use harness::node::NodeSetup;
-use harness::{build, ports, temp_dir, wait};
+use harness::{build, temp_dir, wait};
 use serde_json::json;
 
-use super::{SHARDS, deploy, tally, three};
+use super::{SHARDS, deploy, member, tally, three};
 
 const MORE: &str = "const t = m.aggregates.tally;
     t.commands.Touch = {decide: () => []};
@@ -72,7 +71,7 @@ fn requests() -> Vec<Request> {
 /// Sends all at once. Returns how many have succeeded; the others must be worth repeating.
 fn served(cluster: &Cluster, node: u64) -> usize {
     let is_served = |request: Request| {
-        let response = cluster.send(node, &request);
+        let response = cluster.send_once(node, &request);
         let status = match response.text().starts_with(r#"{"results""#) {
             true => response.json()["results"][0]["status"].as_u64(),
             false => None,
@@ -97,9 +96,8 @@ fn served(cluster: &Cluster, node: u64) -> usize {
 }
 
 fn wait_for_final_refusal(cluster: &Cluster, node: u64) {
-    wait::until("an unknown type is refused for good", SOON, || {
-        (cluster.send(node, &add("nothing")).code() == "unknown-aggregate-type").then_some(())
-    });
+    let refused = cluster.send(node, &add("nothing"));
+    assert_eq!(refused.code(), "unknown-aggregate-type");
 }
 
 fn wait_served(cluster: &Cluster, node: u64) {
@@ -128,7 +126,7 @@ fn a_returning_node_is_not_ready_for_what_it_has_missed() {
     cluster.kill(2);
     cluster.start(3);
     assert_eq!(served(&cluster, 3), 0);
-    assert_eq!(cluster.send(3, &add("late")).code(), "not-ready");
+    assert_eq!(cluster.send_once(3, &add("late")).code(), "not-ready");
     cluster.start(1);
     cluster.start(2);
     wait_served(&cluster, 3);
@@ -140,24 +138,11 @@ fn a_joining_node_is_not_ready_until_it_has_the_modules() {
     let mut cluster = three(directory.path());
     cluster.start_all();
     deploy_more(&cluster);
-    let address = ports::free_address();
-    let known = [(1, cluster.setups[0].cluster_address), (4, address)];
-    let setup = harness::load::patient(NodeSetup::member(directory.path(), 4, &known));
-    cluster.setups.push(
-        setup
-            .set("CLUSTER__SHARDS", SHARDS)
-            .set("CLUSTER__BOOTSTRAP", false),
-    );
-    cluster.nodes.push(None);
-    cluster.start(4);
+    cluster.start_newcomer(directory.path(), member);
     assert_eq!(served(&cluster, 4), 0);
-    let join = json!({"id": 4, "address": address.to_string()});
-    let join = Request::post("/v1/nodes", join.to_string());
     std::thread::scope(|scope| {
         scope.spawn(|| wait_served(&cluster, 4));
-        wait::until("the node has joined", SOON, || {
-            (cluster.send(1, &join).status == 200).then_some(())
-        });
+        cluster.admit(4);
     });
 }
 

@@ -2,17 +2,18 @@
 
 use std::process::Command;
 
-use harness::node::{NodeSetup, binary};
+use harness::cases::Fixture;
+use harness::client;
+use harness::node::binary;
 use harness::views::{check_accounts, histories};
-use harness::{client, temp_dir};
 use serde_json::{Value, json};
 
 const ACCOUNTS: usize = 5;
 
 #[test]
 fn every_reported_transfer_is_in_the_history_of_the_hot_account() {
-    let directory = temp_dir();
-    let node = NodeSetup::new(directory.path()).start();
+    let fixture = Fixture::new();
+    let node = &fixture.node;
     let output = Command::new(binary())
         .args(["bench", &format!("http://{}", node.address)])
         .args(["--transfers", "hot", "--aggregates", &ACCOUNTS.to_string()])

@@ -173,9 +173,8 @@ fn send_transfers(
                 assert_eq!(answer.json()["index"], 1, "{}", answer.text());
                 Outcome::NotApplied
             }
-            // After retries, it says nothing about the earlier attempts.
             503 if !retries => Outcome::NotApplied,
-            503 | 504 => Outcome::Unknown,
+            504 if !retries => Outcome::Unknown,
             status => panic!("{transfer:?}: {status} {}", answer.text()),
         });
         transfers.push(transfer);
@@ -252,10 +251,12 @@ fn opposed_transfers_are_applied_once_or_not_at_all_and_views_keep_their_total_u
     let kills = number_from_env("PHALANX_CLUSTER_KILLS", 10);
     let mut rng = seeded("transactions under kills");
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    // Small batches give a view many chances to commit inside a transaction.
-    cluster.set_up(|setup| setup.set("PROJECTIONS__BATCH_BYTES", 4096));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        // Small batches give a view many chances to commit inside a transaction.
+        setup
+            .production_timers()
+            .set("PROJECTIONS__BATCH_BYTES", 4096)
+    });
     let (nodes, mut http) = (cluster.addresses(), cluster.anywhere());
     let positions: Vec<String> = (0..PARTITIONS.len())
         .map(|partition| open(&mut http, partition))

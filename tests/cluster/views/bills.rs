@@ -2,18 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::postgres::Postgres;
-use harness::{load, ports, repository, views, wait};
+use harness::{load, repository, views, wait};
 use serde_json::{Value, json};
 
 pub(super) const UNLUCKY: i64 = 13;
-/// For questions that go to all members.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn module_path(name: &str) -> PathBuf {
     repository().join(format!("tests/api/modules/js/{name}.js"))
@@ -107,35 +104,18 @@ pub(super) fn join(
     directory: &Path,
     change: impl Fn(NodeSetup) -> NodeSetup,
 ) {
-    let (id, address) = (cluster.setups.len() as u64 + 1, ports::free_address());
-    let members = [(1, cluster.setups[0].cluster_address), (id, address)];
-    let setup = change(load::patient(NodeSetup::member(directory, id, &members)));
-    cluster.setups.push(setup.set("CLUSTER__BOOTSTRAP", false));
-    cluster.nodes.push(None);
+    let id = cluster.start_newcomer(directory, |setup| change(load::patient(setup)));
     admit(cluster, id);
 }
 
-/// Starts a node with an empty directory, and waits until it has its replicas.
-pub(super) fn admit(cluster: &mut Cluster, id: u64) {
-    cluster.start(id);
-    let address = cluster.setups[usize::try_from(id).expect("it fits") - 1]
-        .cluster_address
-        .to_string();
-    let join = Request::post(
-        "/v1/nodes",
-        json!({"id": id, "address": address}).to_string(),
-    );
-    wait::until("a node has joined", SOON, || {
-        wait::let_pass(POLL_INTERVAL);
-        (cluster.send(1, &join).status == 200).then_some(())
-    });
+/// Admits a node that runs with an empty directory, and waits until it has its replicas.
+pub(super) fn admit(cluster: &Cluster, id: u64) {
+    cluster.admit(id);
     wait::until("all replicas have moved", SOON, || {
-        wait::let_pass(POLL_INTERVAL);
         let status = cluster.send(1, &Request::get("/v1/cluster")).json();
         let is_joining = |member: &Value| member["role"] == "joining";
         let is_settled =
             status["pending_moves"] == 0 && !status["members"].as_array()?.iter().any(is_joining);
         is_settled.then_some(())
     });
-    cluster.wait_ready(id);
 }

@@ -10,20 +10,19 @@ use harness::http::{Client, Request, Response};
 use harness::node::{NodeSetup, binary};
 use harness::postgres::Postgres;
 use harness::sse::Stream;
-use harness::{build, client, ports, skipped, temp_dir, wait};
-use serde_json::{Value, json};
+use harness::{build, client, skipped, temp_dir, wait};
+use serde_json::Value;
 
 const ACCOUNTS: usize = 12;
 const PAGE: &str = "/v1/views/accounts";
 
+/// The first answer, because these tests are about refusals.
 fn get(address: SocketAddr, target: &str) -> Response {
-    wait::until("the node listens", SOON, || {
-        Client::new(address).try_send(&Request::get(target)).ok()
-    })
+    Client::new(address).send_once(&Request::get(target))
 }
 
 fn status(address: SocketAddr) -> Value {
-    get(address, "/v1/projections/accounts").json()
+    Client::new(address).get("/v1/projections/accounts").json()
 }
 
 fn operate(cluster: &Cluster, node: u64, action: &str) {
@@ -79,22 +78,12 @@ fn a_new_member_answers_with_the_rows_of_others_until_it_has_its_own() {
     operate(&cluster, 2, "pause");
     fill(&cluster, &[1, 3]);
 
-    let own = ports::free_address();
-    let known = [(1, cluster.setups[0].cluster_address), (4, own)];
-    let setup = NodeSetup::member(directory.path(), 4, &known);
-    cluster.setups.push(setup.set("CLUSTER__BOOTSTRAP", false));
-    cluster.nodes.push(None);
-    cluster.start(4);
+    cluster.start_newcomer(directory.path(), |setup| setup);
     operate(&cluster, 4, "pause");
     wait::until("node 2 is plainly behind", SOON, || {
         (status(cluster.address(2))["lag"]["seconds"].as_f64()? > 2.0).then_some(())
     });
-    let body = json!({"id": 4, "address": own.to_string()}).to_string();
-    wait::until("the node is added", SOON, || {
-        let added = cluster.send(1, &Request::post("/v1/nodes", body.clone()));
-        matches!(added.status, 200 | 202).then_some(())
-    });
-    cluster.wait_ready(4);
+    cluster.admit(4);
 
     let new = cluster.address(4);
     assert_whole_or_refused(new, ACCOUNTS);
@@ -140,7 +129,9 @@ fn a_new_cluster_answers_its_first_query_also_through_a_node_without_views() {
     let mut cluster = Cluster::new(directory.path());
     let setup = cluster.setups[2].clone();
     cluster.setups[2] = setup.set("NODE__ROLES", "command,gateway");
-    cluster.start_all();
+    // Not settled: the views may still be catching up.
+    (1..=3).for_each(|node| cluster.start(node));
+    (1..=3).for_each(|node| cluster.wait_ready(node));
     // Otherwise the first query may come before the members know each other's roles.
     wait::until("node 3 knows who has views", SOON, || {
         (get(cluster.address(3), "/v1/projections").status == 200).then_some(())
@@ -198,9 +189,9 @@ fn a_member_that_was_cut_off_catches_up_again() {
 #[test]
 fn shards_without_a_leader_do_not_keep_the_views_of_a_restarted_member_down() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| setup.set("CLUSTER__REPLICATION_FACTOR", 2));
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        setup.set("CLUSTER__REPLICATION_FACTOR", 2)
+    });
     fill(&cluster, &[1, 3]);
     cluster.kill(2);
     cluster.nodes[2].take().expect("the node runs").stop();

@@ -1,14 +1,14 @@
 //! A handler that fails for many aggregates does not flood the log.
 
+use harness::cases::Fixture;
 use harness::cluster::SOON;
-use harness::node::NodeSetup;
-use harness::{client, temp_dir, wait};
+use harness::{client, wait};
 
 #[test]
 fn many_dead_letters_are_all_counted_and_few_are_logged() {
     const ACCOUNTS: u64 = 40;
-    let directory = temp_dir();
-    let node = NodeSetup::new(directory.path()).start();
+    let fixture = Fixture::new();
+    let node = &fixture.node;
     let mut http = node.client();
     // All but one of these overflow the total of their currency.
     for n in 0..=ACCOUNTS {

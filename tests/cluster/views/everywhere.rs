@@ -2,32 +2,20 @@
 //! move.
 
 use std::net::SocketAddr;
-use std::path::Path;
-use std::time::Duration;
 
 use harness::client;
+use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
-use harness::node::{Node, NodeSetup};
+use harness::node::NodeSetup;
 use harness::sse::Stream;
 use harness::views::{check_accounts, histories};
-use harness::{ports, temp_dir, wait};
-
-const SOON: Duration = Duration::from_secs(60);
-
-/// Three members that are being started.
-fn three(directory: &Path) -> ([NodeSetup; 3], Vec<Node>) {
-    let members: Vec<(u64, SocketAddr)> = (1..=3).map(|id| (id, ports::free_address())).collect();
-    let setups = [1, 2, 3].map(|id| NodeSetup::member(directory, id, &members));
-    let nodes = setups.iter().map(NodeSetup::spawn).collect();
-    (setups, nodes)
-}
+use harness::{temp_dir, wait};
 
 #[test]
 fn every_node_answers_alike_and_a_position_holds_at_all_of_them() {
     let directory = temp_dir();
-    let (setups, mut nodes) = three(directory.path());
-    let addresses: Vec<SocketAddr> = setups.iter().map(|setup| setup.address).collect();
-    let mut anywhere = Client::anywhere(&addresses).patient_for(Duration::from_secs(5));
+    let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
+    let (addresses, mut anywhere) = (cluster.addresses(), cluster.anywhere());
     let accounts: Vec<String> = (0..12).map(|n| format!("e-{n}")).collect();
     for id in &accounts {
         client::store(&mut anywhere, &client::open(id));
@@ -36,10 +24,10 @@ fn every_node_answers_alike_and_a_position_holds_at_all_of_them() {
     let mut balance = 0;
     for round in 0..90 {
         if round == 40 {
-            nodes[2].kill();
+            cluster.kill(3);
         }
         if round == 60 {
-            nodes[2] = setups[2].spawn();
+            cluster.start(3);
         }
         let id = &accounts[round % accounts.len()];
         let key = format!("round {round}").replace(' ', "-");
@@ -48,14 +36,7 @@ fn every_node_answers_alike_and_a_position_holds_at_all_of_them() {
         let alive = if (40..70).contains(&round) { 2 } else { 3 };
         let mut http = Client::new(addresses[round % alive]);
         let target = format!("/v1/views/accounts/{id}?after={position}&wait=9s");
-        let row = wait::until("the view answers", SOON, || {
-            let answer = http.try_send(&Request::get(&target)).ok()?;
-            match answer.status {
-                200 => Some(answer.json()),
-                503 | 504 => None,
-                status => panic!("{target}: {status} {}", answer.text()),
-            }
-        });
+        let row = client::expect_success(&mut http, &Request::get(&target)).json();
         let expected = round / accounts.len() + 1;
         assert_eq!(row["balance_cents"], expected, "{target}");
     }
@@ -102,9 +83,8 @@ fn watched(address: SocketAddr, target: &str, mut seen: u64, last: u64) -> Vec<u
 #[test]
 fn a_watch_at_any_node_misses_and_repeats_nothing_while_leaders_die() {
     let directory = temp_dir();
-    let (setups, mut nodes) = three(directory.path());
-    let addresses: Vec<SocketAddr> = setups.iter().map(|setup| setup.address).collect();
-    let mut anywhere = Client::anywhere(&addresses).patient_for(Duration::from_secs(5));
+    let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
+    let (addresses, mut anywhere) = (cluster.addresses(), cluster.anywhere());
     client::store(&mut anywhere, &client::open("w-1"));
     let target = format!("{}/watch", client::account_target("w-1"));
     let deposits = 90;
@@ -116,11 +96,11 @@ fn a_watch_at_any_node_misses_and_repeats_nothing_while_leaders_die() {
         });
         for round in 0..deposits {
             match round {
-                20 => drop(nodes[2].kill()),
-                40 => nodes[2] = setups[2].spawn(),
-                50 => nodes[2].wait_ready(SOON).expect("it comes back"),
-                60 => drop(nodes[1].kill()),
-                75 => nodes[1] = setups[1].spawn(),
+                20 => cluster.kill(3),
+                40 => cluster.start(3),
+                50 => cluster.wait_ready(3),
+                60 => cluster.kill(2),
+                75 => cluster.start(2),
                 _ => {}
             }
             let key = format!("round-{round}");

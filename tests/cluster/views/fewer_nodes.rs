@@ -9,9 +9,7 @@ use harness::{client, temp_dir, views};
 #[test]
 fn members_that_drop_the_role_query_keep_no_rows_and_still_answer_views() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(harness::load::patient);
-    cluster.start_all();
+    let mut cluster = Cluster::started_with(directory.path(), harness::load::patient);
     let opened = cluster.open_accounts(8);
     let accounts: Vec<String> = opened.into_iter().map(|(id, _)| id).collect();
     for (at, node) in [(1, 2), (2, 3)] {

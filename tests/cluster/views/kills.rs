@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use harness::http::Request;
-use harness::node::{Node, NodeSetup, was_killed};
+use harness::node::{NodeSetup, was_killed};
 use harness::postgres::Postgres;
 use harness::views::{check_accounts, histories};
 use harness::workload::{Workload, open_accounts};
@@ -54,7 +54,9 @@ fn kill_over_and_over(name: &str, kills: u64, store: &str) {
             Some(failpoint) if build::has_failpoints() => {
                 let passes = rng.random_range(0..60);
                 let action = format!("{failpoint}={passes}*off->return");
-                let mut node: Node = setup.clone().variable("FAILPOINTS", &action).spawn();
+                // Nobody reads the views, so they would be committed only once a second.
+                let eager = setup.clone().set("PROJECTIONS__UNREAD_INTERVAL_MS", 50);
+                let mut node = eager.variable("FAILPOINTS", &action).spawn();
                 match node.wait_end(GETS_THERE_WITHIN) {
                     Some(status) => {
                         assert!(was_killed(status), "{action}: {status}\n{}", node.log());
@@ -68,10 +70,7 @@ fn kill_over_and_over(name: &str, kills: u64, store: &str) {
                 if step == 3 {
                     let rebuild = Request::post("/v1/projections/account_totals/rebuild", "");
                     let begun = node.send(&rebuild);
-                    // A store on a server may not have been found yet.
-                    let allowed = [200, 409, 503];
-                    let allowed = &allowed[..if store == "sqlite" { 2 } else { 3 }];
-                    assert!(allowed.contains(&begun.status), "{}", begun.text());
+                    assert!(matches!(begun.status, 200 | 409), "{}", begun.text());
                 }
                 tellers.progress(20);
                 wait::let_pass(Duration::from_millis(rng.random_range(0..400)));

@@ -16,9 +16,7 @@ const IN_TURN: &str = "Charged: ({amount}, _, rows) => {
 #[test]
 fn a_view_that_is_being_read_gets_consecutive_commands_in_their_order() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(load::patient);
-    cluster.start_all();
+    let cluster = Cluster::started_with(directory.path(), load::patient);
     deploy(&cluster, "bills", "");
     let columns = "{id: 'text', last: 'integer', count: 'integer'}";
     let view = format!("{{key: 'id', columns: {columns}, on: {{bill: {{{IN_TURN}}}}}}}");

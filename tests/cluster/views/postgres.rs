@@ -1,19 +1,17 @@
 //! Real nodes with their read models in one PostgreSQL database, which goes away and comes back.
 
 use std::fs;
-use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use harness::client;
-use harness::cluster::Cluster;
-use harness::http::{Client, Request};
-use harness::node::{Node, NodeSetup};
+use harness::cluster::{Cluster, SOON};
+use harness::http::Request;
+use harness::node::NodeSetup;
 use harness::postgres::{PASSWORD, Postgres};
 use harness::views::{check_accounts, histories};
-use harness::{ports, skipped, temp_dir, wait};
+use harness::{skipped, temp_dir, wait};
 
-const SOON: Duration = Duration::from_secs(60);
 const ACCOUNTS: usize = 12;
 const PAGE: &str = "/v1/views/accounts";
 const DROP: &str = "DROP SCHEMA phalanx CASCADE";
@@ -38,7 +36,7 @@ fn while_postgres_is_away_commands_go_on_views_say_503_and_nothing_shows_the_pas
     for round in 1..=3 {
         client::expect_success(&mut http, &client::deposit("a-1", 1));
         let refused = wait::until("views notice", SOON, || {
-            let answer = http.get("/v1/views/accounts/a-1");
+            let answer = http.send_once(&Request::get("/v1/views/accounts/a-1"));
             (answer.status == 503).then_some(answer)
         });
         assert_eq!(refused.json()["code"], "not-ready", "{}", refused.text());
@@ -83,13 +81,10 @@ fn nodes_of_a_cluster_share_a_database_and_take_over_from_one_that_dies() {
     };
     let url = server.url(&server.database());
     let directory = temp_dir();
-    let members: Vec<(u64, SocketAddr)> = (1..=3).map(|id| (id, ports::free_address())).collect();
-    let setup =
-        |id: u64| NodeSetup::member(directory.path(), id, &members).set("PROJECTIONS__STORE", &url);
-    let setups = [setup(1), setup(2), setup(3)];
-    let mut nodes: Vec<Node> = setups.iter().map(NodeSetup::spawn).collect();
-    let addresses: Vec<SocketAddr> = setups.iter().map(|setup| setup.address).collect();
-    let mut anywhere = Client::anywhere(&addresses).patient_for(Duration::from_secs(5));
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        setup.production_timers().set("PROJECTIONS__STORE", &url)
+    });
+    let mut anywhere = cluster.anywhere();
     let accounts: Vec<String> = (0..12).map(|n| format!("p-{n}")).collect();
     for id in &accounts {
         client::store(&mut anywhere, &client::open(id));
@@ -104,56 +99,36 @@ fn nodes_of_a_cluster_share_a_database_and_take_over_from_one_that_dies() {
         }
         // Whoever writes dies in the midst of it, and somebody else goes on.
         let writer = wait::until("somebody writes", SOON, || {
-            let told = anywhere
-                .try_send(&Request::get("/v1/projections"))
-                .ok()?
-                .json();
-            told["store"]["standing"]["writer"]
-                .as_str()?
-                .parse::<usize>()
-                .ok()
+            let told = anywhere.get("/v1/projections").json();
+            let writer = told["store"]["standing"]["writer"].as_str()?;
+            writer.parse::<u64>().ok()
         });
-        nodes[writer - 1].kill();
+        cluster.kill(writer);
         for n in 0..60 {
             let id = &accounts[n % accounts.len()];
             let key = format!("again-{round}-{n}");
             client::store(&mut anywhere, &client::deposit(id, 1).key(&key));
             deposited += 1;
         }
-        nodes[writer - 1] = setups[writer - 1].spawn();
+        cluster.start(writer);
     }
     let expected = histories(&mut anywhere, &accounts);
-    for address in &addresses {
-        // The one that was started last may not listen yet.
-        wait::until("it listens", SOON, || {
-            let mut http = Client::new(*address);
-            http.try_send(&Request::get("/livez")).ok()
-        });
-        assert_eq!(
-            check_accounts(&mut Client::new(*address), &expected),
-            deposited
-        );
+    for node in 1..=3 {
+        let total = check_accounts(&mut cluster.client(node), &expected);
+        assert_eq!(total, deposited);
     }
 }
 
 /// Three members on one database, each of which shows `ACCOUNTS` accounts.
 fn filled_cluster(directory: &Path, url: &str) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| {
+    let cluster = Cluster::started_with(directory, |setup| {
         // Where the build has failpoints, tables stay half filled for a while.
         let slow = setup.variable("FAILPOINTS", "projection::before_commit=sleep(300)");
         slow.set("PROJECTIONS__STORE", url)
     });
-    cluster.start_all();
-    let mut http = Client::anywhere(&cluster.addresses());
-    let open = |n| client::store(&mut http, &client::open(&format!("a-{n}")));
-    let positions: Vec<String> = (0..ACCOUNTS).map(open).collect();
-    for address in cluster.addresses() {
-        for at in &positions {
-            let target = format!("{PAGE}?after={at}&wait=5s");
-            wait::until("the member shows the account", SOON, || {
-                (Client::new(address).get(&target).status == 200).then_some(())
-            });
+    for (_, at) in cluster.open_accounts(ACCOUNTS) {
+        for node in 1..=3 {
+            cluster.store_at(node, &Request::get(&format!("{PAGE}?after={at}&wait=5s")));
         }
     }
     cluster
@@ -162,9 +137,8 @@ fn filled_cluster(directory: &Path, url: &str) -> Cluster {
 /// Polls all members until each has answered. Only refusals may come before a page of this length.
 #[track_caller]
 fn assert_pages_or_refusals(cluster: &Cluster, rows: usize) {
-    let mut members: Vec<Client> = cluster.addresses().into_iter().map(Client::new).collect();
     wait::until("all members answer", SOON, || {
-        let pages: Vec<_> = members.iter_mut().map(|http| http.get(PAGE)).collect();
+        let pages = [1, 2, 3].map(|node| cluster.send_once(node, &Request::get(PAGE)));
         for page in pages.iter().filter(|page| page.status != 503) {
             let found = page.json()["rows"].as_array().map(Vec::len);
             assert_eq!(found, Some(rows), "{}", page.text());
@@ -199,10 +173,12 @@ fn no_member_of_an_emptied_cluster_shows_the_old_rows() {
     for setup in &cluster.setups {
         fs::remove_dir_all(&setup.data_dir).expect("it is removed");
     }
-    cluster.start_all();
-    for address in cluster.addresses() {
+    // These views never settle.
+    (1..=3).for_each(|node| cluster.start(node));
+    for node in 1..=3 {
+        cluster.wait_ready(node);
         wait::until("the member names the way out", SOON, || {
-            let page = Client::new(address).get(PAGE);
+            let page = cluster.send_once(node, &Request::get(PAGE));
             assert_eq!(page.status, 503, "{}", page.text());
             page.text().contains(DROP).then_some(())
         });

@@ -11,9 +11,9 @@ use super::bills::{UNLUCKY, charge, deploy, join, postgres, put, rows};
 
 /// Three nodes, on each of which the bill `a` has the total 5 and a dead letter.
 fn with_dead_letter(directory: &Path, store: &str) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    cluster.set_up(|setup| load::patient(setup).set("PROJECTIONS__STORE", store));
-    cluster.start_all();
+    let cluster = Cluster::started_with(directory, |setup| {
+        load::patient(setup).set("PROJECTIONS__STORE", store)
+    });
     deploy(&cluster, "bills", "");
     for amount in [5, UNLUCKY, 7] {
         cluster.store_at(1, &charge("a", "ada", amount));
@@ -103,7 +103,7 @@ fn beside_a_member_of_an_older_release_a_skip_says_that_it_is_local_and_scopes_a
     Ran::asking(cluster.address(1), &skip).fails(0, "only for the rows that this node uses");
     let totals = [1, 2].map(|node| rows(&cluster, node, "bill_totals")[0]["total"].clone());
     assert_eq!(totals, [12, 5]);
-    let refused = cluster.send(1, &put("owned", ""));
+    let refused = cluster.send_once(1, &put("owned", ""));
     assert!(
         refused.status == 503 && refused.text().contains("format 4"),
         "{}",

@@ -8,14 +8,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use harness::client;
+use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
-use harness::node::{Node, NodeSetup};
+use harness::node::NodeSetup;
 use harness::sse::Stream;
 use harness::views::{check_accounts, histories};
-use harness::{ports, temp_dir, wait};
+use harness::{temp_dir, wait};
 use serde_json::json;
 
-const SOON: Duration = Duration::from_secs(60);
 const ASKS: u64 = 4;
 const ROUNDS: usize = 150;
 
@@ -46,99 +46,41 @@ fn follow(address: SocketAddr) -> mpsc::Receiver<String> {
     taken
 }
 
-struct Site {
-    setups: Vec<NodeSetup>,
-    nodes: Vec<Node>,
-    anywhere: Client,
-}
-
-impl Site {
-    /// Three members with copies and a fourth one that has none.
-    fn start(directory: &std::path::Path) -> Self {
-        let members: Vec<(u64, SocketAddr)> =
-            (1..=3).map(|id| (id, ports::free_address())).collect();
-        let mut setups: Vec<NodeSetup> = (1..=3)
-            .map(|id| NodeSetup::member(directory, id, &members))
-            .collect();
-        let own = ports::free_address();
-        let known = [members[0], members[1], (ASKS, own)];
-        let asks = NodeSetup::member(directory, ASKS, &known)
-            .set("CLUSTER__BOOTSTRAP", false)
-            .set("NODE__ROLES", "[\"query\", \"gateway\"]");
-        setups.push(asks);
-        let nodes: Vec<Node> = setups.iter().map(NodeSetup::spawn).collect();
-        let addresses: Vec<SocketAddr> = setups.iter().take(3).map(|s| s.address).collect();
-        let mut site = Self {
-            setups,
-            nodes,
-            anywhere: Client::anywhere(&addresses).patient_for(Duration::from_secs(5)),
-        };
-        let body = json!({"id": ASKS, "address": own.to_string()}).to_string();
-        wait::until("the fourth node is added", SOON, || {
-            let added = site
-                .anywhere
-                .try_send(&Request::post("/v1/nodes", body.clone()));
-            matches!(added.ok()?.status, 200 | 202).then_some(())
-        });
-        let mut http = site.asks();
-        wait::until("the fourth node is ready and a member", SOON, || {
-            let ready = http.try_send(&Request::get("/readyz")).ok()?.status == 200;
-            let view = http.try_send(&Request::get("/v1/cluster")).ok()?.json();
-            let member = view["members"]
-                .as_array()?
-                .iter()
-                .find(|m| m["id"] == ASKS)?;
-            (ready && member["role"] == "serving").then_some(())
-        });
-        site
-    }
-
-    fn asks(&self) -> Client {
-        Client::new(self.setups[3].address).patient_for(Duration::from_secs(5))
-    }
-
-    fn store(&mut self, request: &Request) -> String {
-        client::store(&mut self.anywhere, request)
-    }
-
-    /// Asks for the leader of a shard to be another one; it may be refused.
-    fn move_leader(&mut self, shard: usize, to: usize) {
-        let body = json!({ "to": to }).to_string();
-        let target = format!("/v1/shards/{shard}/transfer");
-        drop(self.anywhere.try_send(&Request::post(&target, body)));
-    }
-}
-
 #[test]
 fn a_node_without_copies_shows_every_event_once_while_its_sources_die() {
     let directory = temp_dir();
-    let mut site = Site::start(directory.path());
-    let mut http = site.asks();
+    let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
+    let mut anywhere = cluster.anywhere();
+    cluster.start_newcomer(directory.path(), |setup| {
+        setup
+            .production_timers()
+            .set("NODE__ROLES", "query,gateway")
+    });
+    cluster.admit(ASKS);
+    let mut http = cluster.client(ASKS);
     let accounts: Vec<String> = (0..12).map(|n| format!("q-{n}")).collect();
     for id in &accounts {
-        site.store(&client::open(id));
+        client::store(&mut anywhere, &client::open(id));
     }
     let ids = wait::until("the events can be read", SOON, || {
         let head = http.try_send(&Request::new("HEAD", "/v1/events")).ok()?;
-        (head.status == 200).then(|| follow(site.setups[3].address))
+        (head.status == 200).then(|| follow(cluster.address(ASKS)))
     });
     for round in 0..ROUNDS {
         match round {
-            30 => drop(site.nodes[1].kill()),
-            60 => site.nodes[1] = site.setups[1].spawn(),
-            100 => drop(site.nodes[0].kill()),
-            130 => site.nodes[0] = site.setups[0].spawn(),
+            30 => cluster.kill(2),
+            60 => cluster.start(2),
+            100 => cluster.kill(1),
+            130 => cluster.start(1),
             _ => {}
         }
-        site.move_leader(round % 8, round % 3 + 1);
+        // It may be refused.
+        cluster.try_transfer(round % 8, round as u64 % 3 + 1);
         let id = &accounts[round % accounts.len()];
         let deposit = client::deposit(id, 1).key(&format!("round-{round}"));
-        let position = site.store(&deposit);
+        let position = client::store(&mut anywhere, &deposit);
         let target = format!("/v1/views/accounts/{id}?after={position}&wait=9s");
-        let row = wait::until("the view answers", SOON, || {
-            let answer = http.try_send(&Request::get(&target)).ok()?;
-            (answer.status == 200).then(|| answer.json())
-        });
+        let row = client::expect_success(&mut http, &Request::get(&target)).json();
         assert_eq!(row["balance_cents"], round / accounts.len() + 1, "{target}");
     }
     let mut last: BTreeMap<String, usize> = BTreeMap::new();
@@ -155,8 +97,8 @@ fn a_node_without_copies_shows_every_event_once_while_its_sources_die() {
             "{id} is skipped, repeated or out of order"
         );
     }
-    let expected = histories(&mut site.anywhere, &accounts);
-    for setup in &site.setups {
+    let expected = histories(&mut anywhere, &accounts);
+    for setup in &cluster.setups {
         check_accounts(&mut Client::new(setup.address), &expected);
     }
     let shards = http.get("/v1/shards").json();
@@ -169,7 +111,7 @@ fn a_node_without_copies_shows_every_event_once_while_its_sources_die() {
         assert!(!named("voters") && !named("learners"), "{shard}");
     }
     wait::until("no moves are pending", SOON, || {
-        let cluster = http.try_send(&Request::get("/v1/cluster")).ok()?.json();
+        let cluster = http.get("/v1/cluster").json();
         assert_eq!(cluster["members"][3]["roles"], json!(["query", "gateway"]));
         (cluster["pending_moves"] == 0).then_some(())
     });

@@ -33,7 +33,7 @@ fn start(directory: &Path, store: &str, nodes: u64, shards: u64) -> Cluster {
             .set("CLUSTER__SHARDS", shards)
     });
     (1..=nodes).for_each(|node| cluster.start(node));
-    (1..=nodes).for_each(|node| cluster.wait_ready(node));
+    cluster.wait_settled();
     deploy(&cluster, "bills", "");
     deploy(&cluster, "owned", "");
     wait_for_holders(&cluster, VIEW, &Vec::from_iter(1..=nodes));

@@ -11,19 +11,12 @@ use harness::{build, client, measured, number_from_env, temp_dir, wait};
 use serde_json::Value;
 use sqlx::Connection as _;
 
-/// Polls until the answer is 200; only "not yet" may come before.
-fn answer(setup: &NodeSetup, target: &str, within: Duration) -> Value {
-    wait::until(target, within, || {
-        let response = Client::new(setup.address).try_send(&Request::get(target));
-        let response = response.ok()?;
-        let status = response.status;
-        assert!(matches!(status, 200 | 503 | 504), "{}", response.text());
-        (status == 200).then(|| response.json())
-    })
+fn answer(setup: &NodeSetup, target: &str) -> Value {
+    client::expect_success(&mut Client::new(setup.address), &Request::get(target)).json()
 }
 
 fn status(setup: &NodeSetup) -> Value {
-    answer(setup, "/v1/projections/accounts", SOON)
+    answer(setup, "/v1/projections/accounts")
 }
 
 /// Three accounts with 5 cents each, and a killed node. Returns the table of their rows.
@@ -33,7 +26,7 @@ fn fill_and_kill(setup: &NodeSetup) -> String {
         client::store(&mut node.client(), &client::open(id));
         let at = client::store(&mut node.client(), &client::deposit(id, 5));
         let target = format!("/v1/views/accounts/{id}?after={at}&wait=5s");
-        answer(setup, &target, SOON);
+        answer(setup, &target);
     }
     let build = status(setup)["build"].clone();
     node.kill();
@@ -75,18 +68,18 @@ fn rows_and_lists_answer_during_the_check_but_never_with_an_altered_row() {
     let setup = NodeSetup::new(directory.path());
     let table = fill_and_kill(&setup);
     let mut node = start_holding_check(&setup, "return");
-    let list = answer(&setup, "/v1/views/accounts?sort=owner", SOON);
+    let list = answer(&setup, "/v1/views/accounts?sort=owner");
     assert_eq!(list["rows"].as_array().unwrap().len(), 3);
     let at = client::store(&mut node.client(), &client::deposit("a-1", 2));
     let target = format!("/v1/views/accounts/a-1?after={at}&wait=5s");
-    assert_eq!(answer(&setup, &target, SOON)["balance_cents"], 7);
+    assert_eq!(answer(&setup, &target)["balance_cents"], 7);
     assert_eq!(status(&setup)["state"], "checking");
     node.kill();
 
     let alter = format!("UPDATE {table} SET balance_cents = 999 WHERE id = 'a-2'");
     change(&setup, alter);
     let node = start_holding_check(&setup, "return");
-    let row = answer(&setup, "/v1/views/accounts/a-2", SOON);
+    let row = answer(&setup, "/v1/views/accounts/a-2");
     assert_eq!(row["balance_cents"], 5);
     assert!(node.log().contains("are damaged"), "{}", node.log());
 }
@@ -103,7 +96,7 @@ fn a_missing_row_is_restored_when_the_check_ends_and_a_long_wait_hides_it() {
         change(&setup, format!("DELETE FROM {table} WHERE id = 'a-2'"));
         let _node = start_holding_check(&setup, "15*return");
         wait::until("the row is back", SOON, || {
-            let list = answer(&setup, "/v1/views/accounts", SOON);
+            let list = answer(&setup, "/v1/views/accounts");
             let is_whole = list["rows"].as_array().unwrap().len() == 3;
             assert!(is_whole || wait_ms == 0, "{list}");
             is_whole.then_some(())
@@ -138,11 +131,10 @@ fn the_time_until_views_answer_after_a_kill() {
     import_accounts(&setup, rows);
     let mut node = setup.start();
     wait::until("the views are built", LONG, || {
-        wait::let_pass(Duration::from_millis(200));
-        let all = answer(&setup, "/v1/projections", SOON);
+        let all = answer(&setup, "/v1/projections");
         let is_built = |view: &Value| view["lag"]["events"] == 0;
         let views = all["projections"].as_array().unwrap();
-        let totals = answer(&setup, "/v1/views/account_totals", SOON);
+        let totals = answer(&setup, "/v1/views/account_totals");
         (totals["rows"][0]["accounts"] == rows && views.iter().all(is_built)).then_some(())
     });
     let at = client::store(&mut node.client(), &client::deposit("a-0", 5));
@@ -154,14 +146,13 @@ fn the_time_until_views_answer_after_a_kill() {
         let what = format!("{what} after kill -9, {rows} rows");
         measured(&what, format!("{:.2?}", began.elapsed()));
     };
-    let row = answer(&setup, &format!("/v1/views/accounts/a-0?after={at}"), LONG);
+    let row = answer(&setup, &format!("/v1/views/accounts/a-0?after={at}"));
     note("a row answers");
-    let list = answer(&setup, "/v1/views/accounts?sort=owner&limit=10", LONG);
+    let list = answer(&setup, "/v1/views/accounts?sort=owner&limit=10");
     note("a list answers");
     assert_eq!(row["balance_cents"], 5);
     assert_eq!(list["rows"].as_array().unwrap().len(), 10);
     wait::until("the check ends", LONG, || {
-        wait::let_pass(Duration::from_millis(100));
         let has_passed = node.log().contains("passed the integrity check");
         has_passed.then_some(())
     });

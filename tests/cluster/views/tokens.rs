@@ -2,21 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use harness::client;
-use harness::http::Request;
-use harness::node::NodeSetup;
-use harness::{measured, number_from_env, temp_dir, wait};
-
-const SOON: Duration = Duration::from_secs(60);
+use harness::cases::Fixture;
+use harness::{client, measured, number_from_env};
 
 #[test]
 fn with_the_position_of_a_write_no_answer_is_older_than_it() {
-    let directory = temp_dir();
-    let node = NodeSetup::new(directory.path()).start();
+    let fixture = Fixture::new();
     let writes = number_from_env("PHALANX_TOKENS", 3_000);
     let clients: Vec<_> = (0..4)
         .map(|client_number| {
-            let address = node.address;
+            let address = fixture.node.address;
             let writes = writes / 4;
             std::thread::spawn(move || {
                 let mut http = harness::http::Client::new(address);
@@ -32,11 +27,7 @@ fn with_the_position_of_a_write_no_answer_is_older_than_it() {
                         format!("/v1/views/accounts?id={id}&after={position}&wait=9s")
                     };
                     let began = Instant::now();
-                    // A machine may stand still for longer than a query waits.
-                    let answer = wait::until("the view answers", SOON, || {
-                        let answer = http.send(&Request::get(&target));
-                        (answer.code() != "view-behind").then_some(answer)
-                    });
+                    let answer = http.get(&target);
                     waits.push(began.elapsed());
                     assert_eq!(answer.status, 200, "{target}: {}", answer.text());
                     let json = answer.json();

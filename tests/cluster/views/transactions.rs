@@ -6,8 +6,7 @@ use std::thread;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
-use harness::node::NodeSetup;
-use harness::{client, ports, temp_dir, views, wait};
+use harness::{client, temp_dir, views, wait};
 use serde_json::{Value, json};
 
 const ACCOUNTS: usize = 5;
@@ -23,21 +22,11 @@ fn account(number: usize) -> String {
 /// Three members with replicas, and one that has only views.
 fn start(directory: &std::path::Path) -> Cluster {
     let mut cluster = Cluster::started(directory);
-    let own = ports::free_address();
-    let known = [(1, cluster.setups[0].cluster_address), (REMOTE, own)];
-    let setup = NodeSetup::member(directory, REMOTE, &known)
-        .set("CLUSTER__BOOTSTRAP", false)
-        .set("NODE__ROLES", "query,gateway")
-        .set("PROJECTIONS__BATCH_BYTES", 4096);
-    cluster.setups.push(setup);
-    cluster.nodes.push(None);
-    cluster.start(REMOTE);
-    let body = json!({"id": REMOTE, "address": own.to_string()}).to_string();
-    wait::until("the node is added", SOON, || {
-        let added = cluster.send(1, &Request::post("/v1/nodes", body.clone()));
-        matches!(added.status, 200 | 202).then_some(())
+    cluster.start_newcomer(directory, |setup| {
+        let setup = setup.set("NODE__ROLES", "query,gateway");
+        setup.set("PROJECTIONS__BATCH_BYTES", 4096)
     });
-    cluster.wait_ready(REMOTE);
+    cluster.admit(REMOTE);
     cluster
 }
 

@@ -18,6 +18,8 @@ const DEPOSITS: i64 = 9;
 const OWNER_BYTES: usize = 12_000;
 /// A damaged shard may need a moment until it is refused.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// How long read models may take to be built again.
+const REBUILT_WITHIN: Duration = Duration::from_secs(20);
 
 /// What is right.
 #[derive(Debug)]
@@ -73,7 +75,12 @@ impl Truth {
     pub(crate) fn compare(&self, node: &Node) -> Result<Seen, String> {
         let mut all = self.compare_without_writing(node)?;
         let mut http = node.client();
-        if self.lists.compare(&mut http)? {
+        // Beside a damaged shard the views may never catch up, and the outcome does not depend on them.
+        let patience = match all {
+            Seen::AllRight => REBUILT_WITHIN,
+            Seen::SomeRefused => PATIENCE,
+        };
+        if self.lists.compare(&mut http, patience)? {
             all = Seen::SomeRefused;
         }
         for account in &self.accounts {

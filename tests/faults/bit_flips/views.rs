@@ -8,14 +8,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use harness::http::{Client, Request, Response};
-use harness::wait;
+use harness::{client, wait};
 use serde_json::Value;
-
-/// How long read models may take to be built again. Where a shard is damaged they are not as new as they
-/// must be, and all of it passes.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// How long those of a whole node may take.
-const WHOLE_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Once through the key, through each index, and by each column without one.
 const LISTS: [&str; 9] = [
@@ -52,10 +46,7 @@ impl Lists {
         let mut rows = BTreeMap::new();
         for list in LISTS {
             let target = format!("/v1/views/{list}{}", behind(list, &after));
-            let page = wait::until("a list is as new as it must be", WHOLE_PATIENCE, || {
-                let page = http.send(&Request::get(&target));
-                (page.status == 200).then(|| page.json())
-            });
+            let page = client::expect_success(http, &Request::get(&target)).json();
             rows.insert(target, page["rows"].clone());
         }
         let all = format!("/v1/views/{}{}", LISTS[0], behind(LISTS[0], &after));
@@ -69,8 +60,8 @@ impl Lists {
     }
 
     /// Whether anything was refused until the end; an error when anything was wrong.
-    pub(crate) fn compare(&self, http: &mut Client) -> Result<bool, String> {
-        let deadline = Instant::now() + PATIENCE;
+    pub(crate) fn compare(&self, http: &mut Client, patience: Duration) -> Result<bool, String> {
+        let deadline = Instant::now() + patience;
         for (target, rows) in &self.rows {
             let request = Request::get(target);
             loop {

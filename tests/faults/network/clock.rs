@@ -23,7 +23,7 @@ use tempfile::TempDir;
 
 use super::net::NODES;
 use super::sentries::{Report, Said, Seen, Sentries};
-use super::site::{SHARDS, Site, shard_of};
+use super::testbed::{SHARDS, Testbed};
 
 const TEST: &str = "clock jumps";
 const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
@@ -94,8 +94,8 @@ impl Clock {
     }
 
     /// A cluster in which one node goes by it.
-    fn site(&self, test: &str) -> Option<Site> {
-        let site = Site::start_with(test, |node, setup| {
+    fn testbed(&self, test: &str) -> Option<Testbed> {
+        let testbed = Testbed::start_with(test, |node, setup| {
             // Leaders that are moved to even the load out would look like leaders that are lost.
             let setup = patient(setup).set("CLUSTER__BALANCE_INTERVAL_MS", 0);
             match node {
@@ -103,8 +103,9 @@ impl Clock {
                 _ => setup,
             }
         })?;
-        self.process.set(Some(site.cluster.node(JUMPS).process()));
-        Some(site)
+        self.process
+            .set(Some(testbed.cluster.node(JUMPS).process()));
+        Some(testbed)
     }
 
     /// Lets it jump. A file that is renamed is never read half written.
@@ -146,34 +147,34 @@ struct Witness {
 }
 
 impl Witness {
-    fn create(site: &Site) -> Self {
-        let account = open_in(site, SHARD, "witness");
+    fn create(testbed: &Testbed) -> Self {
+        let account = open_in(testbed, SHARD, "witness");
         let mut witness = Self {
             account,
             used: Vec::new(),
             early: String::new(),
             opened: Vec::new(),
         };
-        witness.pay(site, "before the jumps");
-        witness.pay(site, "just before the jumps");
-        let events = events(site, &witness.account);
+        witness.pay(testbed, "before the jumps");
+        witness.pay(testbed, "just before the jumps");
+        let events = events(testbed, &witness.account);
         witness.early = events[1]["time"].as_str().expect("a time").to_owned();
         witness
     }
 
-    fn pay(&mut self, site: &Site, when: &str) {
+    fn pay(&mut self, testbed: &Testbed, when: &str) {
         let number = self.used.len() + 1;
         let amount = i64::try_from(number).expect("a small number");
         let key = format!("witness-{number}");
         let request = client::deposit(&self.account, amount).key(&key);
-        let reply = site.cluster.store_at(JUMPS, &request);
+        let reply = testbed.cluster.store_at(JUMPS, &request);
         let sequence = reply.json()["sequence_number"].clone();
         assert_eq!(sequence, number + 1, "a new key {when}");
         self.used.push((key, amount, reply));
     }
 
     /// Every key that was used is known, and what was said of the past still holds.
-    fn assert_remembered(&self, site: &Site, when: &str) {
+    fn assert_remembered(&self, testbed: &Testbed, when: &str) {
         let past = format!(
             "{}?as_of={}",
             client::account_target(&self.account),
@@ -183,7 +184,7 @@ impl Witness {
         let mut nodes = NODES.into_iter().cycle();
         let mut ask = |request: &Request| {
             let node = nodes.next().expect("they go round");
-            site.cluster.store_at(node, request)
+            testbed.cluster.store_at(node, request)
         };
         for (key, amount, reply) in &self.used {
             let again = ask(&client::deposit(&self.account, *amount).key(key));
@@ -213,21 +214,16 @@ struct Watched {
     calm: bool,
 }
 
-/// Opens accounts until one lies in this shard.
-fn open_in(site: &Site, shard: usize, name: &str) -> String {
-    let mut http = site.cluster.anywhere();
-    let mut numbers = 0..;
-    let found = numbers.find_map(|number| {
-        let id = format!("{name}-{number}");
-        let position = client::store(&mut http, &client::open(&id));
-        (shard_of(&position) == shard).then_some(id)
-    });
-    found.expect("every shard has accounts")
+/// Opens an account in this shard.
+fn open_in(testbed: &Testbed, shard: usize, name: &str) -> String {
+    let id = client::id_in(shard as u64, "account", name);
+    client::store(&mut testbed.cluster.anywhere(), &client::open(&id));
+    id
 }
 
 /// An account's events, from the first to the last.
-fn events(site: &Site, id: &str) -> Vec<Value> {
-    let mut http: Client = site.cluster.anywhere();
+fn events(testbed: &Testbed, id: &str) -> Vec<Value> {
+    let mut http: Client = testbed.cluster.anywhere();
     let mut target = format!("{}/events?limit=1000", client::account_target(id));
     let mut events = Vec::new();
     loop {
@@ -249,16 +245,16 @@ fn time_of(event: &Value) -> Timestamp {
 
 /// By how much the clock of a shard's leader is ahead of the test's: an aggregate without a past has
 /// the leader's time as it is. Gives that aggregate as well.
-fn offset_seen(site: &Site, shard: usize, name: &str) -> (String, SignedDuration) {
-    let id = open_in(site, shard, name);
-    let first = time_of(&events(site, &id)[0]);
+fn offset_seen(testbed: &Testbed, shard: usize, name: &str) -> (String, SignedDuration) {
+    let id = open_in(testbed, shard, name);
+    let first = time_of(&events(testbed, &id)[0]);
     (id, first.duration_since(Timestamp::now()))
 }
 
 /// Who leads each shard and in which term, as each node sees it.
-fn terms(site: &Site) -> Vec<(u64, u64, u64)> {
+fn terms(testbed: &Testbed) -> Vec<(u64, u64, u64)> {
     let of_node = |node: u64| {
-        let shards = wait::until("a node shows its shards", SOON, || site.shards(node));
+        let shards = wait::until("a node shows its shards", SOON, || testbed.shards(node));
         shards.into_iter().map(move |shard| {
             let number = |field: &str| shard[field].as_u64().unwrap_or_default();
             (node, number("leader"), number("term"))
@@ -268,12 +264,12 @@ fn terms(site: &Site) -> Vec<(u64, u64, u64)> {
 }
 
 /// Hands every shard to whom it is to be led by.
-fn place(site: &Site) {
+fn place(testbed: &Testbed) {
     for (shard, leader) in LEADERS.into_iter().enumerate() {
         wait::until("a shard is led by whom it shall", SOON, || {
-            let right = site.leaders()[shard] == leader;
+            let right = testbed.leaders()[shard] == leader;
             if !right {
-                site.transfer(shard, leader);
+                testbed.transfer(shard, leader);
             }
             right.then_some(())
         });
@@ -283,28 +279,28 @@ fn place(site: &Site) {
 /// Lets the clock jump, proves that it did, and holds leaders and keys against it; `None` when a leader
 /// was lost and the machine stood still meanwhile, which says nothing about clocks.
 fn jump(
-    site: &Site,
+    testbed: &Testbed,
     clock: &Clock,
     offset: SignedDuration,
     when: &'static str,
     witness: &mut Witness,
 ) -> Option<Watched> {
-    let before = terms(site);
+    let before = terms(testbed);
     let led = SHARD + usize::from(before[SHARD].1 != JUMPS);
     let from = Instant::now();
     clock.set(offset);
-    let (id, seen) = offset_seen(site, led, &when.replace(' ', "-"));
+    let (id, seen) = offset_seen(testbed, led, &when.replace(' ', "-"));
     assert!(
         (seen - offset).abs() < PRECISION,
         "the clock did not jump: it is off by {seen:#}, not {offset:#}"
     );
     witness.opened.push(id);
-    witness.pay(site, when);
+    witness.pay(testbed, when);
     wait::let_pass(WATCHED);
-    witness.assert_remembered(site, when);
+    witness.assert_remembered(testbed, when);
     let to = Instant::now();
-    let after = terms(site);
-    let calm = site.calm.held(from, to);
+    let after = terms(testbed);
+    let calm = testbed.calm.held(from, to);
     if after != before {
         if !calm {
             skipped(TEST, "a leader was lost while the machine stood still");
@@ -312,7 +308,7 @@ fn jump(
         }
         panic!(
             "{when} leaders changed: {before:?}, {after:?}\n{}",
-            site.logs()
+            testbed.logs()
         );
     }
     Some(Watched {
@@ -325,22 +321,22 @@ fn jump(
 }
 
 /// All jumps and a move of a shard to a node whose clock is right; those after which leaders stayed.
-fn jumps(site: &Site, clock: &Clock, witness: &mut Witness) -> Vec<Watched> {
+fn jumps(testbed: &Testbed, clock: &Clock, witness: &mut Witness) -> Vec<Watched> {
     let mut watched = Vec::new();
     for (offset, when) in [(AHEAD, "a day ahead"), (BEHIND, "two days back")] {
-        match jump(site, clock, offset, when, witness) {
+        match jump(testbed, clock, offset, when, witness) {
             Some(period) => watched.push(period),
             None => return watched,
         }
     }
-    site.transfer(SHARD, HEIR);
+    testbed.transfer(SHARD, HEIR);
     wait::until("the heir leads", SOON, || {
-        (site.leaders()[SHARD] == HEIR).then_some(())
+        (testbed.leaders()[SHARD] == HEIR).then_some(())
     });
-    witness.pay(site, "at the heir");
-    witness.assert_remembered(site, "at the heir");
+    witness.pay(testbed, "at the heir");
+    witness.assert_remembered(testbed, "at the heir");
     watched.extend(jump(
-        site,
+        testbed,
         clock,
         SignedDuration::ZERO,
         "right again",
@@ -350,10 +346,10 @@ fn jumps(site: &Site, clock: &Clock, witness: &mut Witness) -> Vec<Watched> {
 }
 
 /// No account's time runs backwards, and it did stand still where the clock went back.
-fn assert_times(site: &Site, accounts: &[String]) {
+fn assert_times(testbed: &Testbed, accounts: &[String]) {
     let (mut all, mut waited) = (0, 0);
     for id in accounts {
-        let times: Vec<Timestamp> = events(site, id).iter().map(time_of).collect();
+        let times: Vec<Timestamp> = events(testbed, id).iter().map(time_of).collect();
         for pair in times.windows(2) {
             assert!(pair[0] <= pair[1], "{id}: {} before {}", pair[0], pair[1]);
             waited += usize::from(pair[0] == pair[1]);
@@ -418,23 +414,23 @@ fn a_clock_that_jumps_costs_no_leader_no_request_and_no_key() {
     let Some(clock) = Clock::create() else {
         return;
     };
-    let Some(site) = clock.site(TEST) else {
+    let Some(testbed) = clock.testbed(TEST) else {
         return;
     };
-    place(&site);
+    place(&testbed);
     let accounts: Vec<String> = (0..SHARDS)
-        .map(|shard| open_in(&site, shard, &format!("client-{shard}")))
+        .map(|shard| open_in(&testbed, shard, &format!("client-{shard}")))
         .collect();
-    let (_, right) = offset_seen(&site, SHARD, "right");
+    let (_, right) = offset_seen(&testbed, SHARD, "right");
     assert!(right.abs() < PRECISION, "the clock is off by {right:#}");
-    let mut witness = Witness::create(&site);
-    let addresses = site.cluster.addresses();
+    let mut witness = Witness::create(&testbed);
+    let addresses = testbed.cluster.addresses();
     let nodes: Vec<(u64, SocketAddr)> = NODES.into_iter().zip(addresses.clone()).collect();
-    let sentries = Sentries::start(&nodes, &site.posts[..WATCHED_SHARDS]);
+    let sentries = Sentries::start(&nodes, &testbed.posts[..WATCHED_SHARDS]);
     let clients = Load::start(CLIENTS, &addresses, &accounts);
     wait::let_pass(Duration::from_millis(500));
 
-    let watched = jumps(&site, &clock, &mut witness);
+    let watched = jumps(&testbed, &clock, &mut witness);
 
     let deposits = clients.stop_after(LEAST_DEPOSITS);
     let report = sentries.stop();
@@ -443,12 +439,12 @@ fn a_clock_that_jumps_costs_no_leader_no_request_and_no_key() {
         format!("{}; {}", summary(&deposits), report.summary()),
     );
     assert_unharmed(&deposits, LEAST_DEPOSITS);
-    audit(site.cluster.anywhere(), &deposits);
-    report.audit(&mut site.cluster.anywhere());
+    audit(testbed.cluster.anywhere(), &deposits);
+    report.audit(&mut testbed.cluster.anywhere());
     assert_unnoticed(&report, &deposits, &watched);
     if watched.len() == JUMPS_IN_ALL {
-        let all = [accounts, site.posts.clone(), vec![witness.account]].concat();
-        assert_times(&site, &all);
+        let all = [accounts, testbed.posts.clone(), vec![witness.account]].concat();
+        assert_times(&testbed, &all);
     }
 }
 
@@ -460,21 +456,22 @@ fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
             return;
         };
         clock.set(offset);
-        let Some(site) = clock.site("clocks that differ") else {
+        let Some(testbed) = clock.testbed("clocks that differ") else {
             return;
         };
-        site.cluster
+        testbed
+            .cluster
             .wait_log(HEIR, "the clocks of this node and a peer differ");
-        site.transfer(SHARD, first);
-        let witness = Witness::create(&site);
+        testbed.transfer(SHARD, first);
+        let witness = Witness::create(&testbed);
         if first == JUMPS {
             // Nobody has looked at a key while it was behind.
             clock.set(SignedDuration::ZERO);
             // For a few pings to tell the others, of which nothing shows outside.
             wait::let_pass(Duration::from_secs(1));
         }
-        site.transfer(SHARD, second);
-        witness.assert_remembered(&site, &format!("with a clock that is off by {offset:#}"));
+        testbed.transfer(SHARD, second);
+        witness.assert_remembered(&testbed, &format!("with a clock that is off by {offset:#}"));
     }
 }
 
@@ -485,25 +482,25 @@ fn a_key_from_a_dead_leader_whose_clock_was_behind_outlives_a_restart_of_the_oth
         return;
     };
     clock.set(-AHEAD * 2);
-    let Some(mut site) = clock.site("a slow clock that is gone") else {
+    let Some(mut testbed) = clock.testbed("a slow clock that is gone") else {
         return;
     };
-    site.transfer(SHARD, JUMPS);
-    let witness = Witness::create(&site);
-    let first = time_of(&events(&site, &witness.account)[0]);
+    testbed.transfer(SHARD, JUMPS);
+    let witness = Witness::create(&testbed);
+    let first = time_of(&events(&testbed, &witness.account)[0]);
     assert!(first < Timestamp::now() - AHEAD, "not behind: {first}");
     for node in NODES {
-        site.cluster.kill(node);
+        testbed.cluster.kill(node);
     }
-    for node in Site::others(JUMPS) {
-        site.cluster.start(node);
+    for node in Testbed::others(JUMPS) {
+        testbed.cluster.start(node);
     }
-    site.cluster.wait_ready(HEIR);
+    testbed.cluster.wait_ready(HEIR);
     // For a few pings between the two, of which nothing shows outside.
     wait::let_pass(Duration::from_secs(1));
     for (key, amount, reply) in &witness.used {
         let retry = client::deposit(&witness.account, *amount).key(key);
-        let again = site.cluster.store_at(HEIR, &retry);
+        let again = testbed.cluster.store_at(HEIR, &retry);
         assert_eq!(again.text(), reply.text(), "{key}");
     }
 }

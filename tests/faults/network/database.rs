@@ -23,7 +23,7 @@ use harness::{measured, ports, skipped, wait};
 
 use super::net::{NODES, Net};
 use super::sentries::Seen;
-use super::site::{Load, Site, percentile};
+use super::testbed::{Load, Testbed, percentile};
 
 mod changes;
 
@@ -60,13 +60,13 @@ struct Readers {
 }
 
 impl Readers {
-    fn start(site: &Site) -> Self {
+    fn start(testbed: &Testbed) -> Self {
         let (log, stop) = (
             Arc::<Mutex<Vec<Read>>>::default(),
             Arc::<AtomicBool>::default(),
         );
         let threads = NODES.map(|node| {
-            let address = site.cluster.address(node);
+            let address = testbed.cluster.address(node);
             let (log, stop) = (Arc::clone(&log), Arc::clone(&stop));
             std::thread::spawn(move || read(node, address, &log, &stop))
         });
@@ -96,13 +96,7 @@ impl Readers {
 fn read(node: u64, address: SocketAddr, log: &Mutex<Vec<Read>>, stop: &AtomicBool) {
     let mut http = Client::new(address).patient_for(ANSWERED_WITHIN + Duration::from_secs(5));
     let id = format!("reader-{node}");
-    let mut stored = |request: &Request| {
-        wait::until("a command is stored", BACK_WITHIN, || {
-            let answer = http.try_send(request).ok()?;
-            let position = answer.header("Phalanx-Position").map(str::to_owned);
-            position.filter(|_| matches!(answer.status, 200 | 201))
-        })
-    };
+    let mut stored = |request: &Request| client::store(&mut http, request);
     stored(&client::open(&id));
     let mut views = Client::new(address).patient_for(ANSWERED_WITHIN + Duration::from_secs(5));
     for balance in 1_i64.. {
@@ -145,13 +139,13 @@ fn read(node: u64, address: SocketAddr, log: &Mutex<Vec<Read>>, stop: &AtomicBoo
 }
 
 /// A cluster whose read models are in a database of its own, with the port of that.
-fn started(name: &str, data: Option<&Path>) -> Option<(Site, Postgres, u16)> {
+fn started(name: &str, data: Option<&Path>) -> Option<(Testbed, Postgres, u16)> {
     let port = ports::free_address().port();
-    let site = Site::start_with(name, |_, setup| {
+    let testbed = Testbed::start_with(name, |_, setup| {
         let address = Net::outside_of(setup.address, port);
         setup.set("PROJECTIONS__STORE", postgres::url(address, DATABASE))
     })?;
-    let address = Net::outside_of(site.cluster.address(1), port);
+    let address = Net::outside_of(testbed.cluster.address(1), port);
     let server = match Postgres::start_at(data, Some(address)) {
         Ok(server) => server,
         Err(why) => {
@@ -160,14 +154,14 @@ fn started(name: &str, data: Option<&Path>) -> Option<(Site, Postgres, u16)> {
         }
     };
     assert_eq!(server.database(), DATABASE);
-    Some((site, server, port))
+    Some((testbed, server, port))
 }
 
 /// Who writes, as itself says.
-fn writer_of(site: &Site) -> u64 {
+fn writer_of(testbed: &Testbed) -> u64 {
     wait::until("somebody writes", BACK_WITHIN, || {
         NODES.into_iter().find_map(|node| {
-            let mut http = Client::new(site.cluster.address(node));
+            let mut http = Client::new(testbed.cluster.address(node));
             let told = http.try_send(&Request::get("/v1/projections")).ok()?.json();
             let standing = &told["store"]["standing"];
             (standing["state"] == "writing").then_some(node)
@@ -178,7 +172,7 @@ fn writer_of(site: &Site) -> u64 {
 /// A cluster on a database of its own.
 struct Base {
     name: &'static str,
-    site: Site,
+    testbed: Testbed,
     load: Load,
     readers: Readers,
     server: Postgres,
@@ -187,12 +181,12 @@ struct Base {
 
 impl Base {
     fn start(name: &'static str, data: Option<&Path>) -> Option<Self> {
-        let (mut site, server, port) = started(name, data)?;
-        let load = site.load();
-        let readers = Readers::start(&site);
+        let (mut testbed, server, port) = started(name, data)?;
+        let load = testbed.load();
+        let readers = Readers::start(&testbed);
         let base = Self {
             name,
-            site,
+            testbed,
             load,
             readers,
             server,
@@ -204,20 +198,20 @@ impl Base {
 
     /// Who writes, as a node that can look says.
     fn writer(&self) -> u64 {
-        writer_of(&self.site)
+        writer_of(&self.testbed)
     }
 
     /// Who writes now, as another node than this one says.
     fn writer_but(&self, node: u64) -> Option<u64> {
-        let other = *Site::others(node).first()?;
-        let mut http = Client::new(self.site.cluster.address(other));
+        let other = *Testbed::others(node).first()?;
+        let mut http = Client::new(self.testbed.cluster.address(other));
         let told = http.try_send(&Request::get("/v1/projections")).ok()?.json();
         told["store"]["standing"]["writer"].as_str()?.parse().ok()
     }
 
     /// How many events the accounts are behind at a node.
     fn lag(&self) -> Option<u64> {
-        let mut http = Client::new(self.site.cluster.address(1));
+        let mut http = Client::new(self.testbed.cluster.address(1));
         let told = http
             .try_send(&Request::get("/v1/projections/accounts"))
             .ok()?
@@ -253,7 +247,7 @@ impl Base {
         let (calm, _) = self.writes(before, began);
         let (rate, share) = self.writes(began, ended);
         drop(harm);
-        self.site.net.mend();
+        self.testbed.net.mend();
         if !self.server.answers() {
             // It has ended itself, as one does that has no space for its log; somebody starts it.
             self.server.down();
@@ -277,7 +271,7 @@ impl Base {
                 percentile(&times, 99),
             ),
         );
-        let (least_rate, least_share) = match self.site.calm.held(before, ended) {
+        let (least_rate, least_share) = match self.testbed.calm.held(before, ended) {
             true => (LEAST_RATE, LEAST_SHARE),
             false => LEAST_OF_A_BUSY_MACHINE,
         };
@@ -297,7 +291,7 @@ impl Base {
     fn wait_back(&self, what: &str) -> Duration {
         let began = Instant::now();
         for node in NODES {
-            let mut http = Client::new(self.site.cluster.address(node));
+            let mut http = Client::new(self.testbed.cluster.address(node));
             let back = wait::poll(BACK_WITHIN, || {
                 let told = http.try_send(&Request::get("/v1/projections")).ok()?.json();
                 let all = told["projections"].as_array()?;
@@ -311,7 +305,7 @@ impl Base {
             assert!(
                 back.is_some(),
                 "{what}: views of node {node} are not back\n{}",
-                self.site.logs()
+                self.testbed.logs()
             );
         }
         began.elapsed()
@@ -326,8 +320,8 @@ impl Base {
             "1",
             "one node holds the pen"
         );
-        self.site.finish_and(self.load, |site| {
-            let addresses = site.cluster.addresses();
+        self.testbed.finish_and(self.load, |testbed| {
+            let addresses = testbed.cluster.addresses();
             let page = Client::new(addresses[0])
                 .send(&Request::get("/v1/views/accounts?limit=1000"))
                 .json();
@@ -335,7 +329,7 @@ impl Base {
             let id = |row: &serde_json::Value| row["id"].as_str().expect("an id").to_owned();
             let ids: Vec<String> = rows.iter().map(id).collect();
             assert!(ids.iter().any(|id| *id == "reader-3"), "{ids:?}");
-            let expected = histories(&mut site.cluster.anywhere(), &ids);
+            let expected = histories(&mut testbed.cluster.anywhere(), &ids);
             for address in addresses {
                 check_accounts(&mut Client::new(address), &expected);
             }
@@ -368,7 +362,7 @@ fn a_node_without_a_way_to_the_database_hands_writing_over_and_comes_back() {
     };
     let writer = base.writer();
     base.harmed("by the node that writes", |base| {
-        base.site.net.part(&[writer], base.port);
+        base.testbed.net.part(&[writer], base.port);
         let next = wait::until("another node writes", BACK_WITHIN, || {
             let writer_now = base.writer_but(writer)?;
             (writer_now != writer).then_some(writer_now)
@@ -378,7 +372,9 @@ fn a_node_without_a_way_to_the_database_hands_writing_over_and_comes_back() {
             format!("{writer} {next}"),
         );
     });
-    base.harmed("by anybody", |base| base.site.net.part(&NODES, base.port));
+    base.harmed("by anybody", |base| {
+        base.testbed.net.part(&NODES, base.port)
+    });
     base.finish();
 }
 

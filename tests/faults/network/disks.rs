@@ -14,7 +14,7 @@ use harness::{client, measured, skipped, temp_dir, wait};
 
 use super::net::NODES;
 use super::sentries::{Said, Seen};
-use super::site::{Load, Moment, SHARDS, Site, assert_short, assert_within, spread};
+use super::testbed::{Load, Moment, SHARDS, Testbed, assert_short, assert_within, spread};
 
 /// The node whose disk it is.
 const ILL: u64 = 2;
@@ -85,7 +85,7 @@ impl Drop for Brake {
 }
 
 /// Makes the disk slow for a while, and holds what it costs against the time before.
-fn slow_down(what: &str, site: &mut Site, load: &mut Load, brake: &Brake) {
+fn slow_down(what: &str, testbed: &mut Testbed, load: &mut Load, brake: &Brake) {
     let all: Vec<usize> = (0..SHARDS).collect();
     let before = Instant::now();
     wait::let_pass(Duration::from_secs(1));
@@ -97,7 +97,7 @@ fn slow_down(what: &str, site: &mut Site, load: &mut Load, brake: &Brake) {
     }
     let outages: Vec<_> = moments
         .iter()
-        .flat_map(|moment| site.outages(load, &all, &NODES, *moment))
+        .flat_map(|moment| testbed.outages(load, &all, &NODES, *moment))
         .collect();
     brake
         .writes_per_second(0)
@@ -122,7 +122,7 @@ fn slow_down(what: &str, site: &mut Site, load: &mut Load, brake: &Brake) {
     );
     assert_within(what, &outages, PROGRESS_WITHIN);
     load.check();
-    site.mend();
+    testbed.mend();
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_slow_disk_of_one_node_does_not_stop_the_others() {
         Ok(made) => made,
         Err(why) => return skipped(test, &why),
     };
-    let site = Site::start_with(test, |node, setup| {
+    let testbed = Testbed::start_with(test, |node, setup| {
         // Who leads is the test's to say.
         let setup = setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0);
         if node != ILL {
@@ -147,19 +147,19 @@ fn a_slow_disk_of_one_node_does_not_stop_the_others() {
             .data_in(&disk.path().join("data"))
             .also_wrapped_by(&brake.wrapper())
     });
-    let Some(mut site) = site else {
+    let Some(mut testbed) = testbed else {
         return;
     };
-    let mut load = site.load();
+    let mut load = testbed.load();
     for shard in 0..SHARDS {
-        site.transfer(shard, if shard % 2 == 0 { 1 } else { 3 });
+        testbed.transfer(shard, if shard % 2 == 0 { 1 } else { 3 });
     }
-    slow_down("slow disk of a follower", &mut site, &mut load, &brake);
+    slow_down("slow disk of a follower", &mut testbed, &mut load, &brake);
     for shard in 0..SHARDS {
-        site.transfer(shard, ILL);
+        testbed.transfer(shard, ILL);
     }
-    slow_down("slow disk of a leader", &mut site, &mut load, &brake);
-    site.finish(load);
+    slow_down("slow disk of a leader", &mut testbed, &mut load, &brake);
+    testbed.finish(load);
 }
 
 /// The sync of the ill node's writer that fails: long after the start, soon under load.
@@ -192,7 +192,7 @@ fn a_leader_whose_sync_fails_ends_is_replaced_and_rejoins() {
         .map(|s| (*s).to_owned())
         .collect();
     let healthy = OnceCell::new();
-    let site = Site::start_with(test, |node, setup| {
+    let testbed = Testbed::start_with(test, |node, setup| {
         // Who leads is the test's to say.
         let setup = setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0);
         if node != ILL {
@@ -201,30 +201,30 @@ fn a_leader_whose_sync_fails_ends_is_replaced_and_rejoins() {
         healthy.get_or_init(|| setup.clone());
         setup.also_wrapped_by(&tracer)
     });
-    let Some(mut site) = site else {
+    let Some(mut testbed) = testbed else {
         return;
     };
     for shard in 0..SHARDS {
-        site.transfer(shard, ILL);
+        testbed.transfer(shard, ILL);
     }
-    let mut load = site.load();
+    let mut load = testbed.load();
     let at = usize::try_from(ILL - 1).expect("fits");
-    let mut ill = site.cluster.nodes[at].take().expect("it runs");
+    let mut ill = testbed.cluster.nodes[at].take().expect("it runs");
     let status = ill.wait_end(FAILS_WITHIN);
     let ended = Moment::now();
     let log = ill.log();
     assert_eq!(status.and_then(|status| status.code()), Some(70), "{log}");
     assert!(log.contains("Input/output error"), "{log}");
     let all: Vec<usize> = (0..SHARDS).collect();
-    let outages = site.outages(&load, &all, &Site::others(ILL), ended);
+    let outages = testbed.outages(&load, &all, &Testbed::others(ILL), ended);
     assert_short(test, &outages);
     load.check();
-    site.cluster.setups[at] = healthy.into_inner().expect("it was set up");
-    site.cluster.start(ILL);
-    site.wait_whole();
+    testbed.cluster.setups[at] = healthy.into_inner().expect("it was set up");
+    testbed.cluster.start(ILL);
+    testbed.wait_whole();
     load.check();
-    wait::let_pass(Duration::from_millis(500));
-    site.finish(load);
+    testbed.wait_served(&load);
+    testbed.finish(load);
 }
 
 /// Writes other data onto the disk until no more than this is free.
@@ -247,8 +247,8 @@ fn fill(disk: &MemoryDisk, ballast: &Path, leave: u64) {
 const LED: usize = 0;
 const REST: [usize; 3] = [1, 2, 3];
 
-fn site_with_small_disk(test: &str, disk: &MemoryDisk) -> Option<Site> {
-    let site = Site::start_with(test, |node, setup| {
+fn testbed_with_small_disk(test: &str, disk: &MemoryDisk) -> Option<Testbed> {
+    let testbed = Testbed::start_with(test, |node, setup| {
         // Who leads is the test's to say.
         let setup = setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0);
         if node != ILL {
@@ -260,11 +260,11 @@ fn site_with_small_disk(test: &str, disk: &MemoryDisk) -> Option<Site> {
             .set("JOURNAL__WRITE_BUFFER_BYTES", MIB)
             .set("JOURNAL__INDEX_WRITE_BUFFER_BYTES", MIB)
     })?;
-    site.transfer(LED, ILL);
+    testbed.transfer(LED, ILL);
     for shard in REST {
-        site.transfer(shard, if shard == 1 { 1 } else { 3 });
+        testbed.transfer(shard, if shard == 1 { 1 } else { 3 });
     }
-    Some(site)
+    Some(testbed)
 }
 
 fn is_full(seen: &Seen) -> bool {
@@ -272,8 +272,8 @@ fn is_full(seen: &Seen) -> bool {
 }
 
 /// Whether each node's disk is full, as a node sees it.
-fn full_disks(site: &Site, at: u64) -> Option<Vec<bool>> {
-    let mut http = Client::new(site.cluster.address(at));
+fn full_disks(testbed: &Testbed, at: u64) -> Option<Vec<bool>> {
+    let mut http = Client::new(testbed.cluster.address(at));
     let view = http.try_send(&Request::get("/v1/cluster")).ok()?.json();
     let members = view["members"].as_array()?.iter();
     members
@@ -283,60 +283,56 @@ fn full_disks(site: &Site, at: u64) -> Option<Vec<bool>> {
 
 /// The disk is full up to the reserve: what the node led goes to those who have space, and nobody can
 /// give it back until there is space again.
-fn hands_over_what_it_leads(site: &Site, load: &Load, disk: &MemoryDisk, ballast: &Path) {
+fn hands_over_what_it_leads(testbed: &Testbed, load: &Load, disk: &MemoryDisk, ballast: &Path) {
     let filled = Moment::of(|| fill(disk, ballast, RESERVE_BYTES / 2));
     wait::until("the full node hands over", IN_THE_END, || {
-        (site.leaders()[LED] != ILL).then_some(())
+        (testbed.leaders()[LED] != ILL).then_some(())
     });
     let handed = Moment {
         began: filled.began,
         done: Instant::now(),
     };
-    let elsewhere = site.outages(load, &[LED], &NODES, handed);
+    let elsewhere = testbed.outages(load, &[LED], &NODES, handed);
     assert_within("a shard that left the full disk", &elsewhere, BACK_WITHIN);
     // The time that the hand-over took is not theirs.
     let full = Moment {
         began: filled.done,
         ..filled
     };
-    let rest = site.outages(load, &REST, &NODES, full);
+    let rest = testbed.outages(load, &REST, &NODES, full);
     assert_short("shards led elsewhere, while one disk is full", &rest);
     let back = Request::post(
         &format!("/v1/shards/{LED}/transfer"),
         format!("{{\"to\":{ILL}}}"),
     );
-    let refused = Client::new(site.cluster.address(1)).send(&back);
+    let refused = testbed.cluster.send(1, &back);
     assert_eq!(refused.status, 409, "{}", refused.text());
     assert!(refused.text().contains("no space"), "{}", refused.text());
     wait::until("a node sees whose disk is full", IN_THE_END, || {
-        (full_disks(site, 1)? == [false, true, false]).then_some(())
+        (full_disks(testbed, 1)? == [false, true, false]).then_some(())
     });
-    wait::let_pass(Duration::from_secs(1));
+    testbed.wait_served(load);
     for seen in load.sentries.since(filled.done) {
         assert!(!is_full(&seen) || seen.shard == LED, "{seen:?}");
         assert!(!is_full(&seen) || seen.began < handed.done, "{seen:?}");
     }
     fs::remove_file(ballast).expect("the ballast goes");
-    let freed = Moment::of(|| site.transfer(LED, ILL));
-    let back = site.outages(load, &[LED], &NODES, freed);
+    let freed = Moment::of(|| testbed.transfer(LED, ILL));
+    let back = testbed.outages(load, &[LED], &NODES, freed);
     assert_within("a disk that has space again", &back, BACK_WITHIN);
     wait::until("a node sees that no disk is full", IN_THE_END, || {
-        (full_disks(site, 1)? == [false; 3]).then_some(())
+        (full_disks(testbed, 1)? == [false; 3]).then_some(())
     });
 }
 
-/// Most of the reserve is used up as well: the node keeps the rest, lags, and needs no restart.
-fn spares_what_is_left(site: &mut Site, disk: &MemoryDisk, ballast: &Path) {
+/// Waits until the full node has stopped following.
+fn wait_lagging(testbed: &Testbed) {
     const LAG: u64 = 50;
-    fill(disk, ballast, RESERVE_BYTES / 8);
-    let at = usize::try_from(ILL - 1).expect("fits");
-    wait::until("the full node stops following", IN_THE_END, || {
-        let ill = site.cluster.nodes[at].as_ref().expect("it runs");
-        let said = "most of the reserve is used up";
-        ill.log().contains(said).then_some(())
-    });
+    testbed
+        .cluster
+        .wait_log(ILL, "most of the reserve is used up");
     wait::until("it lacks what the others store", IN_THE_END, || {
-        let shards = site.shards(1)?;
+        let shards = testbed.shards(1)?;
         let led_by_1 = shards.iter().filter(|shard| shard["leader"] == 1);
         let followers =
             led_by_1.flat_map(|shard| shard["followers"].as_array().into_iter().flatten());
@@ -344,36 +340,43 @@ fn spares_what_is_left(site: &mut Site, disk: &MemoryDisk, ballast: &Path) {
         lags.any(|follower| follower["lag"].as_u64() >= Some(LAG))
             .then_some(())
     });
+}
+
+/// Most of the reserve is used up as well: the node keeps the rest, lags, and needs no restart.
+fn spares_what_is_left(testbed: &mut Testbed, disk: &MemoryDisk, ballast: &Path) {
+    fill(disk, ballast, RESERVE_BYTES / 8);
+    let at = usize::try_from(ILL - 1).expect("fits");
+    wait_lagging(testbed);
     fs::remove_file(ballast).expect("the ballast goes");
-    site.wait_whole();
-    let ill = site.cluster.nodes[at].as_mut().expect("it runs");
+    testbed.wait_whole();
+    let ill = testbed.cluster.nodes[at].as_mut().expect("it runs");
     let ended = ill.wait_end(Duration::ZERO);
     assert!(ended.is_none(), "{ended:?}: {}", ill.log());
 }
 
 /// Not even raft can write, and the others go on. The node needs little: it may live on what was set aside for
 /// its log, wait for space for its tables, or end.
-fn goes_without_any_space(site: &mut Site, load: &Load, disk: &MemoryDisk, ballast: &Path) {
+fn goes_without_any_space(testbed: &mut Testbed, load: &Load, disk: &MemoryDisk, ballast: &Path) {
     let filled = Moment::of(|| fill(disk, ballast, 0));
     let at = usize::try_from(ILL - 1).expect("fits");
-    let mut ill = site.cluster.nodes[at].take().expect("it runs");
+    let mut ill = testbed.cluster.nodes[at].take().expect("it runs");
     let status = ill.wait_end(WITHOUT_SPACE);
     if let Some(status) = status {
         assert_eq!(status.code(), Some(70), "{}", ill.log());
     } else {
-        site.cluster.nodes[at] = Some(ill);
+        testbed.cluster.nodes[at] = Some(ill);
     }
     measured(
         "a node without any space ends",
         format!("{}", status.is_some()),
     );
-    let taken_over = site.outages(load, &[LED], &Site::others(ILL), filled);
+    let taken_over = testbed.outages(load, &[LED], &Testbed::others(ILL), filled);
     assert_short("a member without any space", &taken_over);
     fs::remove_file(ballast).expect("the ballast goes");
     if status.is_some() {
-        site.cluster.start(ILL);
+        testbed.cluster.start(ILL);
     }
-    site.wait_whole();
+    testbed.wait_whole();
 }
 
 #[test]
@@ -385,19 +388,19 @@ fn what_a_node_with_a_full_disk_leads_goes_to_those_with_space() {
         Ok(disk) => disk,
         Err(why) => return skipped(test, &why),
     };
-    let Some(mut site) = site_with_small_disk(test, &disk) else {
+    let Some(mut testbed) = testbed_with_small_disk(test, &disk) else {
         return;
     };
-    let mut load = site.load();
-    wait::let_pass(Duration::from_secs(1));
+    let mut load = testbed.load();
+    testbed.wait_served(&load);
     let ballast = disk.path().join("ballast");
-    hands_over_what_it_leads(&site, &load, &disk, &ballast);
+    hands_over_what_it_leads(&testbed, &load, &disk, &ballast);
     load.check();
-    spares_what_is_left(&mut site, &disk, &ballast);
+    spares_what_is_left(&mut testbed, &disk, &ballast);
     load.check();
-    goes_without_any_space(&mut site, &load, &disk, &ballast);
+    goes_without_any_space(&mut testbed, &load, &disk, &ballast);
     load.check();
-    site.finish(load);
+    testbed.finish(load);
 }
 
 /// It has left off following, and then its confirmation is what the next leader needs.
@@ -410,23 +413,23 @@ fn a_node_that_spares_its_disk_follows_again_when_a_leader_dies() {
         Ok(disk) => disk,
         Err(why) => return skipped(test, &why),
     };
-    let Some(mut site) = site_with_small_disk(test, &disk) else {
+    let Some(mut testbed) = testbed_with_small_disk(test, &disk) else {
         return;
     };
-    let load = site.load();
+    let load = testbed.load();
     let ballast = disk.path().join("ballast");
     fill(&disk, &ballast, RESERVE_BYTES / 5);
-    site.cluster.wait_log(ILL, "handed shards over");
-    wait::let_pass(Duration::from_secs(3));
-    let killed = Moment::of(|| site.cluster.kill(3));
+    testbed.cluster.wait_log(ILL, "handed shards over");
+    wait_lagging(&testbed);
+    let killed = Moment::of(|| testbed.cluster.kill(3));
     assert_within(
         test,
-        &site.outages(&load, &REST, &[1], killed),
+        &testbed.outages(&load, &REST, &[1], killed),
         PROGRESS_WITHIN,
     );
     fs::remove_file(ballast).expect("the ballast goes");
-    site.cluster.start(3);
-    site.finish(load);
+    testbed.cluster.start(3);
+    testbed.finish(load);
 }
 
 /// Keeps every sync of a process from beginning for a while, until it is dropped.
@@ -463,15 +466,15 @@ fn a_leader_whose_disk_hangs_hands_over() {
     if !Hang::is_possible(test) {
         return;
     }
-    let Some(mut site) = Site::start(test) else {
+    let Some(mut testbed) = Testbed::start(test) else {
         return;
     };
-    let load = site.load();
-    let (ill, _) = site.busiest();
-    let hang = Hang::of(site.cluster.node(ill).process(), IN_THE_END * 2);
+    let load = testbed.load();
+    let (ill, _) = testbed.busiest();
+    let hang = Hang::of(testbed.cluster.node(ill).process(), IN_THE_END * 2);
     let began = Instant::now();
     wait::until("others lead", IN_THE_END, || {
-        let shards = site.shards(Site::others(ill)[0])?;
+        let shards = testbed.shards(Testbed::others(ill)[0])?;
         shards
             .iter()
             .all(|shard| shard["leader"] != ill)
@@ -483,17 +486,19 @@ fn a_leader_whose_disk_hangs_hands_over() {
     );
     // Each has to be loaded, which that node could not do.
     for (number, node) in (0..24).zip(NODES.into_iter().cycle()) {
-        site.cluster
+        testbed
+            .cluster
             .store_at(node, &client::open(&format!("new-{number}")));
     }
     measured(
         &format!("{test}, all nodes take commands after"),
         format!("{:?}", began.elapsed()),
     );
-    site.cluster
+    testbed
+        .cluster
         .wait_log(ill, "a sync of the disk does not return");
     drop(hang);
-    site.finish(load);
+    testbed.finish(load);
 }
 
 /// A vote takes longer than the shortest election timeout.
@@ -505,26 +510,26 @@ fn a_leader_is_elected_by_nodes_whose_disks_are_slow() {
     if !Hang::is_possible(test) {
         return;
     }
-    let Some(mut site) = Site::start(test) else {
+    let Some(mut testbed) = Testbed::start(test) else {
         return;
     };
-    let load = site.load();
-    let (dead, led) = site.busiest();
-    let others = Site::others(dead);
-    let slow = |node: &u64| Hang::of(site.cluster.node(*node).process(), SYNC);
+    let load = testbed.load();
+    let (dead, led) = testbed.busiest();
+    let others = Testbed::others(dead);
+    let slow = |node: &u64| Hang::of(testbed.cluster.node(*node).process(), SYNC);
     let hangs: Vec<Hang> = others.iter().map(slow).collect();
     wait::let_pass(SYNC);
     let killed = Instant::now();
-    site.cluster.kill(dead);
+    testbed.cluster.kill(dead);
     wait::until("the others serve", IN_THE_END, || {
-        let views: Vec<_> = others.iter().filter_map(|at| site.shards(*at)).collect();
+        let views: Vec<_> = others.iter().filter_map(|at| testbed.shards(*at)).collect();
         let is_served = |shard: &usize| views.iter().any(|view| view[*shard]["serving"] == true);
         led.iter().all(is_served).then_some(())
     });
     let served = killed.elapsed();
     for number in 0..4 {
         let new = client::open(&format!("new-{number}"));
-        site.cluster.store_at(others[number % 2], &new);
+        testbed.cluster.store_at(others[number % 2], &new);
     }
     measured(
         test,
@@ -534,11 +539,11 @@ fn a_leader_is_elected_by_nodes_whose_disks_are_slow() {
         ),
     );
     drop(hangs);
-    site.cluster.start(dead);
-    site.wait_whole();
+    testbed.cluster.start(dead);
+    testbed.wait_whole();
     // The rate of the whole run is held against the least.
     wait::let_pass(LASTS);
-    site.finish(load);
+    testbed.finish(load);
 }
 
 #[test]
@@ -549,20 +554,20 @@ fn a_disk_that_takes_longer_for_a_vote_than_the_lease_is_named_in_the_log() {
         return;
     }
     // Who leads is the test's to say.
-    let site = Site::start_with(test, |_, setup| {
+    let testbed = Testbed::start_with(test, |_, setup| {
         setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
-    let Some(site) = site else {
+    let Some(testbed) = testbed else {
         return;
     };
-    let others = Site::others(ILL);
-    site.transfer(0, others[0]);
-    let _hang = Hang::of(site.cluster.node(ILL).process(), Duration::from_secs(2));
+    let others = Testbed::others(ILL);
+    testbed.transfer(0, others[0]);
+    let _hang = Hang::of(testbed.cluster.node(ILL).process(), Duration::from_secs(2));
     let mut turns = others.iter().rev().cycle();
     wait::until("the log says what to do", IN_THE_END, || {
-        site.transfer(0, *turns.next()?);
+        testbed.transfer(0, *turns.next()?);
         wait::let_pass(Duration::from_secs(1));
-        let log = site.cluster.node(ILL).log();
+        let log = testbed.cluster.node(ILL).log();
         log.contains("takes so long for a vote").then_some(())
     });
 }

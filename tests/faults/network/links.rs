@@ -9,7 +9,7 @@ use harness::{measured, skipped, temp_dir, wait};
 use serde_json::json;
 
 use super::net::{Harm, NODES};
-use super::site::{Load, Moment, SHARDS, Site, assert_within};
+use super::testbed::{Load, Moment, SHARDS, Testbed, assert_within};
 
 const LASTS: Duration = Duration::from_secs(4);
 /// The longest that any shard may be without an acknowledged write while links are bad.
@@ -24,11 +24,11 @@ fn all_ways() -> Vec<(u64, u64)> {
 }
 
 /// Every shard makes progress through some node, measured from each of several moments.
-fn assert_progress(what: &str, site: &Site, load: &Load, moments: &[Moment]) {
+fn assert_progress(what: &str, testbed: &Testbed, load: &Load, moments: &[Moment]) {
     let shards: Vec<usize> = (0..SHARDS).collect();
     let outages: Vec<_> = moments
         .iter()
-        .flat_map(|moment| site.outages(load, &shards, &NODES, *moment))
+        .flat_map(|moment| testbed.outages(load, &shards, &NODES, *moment))
         .collect();
     assert_within(what, &outages, PROGRESS_WITHIN);
 }
@@ -36,51 +36,51 @@ fn assert_progress(what: &str, site: &Site, load: &Load, moments: &[Moment]) {
 #[test]
 fn links_that_come_and_go_lose_packets_or_are_reset_stop_nobody() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("bad links") else {
+    let Some(mut testbed) = Testbed::start("bad links") else {
         return;
     };
-    let mut load = site.load();
+    let mut load = testbed.load();
 
-    let (victim, _) = site.busiest();
-    let ways: Vec<(u64, u64)> = Site::ways_of(victim);
+    let (victim, _) = testbed.busiest();
+    let ways: Vec<(u64, u64)> = Testbed::ways_of(victim);
     let mut moments = Vec::new();
     let began = Instant::now();
     while began.elapsed() < LASTS {
-        moments.push(Moment::of(|| site.net.harm(&ways, Harm::Cut)));
-        let cut = site.random_ms(150..600);
+        moments.push(Moment::of(|| testbed.net.harm(&ways, Harm::Cut)));
+        let cut = testbed.random_ms(150..600);
         wait::let_pass(cut);
-        site.net.mend();
-        let whole = site.random_ms(150..600);
+        testbed.net.mend();
+        let whole = testbed.random_ms(150..600);
         wait::let_pass(whole);
     }
-    assert_progress("flapping links", &site, &load, &moments);
+    assert_progress("flapping links", &testbed, &load, &moments);
     load.check();
-    site.mend();
+    testbed.mend();
 
-    let lossy = Moment::of(|| site.net.harm(&all_ways(), Harm::Loss(100)));
+    let lossy = Moment::of(|| testbed.net.harm(&all_ways(), Harm::Loss(100)));
     let mut moments = vec![lossy];
     for _ in 0..4 {
         wait::let_pass(LASTS / 4);
         moments.push(Moment::now());
     }
-    assert_progress("one packet of ten is lost", &site, &load, &moments);
+    assert_progress("one packet of ten is lost", &testbed, &load, &moments);
     load.check();
-    site.mend();
+    testbed.mend();
 
     let mut moments = Vec::new();
     let began = Instant::now();
     while began.elapsed() < LASTS {
-        moments.push(Moment::of(|| site.net.harm(&all_ways(), Harm::Reset)));
-        let torn = site.random_ms(20..150);
+        moments.push(Moment::of(|| testbed.net.harm(&all_ways(), Harm::Reset)));
+        let torn = testbed.random_ms(20..150);
         wait::let_pass(torn);
-        site.net.mend();
-        let whole = site.random_ms(200..700);
+        testbed.net.mend();
+        let whole = testbed.random_ms(200..700);
         wait::let_pass(whole);
     }
-    assert_progress("connections that are reset", &site, &load, &moments);
+    assert_progress("connections that are reset", &testbed, &load, &moments);
     load.check();
-    site.mend();
-    site.finish(load);
+    testbed.mend();
+    testbed.finish(load);
 }
 
 /// Each of these commands takes longer to reach a follower than a sign of life may take. Lost connections and leaders
@@ -90,20 +90,20 @@ fn large_commands_pass_narrow_links() {
     let _alone = crate::exclusive();
     let test = "narrow links";
     // Who leads is the test's to say.
-    let site = Site::start_with(test, |_, setup| {
+    let testbed = Testbed::start_with(test, |_, setup| {
         setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
-    let Some(mut site) = site else {
+    let Some(mut testbed) = testbed else {
         return;
     };
     for shard in 0..SHARDS {
-        site.transfer(shard, 1);
+        testbed.transfer(shard, 1);
     }
-    let load = site.load();
-    if let Err(why) = site.net.narrow(1, "8mbit") {
+    let load = testbed.load();
+    if let Err(why) = testbed.net.narrow(1, "8mbit") {
         return skipped(test, &why);
     }
-    let lost = || site.logs().matches("the connection is lost").count();
+    let lost = || testbed.logs().matches("the connection is lost").count();
     let (before, began) = (lost(), Instant::now());
     for (clients, bytes) in [(2, 1_000_000), (16, 100_000)] {
         let body = json!({"customer": "c".repeat(bytes)}).to_string();
@@ -112,7 +112,7 @@ fn large_commands_pass_narrow_links() {
                 let id = format!("large-{bytes}-{client}");
                 let request =
                     Request::command("order", &id, "CreateOrder", body.clone()).key("once");
-                let cluster = &site.cluster;
+                let cluster = &testbed.cluster;
                 scope.spawn(move || cluster.store_at(1, &request));
             }
         });
@@ -123,18 +123,18 @@ fn large_commands_pass_narrow_links() {
             "{:?}, {} connections lost, leaders {:?}",
             began.elapsed(),
             lost() - before,
-            site.leaders()
+            testbed.leaders()
         ),
     );
-    site.finish(load);
+    testbed.finish(load);
 }
 
 /// Lets no large packet get to node 3, and where `is_both_ways`, none get away from it.
-fn drop_large_packets(test: &str, mut site: Site, is_both_ways: bool) {
-    let load = site.load();
-    let mut ways = Site::ways_of(3);
+fn drop_large_packets(test: &str, mut testbed: Testbed, is_both_ways: bool) {
+    let load = testbed.load();
+    let mut ways = Testbed::ways_of(3);
     ways.retain(|(_, to)| is_both_ways || *to == 3);
-    site.net.harm(&ways, Harm::Mtu);
+    testbed.net.harm(&ways, Harm::Mtu);
     let began = Instant::now();
     let body = json!({"customer": "c".repeat(5_000)}).to_string();
     for (number, node) in (0..24).zip(NODES.into_iter().cycle()) {
@@ -144,23 +144,23 @@ fn drop_large_packets(test: &str, mut site: Site, is_both_ways: bool) {
             "CreateOrder",
             body.clone(),
         );
-        site.cluster.store_at(node, &request.key("once"));
+        testbed.cluster.store_at(node, &request.key("once"));
     }
     measured(
         &format!("{test}, 24 large commands"),
         format!("{:?}", began.elapsed()),
     );
-    site.cluster.wait_log(3, "look at its MTU");
+    testbed.cluster.wait_log(3, "look at its MTU");
     // The link stays as it is, and all copies are the same in the end.
-    site.finish(load);
+    testbed.finish(load);
 }
 
 #[test]
 fn a_link_that_drops_large_packets_is_used_with_small_ones() {
     let _alone = crate::exclusive();
     for (test, is_both_ways) in [("wrong MTU", true), ("wrong MTU, one way", false)] {
-        if let Some(site) = Site::start(test) {
-            drop_large_packets(test, site, is_both_ways);
+        if let Some(testbed) = Testbed::start(test) {
+            drop_large_packets(test, testbed, is_both_ways);
         }
     }
 }
@@ -169,13 +169,13 @@ fn a_link_that_drops_large_packets_is_used_with_small_ones() {
 fn so_is_one_that_drops_the_certificates() {
     let _alone = crate::exclusive();
     let (test, directory, ca) = ("wrong MTU with TLS", temp_dir(), Authority::new("ca"));
-    let site = Site::start_with(test, |node, setup| {
+    let testbed = Testbed::start_with(test, |node, setup| {
         let mut wish = Wish::node(node);
         wish.names
             .extend((0..100).map(|more| format!("makes-it-large-{more}.test")));
         setup.using(&ca.issue(&directory.path().join(node.to_string()), &wish))
     });
-    if let Some(site) = site {
-        drop_large_packets(test, site, true);
+    if let Some(testbed) = testbed {
+        drop_large_packets(test, testbed, true);
     }
 }

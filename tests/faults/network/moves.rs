@@ -6,7 +6,7 @@ use harness::load::{Deposit, Load, assert_unharmed, assert_went_on, audit, patie
 use harness::{measured, skipped, wait};
 
 use super::net::NODES;
-use super::site::{Site, percentile, spread};
+use super::testbed::{Testbed, percentile, spread};
 
 const CLIENTS: i64 = 6;
 const BEFORE: Duration = Duration::from_secs(3);
@@ -55,40 +55,45 @@ fn compare(what: &str, before: &[Duration], during: &[Duration], calm: bool) {
 #[test]
 fn planned_moves_are_hardly_noticed() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start_with("planned moves", |_, setup| patient(setup)) else {
+    let Some(mut testbed) = Testbed::start_with("planned moves", |_, setup| patient(setup)) else {
         return;
     };
-    let load = Load::start(CLIENTS, &site.cluster.addresses(), &site.tellers_accounts());
+    let load = Load::start(
+        CLIENTS,
+        &testbed.cluster.addresses(),
+        &testbed.tellers_accounts(),
+    );
     wait::let_pass(Duration::from_millis(500));
     let began = Instant::now();
     wait::let_pass(BEFORE);
     let moving = Instant::now();
     for round in 0..TRANSFERS {
         let shard = usize::try_from(round % 4).expect("fits");
-        let leader = site.leaders()[shard];
-        site.transfer(shard, leader % 3 + 1);
+        let leader = testbed.leaders()[shard];
+        testbed.transfer(shard, leader % 3 + 1);
         wait::let_pass(BETWEEN);
     }
     load.goes_on();
     let moved = Instant::now();
-    let calm = site.calm.held(began, moved);
+    let calm = testbed.calm.held(began, moved);
     wait::let_pass(Duration::from_millis(500));
     let restarting = Instant::now();
     for node in NODES {
         let at = usize::try_from(node - 1).expect("fits");
-        let mut stopped = site.cluster.nodes[at].take().expect("the node runs");
+        let mut stopped = testbed.cluster.nodes[at].take().expect("the node runs");
         stopped.stop();
-        site.cluster.start(node);
-        site.wait_whole();
+        testbed.cluster.start(node);
+        testbed.wait_whole();
     }
     load.goes_on();
     let restarted = Instant::now();
-    let calm_restarts = site.calm.held(began, moving) && site.calm.held(restarting, restarted);
+    let calm_restarts =
+        testbed.calm.held(began, moving) && testbed.calm.held(restarting, restarted);
     let deposits = load.stop_after(300);
     assert_unharmed(&deposits, 300);
     assert_went_on(&deposits, moving, moved);
     assert_went_on(&deposits, restarting, restarted);
-    audit(site.cluster.anywhere(), &deposits);
+    audit(testbed.cluster.anywhere(), &deposits);
     let before = times(&deposits, began, moving);
     compare(
         &format!("{TRANSFERS} planned moves"),

@@ -9,7 +9,7 @@ use harness::{client, measured, skipped, wait};
 
 use super::net::{Harm, NODES};
 use super::sentries::{Said, Seen};
-use super::site::{Load, Moment, SHARDS, Site, assert_short, percentile, shard_of, spread};
+use super::testbed::{Load, Moment, SHARDS, Testbed, assert_short, percentile, shard_of, spread};
 
 /// Until a node that is cut off knows it and says so to everybody.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
@@ -21,49 +21,49 @@ const LASTS: Duration = Duration::from_secs(4);
 #[test]
 fn a_node_that_is_cut_off_is_replaced_and_says_so() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("two-way cut") else {
+    let Some(mut testbed) = Testbed::start("two-way cut") else {
         return;
     };
-    let mut load = site.load();
-    wait::let_pass(Duration::from_millis(700));
-    let (victim, led) = site.busiest();
-    let cut = Moment::of(|| site.net.harm(&Site::ways_of(victim), Harm::Cut));
-    let outages = site.outages(&load, &led, &Site::others(victim), cut);
+    let mut load = testbed.load();
+    testbed.wait_served(&load);
+    let (victim, led) = testbed.busiest();
+    let cut = Moment::of(|| testbed.net.harm(&Testbed::ways_of(victim), Harm::Cut));
+    let outages = testbed.outages(&load, &led, &Testbed::others(victim), cut);
     assert_short("two-way cut of a leader", &outages);
     wait::let_pass((KNOWN_WITHIN + Duration::from_secs(5)).saturating_sub(cut.done.elapsed()));
     let asked: Vec<Seen> = load.sentries.since(cut.done);
     let asked: Vec<Seen> = asked.into_iter().filter(|s| s.node == victim).collect();
-    assert_refused(&site, &asked, cut.done);
+    assert_refused(&testbed, &asked, cut.done);
     load.check();
-    site.mend();
-    wait::let_pass(Duration::from_millis(500));
-    site.finish(load);
+    testbed.mend();
+    testbed.wait_served(&load);
+    testbed.finish(load);
 }
 
 #[test]
 fn a_leader_that_reaches_the_others_and_is_not_reached_hands_over() {
     let _alone = crate::exclusive();
     let test = "a firewall before a leader";
-    let Some(mut site) = Site::start(test) else {
+    let Some(mut testbed) = Testbed::start(test) else {
         return;
     };
-    let mut load = site.load();
-    wait::let_pass(Duration::from_millis(700));
-    let (victim, led) = site.busiest();
-    let others = Site::others(victim);
+    let mut load = testbed.load();
+    testbed.wait_served(&load);
+    let (victim, led) = testbed.busiest();
+    let others = Testbed::others(victim);
     let ways: Vec<(u64, u64)> = others.iter().map(|from| (*from, victim)).collect();
-    let cut = Moment::of(|| site.net.harm(&ways, Harm::Firewall));
-    assert_short(test, &site.outages(&load, &led, &others, cut));
-    site.cluster.wait_log(victim, "none of them reaches it");
+    let cut = Moment::of(|| testbed.net.harm(&ways, Harm::Firewall));
+    assert_short(test, &testbed.outages(&load, &led, &others, cut));
+    testbed.cluster.wait_log(victim, "none of them reaches it");
     wait::let_pass(LASTS.saturating_sub(cut.done.elapsed()));
     load.check();
-    site.mend();
-    wait::let_pass(Duration::from_millis(500));
-    site.finish(load);
+    testbed.mend();
+    testbed.wait_served(&load);
+    testbed.finish(load);
 }
 
 /// Holds what a node that was cut off answered against what it may say.
-fn assert_refused(site: &Site, asked: &[Seen], cut: Instant) {
+fn assert_refused(testbed: &Testbed, asked: &[Seen], cut: Instant) {
     let stored = asked.iter().find(|seen| seen.is_write() && seen.is_done());
     assert!(stored.is_none(), "stored without a majority: {stored:?}");
     let refuses = |seen: &&Seen| matches!(&seen.said, Said::Refused { status: 503, .. });
@@ -80,7 +80,7 @@ fn assert_refused(site: &Site, asked: &[Seen], cut: Instant) {
         format!("{known:?}"),
     );
     measured("and then answers 503 within", spread(&times));
-    if !site.calm.held(cut, Instant::now()) {
+    if !testbed.calm.held(cut, Instant::now()) {
         skipped("how soon a cut off node refuses", "the machine stood still");
     } else {
         assert!(known < KNOWN_WITHIN, "{asked:?}");
@@ -91,53 +91,68 @@ fn assert_refused(site: &Site, asked: &[Seen], cut: Instant) {
 }
 
 /// Cuts these ways of the busiest leader for a while.
-fn cut_some(what: &str, site: &mut Site, load: &mut Load, ways: impl Fn(u64) -> Vec<(u64, u64)>) {
-    wait::let_pass(Duration::from_millis(500));
-    let (victim, led) = site.busiest();
-    let cut = Moment::of(|| site.net.harm(&ways(victim), Harm::Cut));
-    let outages = site.outages(load, &led, &Site::others(victim), cut);
+fn cut_some(
+    what: &str,
+    testbed: &mut Testbed,
+    load: &mut Load,
+    ways: impl Fn(u64) -> Vec<(u64, u64)>,
+) {
+    testbed.wait_served(load);
+    let (victim, led) = testbed.busiest();
+    let cut = Moment::of(|| testbed.net.harm(&ways(victim), Harm::Cut));
+    let outages = testbed.outages(load, &led, &Testbed::others(victim), cut);
     assert_short(what, &outages);
     wait::let_pass(LASTS.saturating_sub(cut.done.elapsed()));
     load.check();
-    site.mend();
+    testbed.mend();
 }
 
 #[test]
 fn a_leader_that_only_hears_or_only_speaks_is_replaced() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("one-way cuts") else {
+    let Some(mut testbed) = Testbed::start("one-way cuts") else {
         return;
     };
-    let mut load = site.load();
-    cut_some("leader that hears nobody", &mut site, &mut load, |victim| {
-        Site::others(victim)
-            .iter()
-            .map(|other| (*other, victim))
-            .collect()
-    });
-    cut_some("leader that nobody hears", &mut site, &mut load, |victim| {
-        Site::others(victim)
-            .iter()
-            .map(|other| (victim, *other))
-            .collect()
-    });
-    site.finish(load);
+    let mut load = testbed.load();
+    cut_some(
+        "leader that hears nobody",
+        &mut testbed,
+        &mut load,
+        |victim| {
+            Testbed::others(victim)
+                .iter()
+                .map(|other| (*other, victim))
+                .collect()
+        },
+    );
+    cut_some(
+        "leader that nobody hears",
+        &mut testbed,
+        &mut load,
+        |victim| {
+            Testbed::others(victim)
+                .iter()
+                .map(|other| (victim, *other))
+                .collect()
+        },
+    );
+    testbed.finish(load);
 }
 
 #[test]
 fn two_nodes_that_cannot_talk_use_the_third_as_a_bridge() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("bridge") else {
+    let Some(mut testbed) = Testbed::start("bridge") else {
         return;
     };
-    let mut load = site.load();
+    let mut load = testbed.load();
     for one_way in [false, true] {
-        wait::let_pass(Duration::from_millis(500));
-        let (end, _) = site.busiest();
-        let other = Site::others(end)[0];
+        testbed.wait_served(&load);
+        let (end, _) = testbed.busiest();
+        let other = Testbed::others(end)[0];
         let ways = [(end, other), (other, end)];
         let ways = if one_way { &ways[..1] } else { &ways[..] };
-        let cut = Moment::of(|| site.net.harm(ways, Harm::Cut));
+        let cut = Moment::of(|| testbed.net.harm(ways, Harm::Cut));
         let all: Vec<usize> = (0..SHARDS).collect();
         let what = if one_way {
             "one way of three"
@@ -145,36 +160,37 @@ fn two_nodes_that_cannot_talk_use_the_third_as_a_bridge() {
             "bridge"
         };
         // Somebody can always be asked, and in the end anybody.
-        let outages = site.outages(&load, &all, &NODES, cut);
+        let outages = testbed.outages(&load, &all, &NODES, cut);
         assert_short(&format!("{what}, through any node"), &outages);
         for node in NODES {
-            let outages = site.outages(&load, &all, &[node], cut);
+            let outages = testbed.outages(&load, &all, &[node], cut);
             assert_short(&format!("{what}, through node {node}"), &outages);
         }
         wait::let_pass(LASTS.saturating_sub(cut.done.elapsed()));
         load.check();
-        site.mend();
+        testbed.mend();
     }
-    site.finish(load);
+    testbed.finish(load);
 }
 
 #[test]
 fn views_and_streams_go_on_at_a_node_that_cannot_hear_the_leader() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("views over a bridge") else {
+    let Some(mut testbed) = Testbed::start("views over a bridge") else {
         return;
     };
-    let opened = site.cluster.store_at(1, &client::open("bridged"));
-    let leader = site.leaders()[shard_of(opened.header("Phalanx-Position").expect("a position"))];
-    let far = Site::others(leader)[0];
-    let mut stream = Stream::open(site.cluster.address(far), "/v1/events?after=now", None);
-    site.net.harm(&[(leader, far), (far, leader)], Harm::Cut);
-    let paid = site
+    let opened = testbed.cluster.store_at(1, &client::open("bridged"));
+    let leader =
+        testbed.leaders()[shard_of(opened.header("Phalanx-Position").expect("a position"))];
+    let far = Testbed::others(leader)[0];
+    let mut stream = Stream::open(testbed.cluster.address(far), "/v1/events?after=now", None);
+    testbed.net.harm(&[(leader, far), (far, leader)], Harm::Cut);
+    let paid = testbed
         .cluster
         .store_at(far, &client::deposit("bridged", 7).key("pay"));
     let position = paid.header("Phalanx-Position").expect("a position");
     let query = format!("/v1/views/accounts/bridged?after={position}&wait=8s");
-    let row = site.cluster.send_once(far, &Request::get(&query));
+    let row = testbed.cluster.send_once(far, &Request::get(&query));
     assert_eq!(row.json()["balance_cents"], 7, "{}", row.text());
     assert_eq!(stream.event()["position"], position);
 }
@@ -182,20 +198,20 @@ fn views_and_streams_go_on_at_a_node_that_cannot_hear_the_leader() {
 #[test]
 fn leaders_are_moved_from_a_node_that_does_not_reach_them() {
     let _alone = crate::exclusive();
-    let site = Site::start_with("moves over a bridge", |_, setup| {
+    let testbed = Testbed::start_with("moves over a bridge", |_, setup| {
         setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
-    let Some(mut site) = site else {
+    let Some(mut testbed) = testbed else {
         return;
     };
     for shard in [0, 1] {
-        site.transfer(shard, 2);
+        testbed.transfer(shard, 2);
     }
-    site.net.harm(&[(1, 2), (2, 1)], Harm::Cut);
-    site.cluster.wait_log(1, "the connection is lost");
+    testbed.net.harm(&[(1, 2), (2, 1)], Harm::Cut);
+    testbed.cluster.wait_log(1, "the connection is lost");
     let done = |request: Request| {
         wait::until("node 1 has it done", SOON, || {
-            let answer = site.cluster.send_once(1, &request);
+            let answer = testbed.cluster.send_once(1, &request);
             (answer.status == 200).then(|| answer.json())
         })
     };
@@ -209,7 +225,7 @@ fn leaders_are_moved_from_a_node_that_does_not_reach_them() {
         true
     );
     wait::until("node 3 leads instead", SOON, || {
-        (site.shards(3)?[1]["leader"] == 3).then_some(())
+        (testbed.shards(3)?[1]["leader"] == 3).then_some(())
     });
     assert_eq!(
         done(Request::new("DELETE", "/v1/nodes/2/drain"))["was_draining"],
@@ -220,19 +236,20 @@ fn leaders_are_moved_from_a_node_that_does_not_reach_them() {
 #[test]
 fn streams_end_at_a_node_that_is_cut_off_and_go_on_at_the_others() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("streams of a node that is cut off") else {
+    let Some(mut testbed) = Testbed::start("streams of a node that is cut off") else {
         return;
     };
-    let account = site.posts[0].clone();
+    let account = testbed.posts[0].clone();
     let watch = format!("/v1/aggregates/account/{account}/watch");
     let targets = ["/v1/events?after=now", "/v1/views/accounts/changes", &watch];
-    let [others, own] = [2, 1]
-        .map(|node| targets.map(|target| Stream::open(site.cluster.address(node), target, None)));
-    site.net.harm(&Site::ways_of(1), Harm::Cut);
+    let [others, own] = [2, 1].map(|node| {
+        targets.map(|target| Stream::open(testbed.cluster.address(node), target, None))
+    });
+    testbed.net.harm(&Testbed::ways_of(1), Harm::Cut);
     for mut stream in own {
         stream.drain(SOON);
     }
-    let paid = site
+    let paid = testbed
         .cluster
         .store_at(2, &client::deposit(&account, 7).key("pay"));
     for mut stream in others {

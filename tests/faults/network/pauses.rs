@@ -6,7 +6,7 @@ use std::time::Duration;
 use harness::wait;
 use rustix::process::Signal;
 
-use super::site::{Moment, Site, assert_short};
+use super::testbed::{Moment, Testbed, assert_short};
 
 /// Long after every lease has run out, and shorter than a sentry waits, so that what they asked is
 /// answered by the process that wakes up.
@@ -16,22 +16,22 @@ const ROUNDS: usize = 2;
 #[test]
 fn a_leader_that_stands_still_is_replaced_and_answers_nothing_old_when_it_goes_on() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("paused leader") else {
+    let Some(mut testbed) = Testbed::start("paused leader") else {
         return;
     };
-    let mut load = site.load();
+    let mut load = testbed.load();
     let mut outages = Vec::new();
     for _ in 0..ROUNDS {
-        let moment = site.random_ms(300..800);
+        let moment = testbed.random_ms(300..800);
         wait::let_pass(moment);
-        let (victim, led) = site.busiest();
-        let frozen = Moment::of(|| site.cluster.node(victim).freeze());
-        outages.extend(site.outages(&load, &led, &Site::others(victim), frozen));
+        let (victim, led) = testbed.busiest();
+        let frozen = Moment::of(|| testbed.cluster.node(victim).freeze());
+        outages.extend(testbed.outages(&load, &led, &Testbed::others(victim), frozen));
         wait::let_pass(STANDS_STILL.saturating_sub(frozen.done.elapsed()));
-        site.cluster.node(victim).signal(Signal::CONT);
-        site.wait_whole();
+        testbed.cluster.node(victim).signal(Signal::CONT);
+        testbed.wait_whole();
         load.check();
     }
     assert_short("paused leader", &outages);
-    site.finish(load);
+    testbed.finish(load);
 }

@@ -11,7 +11,7 @@ use harness::http::{Client, Request};
 use harness::{measured, skipped, wait};
 
 use super::net::{Harm, NODES};
-use super::site::Site;
+use super::testbed::Testbed;
 
 const PACE: Duration = Duration::from_millis(40);
 /// Two seconds until a silent connection is given up, two election timeouts on top, and what a busy
@@ -27,9 +27,9 @@ struct Probe {
 }
 
 impl Probe {
-    fn start(site: &Site, node: u64) -> Self {
+    fn start(testbed: &Testbed, node: u64) -> Self {
         let stop = Arc::<AtomicBool>::default();
-        let (told, address) = (Arc::clone(&stop), site.cluster.address(node));
+        let (told, address) = (Arc::clone(&stop), testbed.cluster.address(node));
         let asking = std::thread::spawn(move || {
             let mut seen = Vec::new();
             while !told.load(Ordering::Acquire) {
@@ -56,21 +56,21 @@ impl Probe {
     }
 }
 
-fn readiness(site: &Site, node: u64) -> Option<u16> {
-    let mut http = Client::new(site.cluster.address(node)).patient_for(Duration::from_secs(3));
+fn readiness(testbed: &Testbed, node: u64) -> Option<u16> {
+    let mut http = Client::new(testbed.cluster.address(node)).patient_for(Duration::from_secs(3));
     Some(http.try_send(&Request::get("/readyz")).ok()?.status)
 }
 
 /// Waits for a status and gives the time that it took.
-fn wait_says(site: &Site, node: u64, status: u16, within: Duration) -> Duration {
+fn wait_says(testbed: &Testbed, node: u64, status: u16, within: Duration) -> Duration {
     let began = Instant::now();
     let said = wait::poll(within, || {
-        (readiness(site, node) == Some(status)).then_some(())
+        (readiness(testbed, node) == Some(status)).then_some(())
     });
     assert!(
         said.is_some(),
         "node {node} does not say {status}\n{}",
-        site.logs()
+        testbed.logs()
     );
     began.elapsed()
 }
@@ -78,33 +78,33 @@ fn wait_says(site: &Site, node: u64, status: u16, within: Duration) -> Duration 
 #[test]
 fn a_node_that_is_cut_off_is_not_ready_and_the_others_are_all_the_while() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("readiness of a node that is cut off") else {
+    let Some(mut testbed) = Testbed::start("readiness of a node that is cut off") else {
         return;
     };
     // One that leads finds out by its followers, one that leads nothing by its connections.
     for leads in [true, false] {
-        let (busiest, _) = site.busiest();
+        let (busiest, _) = testbed.busiest();
         let victim = if leads {
             busiest
         } else {
-            Site::others(busiest)[0]
+            Testbed::others(busiest)[0]
         };
         if !leads {
-            site.cluster.drain(victim, victim);
+            testbed.cluster.drain(victim, victim);
         }
         let began = Instant::now();
-        let others = Site::others(victim);
+        let others = Testbed::others(victim);
         let probes: Vec<(u64, Probe)> = others
             .iter()
-            .map(|node| (*node, Probe::start(&site, *node)))
+            .map(|node| (*node, Probe::start(&testbed, *node)))
             .collect();
-        let own = Probe::start(&site, victim);
+        let own = Probe::start(&testbed, victim);
         wait::let_pass(Duration::from_millis(500));
-        site.net.harm(&Site::ways_of(victim), Harm::Cut);
-        let unready = wait_says(&site, victim, 503, SAID_WITHIN);
+        testbed.net.harm(&Testbed::ways_of(victim), Harm::Cut);
+        let unready = wait_says(&testbed, victim, 503, SAID_WITHIN);
         wait::let_pass(Duration::from_secs(2));
-        site.net.mend();
-        let ready = wait_says(&site, victim, 200, BACK_WITHIN);
+        testbed.net.mend();
+        let ready = wait_says(&testbed, victim, 200, BACK_WITHIN);
         wait::let_pass(Duration::from_secs(2));
         let what = if leads { "leads" } else { "follows" };
         measured(
@@ -114,7 +114,7 @@ fn a_node_that_is_cut_off_is_not_ready_and_the_others_are_all_the_while() {
         let own = own.stop(began);
         let others = probes.into_iter().map(|(_, probe)| probe.stop(began));
         let others: Vec<Vec<u16>> = others.collect();
-        if !site.calm.held(began, Instant::now()) {
+        if !testbed.calm.held(began, Instant::now()) {
             // Leases run out meanwhile and connections are given up, by all of them.
             skipped("readiness, all the while", "the machine stood still");
             continue;
@@ -127,10 +127,10 @@ fn a_node_that_is_cut_off_is_not_ready_and_the_others_are_all_the_while() {
 #[test]
 fn a_node_that_is_cut_off_does_not_call_its_views_up_to_date() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("lag of a node that is cut off") else {
+    let Some(mut testbed) = Testbed::start("lag of a node that is cut off") else {
         return;
     };
-    let address = site.cluster.address(1);
+    let address = testbed.cluster.address(1);
     let lag = || {
         let page = Client::new(address).send(&Request::get("/v1/views/accounts"));
         let seconds = page.json()["lag"]["seconds"].as_f64();
@@ -139,18 +139,17 @@ fn a_node_that_is_cut_off_does_not_call_its_views_up_to_date() {
     wait::until("the view is up to date", SOON, || {
         lag().is_zero().then_some(())
     });
-    site.net.harm(&Site::ways_of(1), Harm::Cut);
+    testbed.net.harm(&Testbed::ways_of(1), Harm::Cut);
     let cut = Instant::now();
     // The node may not have noticed the cut yet.
-    harness::client::store(
-        &mut Client::new(site.cluster.address(2)),
-        &harness::client::open("behind-the-cut"),
-    );
+    testbed
+        .cluster
+        .store_at(2, &harness::client::open("behind-the-cut"));
     let bounded = Request::get("/v1/views/accounts").header("Phalanx-Max-Lag", "0s");
-    assert_eq!(Client::new(address).send(&bounded).code(), "view-behind");
-    wait_says(&site, 1, 503, SAID_WITHIN);
+    assert_eq!(testbed.cluster.send_once(1, &bounded).code(), "view-behind");
+    wait_says(&testbed, 1, 503, SAID_WITHIN);
     let (since, said) = (cut.elapsed(), lag());
-    if site.calm.held(cut, Instant::now()) {
+    if testbed.calm.held(cut, Instant::now()) {
         assert!(said >= since, "{said:?}, and cut off for {since:?}");
     } else {
         skipped(
@@ -159,37 +158,37 @@ fn a_node_that_is_cut_off_does_not_call_its_views_up_to_date() {
         );
     }
     assert!(!said.is_zero());
-    site.mend();
+    testbed.mend();
     wait::until("it is again", BACK_WITHIN, || lag().is_zero().then_some(()));
 }
 
 #[test]
 fn the_others_stay_ready_while_one_dies_or_is_restarted() {
     let _alone = crate::exclusive();
-    let Some(mut site) = Site::start("readiness of the others") else {
+    let Some(mut testbed) = Testbed::start("readiness of the others") else {
         return;
     };
     for orderly in [false, true] {
         for victim in NODES {
-            site.wait_whole();
+            testbed.wait_whole();
             let began = Instant::now();
-            let probes: Vec<(u64, Probe)> = Site::others(victim)
+            let probes: Vec<(u64, Probe)> = Testbed::others(victim)
                 .into_iter()
-                .map(|node| (node, Probe::start(&site, node)))
+                .map(|node| (node, Probe::start(&testbed, node)))
                 .collect();
             wait::let_pass(Duration::from_millis(300));
             if orderly {
                 let at = usize::try_from(victim - 1).expect("fits");
-                let mut stopped = site.cluster.nodes[at].take().expect("the node runs");
+                let mut stopped = testbed.cluster.nodes[at].take().expect("the node runs");
                 stopped.stop();
             } else {
-                site.cluster.kill(victim);
+                testbed.cluster.kill(victim);
                 wait::let_pass(Duration::from_secs(2));
             }
-            site.cluster.start(victim);
-            wait_says(&site, victim, 200, SOON);
+            testbed.cluster.start(victim);
+            wait_says(&testbed, victim, 200, SOON);
             wait::let_pass(Duration::from_millis(500));
-            let calm = site.calm.held(began, Instant::now());
+            let calm = testbed.calm.held(began, Instant::now());
             for (node, probe) in probes {
                 let said = probe.stop(began);
                 if !calm {
@@ -200,7 +199,7 @@ fn the_others_stay_ready_while_one_dies_or_is_restarted() {
                     said,
                     [200],
                     "node {node}, {victim} orderly: {orderly}\n{}",
-                    site.logs()
+                    testbed.logs()
                 );
             }
         }

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use harness::audit::audit_by;
 use harness::cluster::Cluster;
 use harness::fault::cut_power;
-use harness::node::NodeSetup;
 use harness::scratch_disk::LoopDisk;
 use harness::workload::Workload;
 use harness::{measured, number_from_env, seeded, skipped, temp_dir, wait};
@@ -20,7 +19,7 @@ use rand::Rng as _;
 use tempfile::TempDir;
 
 const TEST: &str = "power cuts of a whole cluster";
-const SHARDS: usize = 4;
+const SHARDS: usize = harness::node::SHARDS as usize;
 const TELLERS: i64 = 8;
 const ACCOUNTS: usize = 16;
 /// Between two requests of a teller.
@@ -33,7 +32,7 @@ const TWICE_EVERY: u64 = 3;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Three members, each on a disk of its own. Fields are dropped in this order.
-struct Site {
+struct PoweredCluster {
     cluster: Cluster,
     disks: Vec<LoopDisk>,
     _directory: TempDir,
@@ -42,7 +41,7 @@ struct Site {
     forgot: usize,
 }
 
-impl Site {
+impl PoweredCluster {
     /// Members that are not started yet, or why there can be none.
     fn create() -> Result<Self, String> {
         let directory = temp_dir();
@@ -50,7 +49,7 @@ impl Site {
         let mut disks = Vec::new();
         for (id, setup) in (1..).zip(&mut cluster.setups) {
             let disk = crate::power_cut::disk(&directory.path().join(format!("node-{id}")))?;
-            *setup = crate::power_cut::on(&disk, setup.clone()).set("CLUSTER__SHARDS", SHARDS);
+            *setup = crate::power_cut::on(&disk, setup.clone().production_timers());
             disks.push(disk);
         }
         Ok(Self {
@@ -63,8 +62,7 @@ impl Site {
     }
 
     fn spawn(&mut self) {
-        let nodes = self.cluster.setups.iter().map(NodeSetup::spawn);
-        self.cluster.nodes = nodes.map(Some).collect();
+        (1..=3).for_each(|node| self.cluster.start(node));
     }
 
     /// Waits until every node is ready.
@@ -106,41 +104,41 @@ impl Site {
 #[test]
 fn after_a_power_cut_of_all_nodes_everything_acknowledged_is_there_once() {
     let _alone = crate::exclusive();
-    let mut site = match Site::create() {
-        Ok(site) => site,
+    let mut powered = match PoweredCluster::create() {
+        Ok(powered) => powered,
         Err(why) => return skipped(TEST, &why),
     };
     let cuts = number_from_env("PHALANX_CLUSTER_CUTS", 8);
     let mut rng = seeded(TEST);
     let began = Instant::now();
-    site.spawn();
-    site.wait_ready();
-    let opened = site.cluster.open_accounts(ACCOUNTS);
+    powered.spawn();
+    powered.wait_ready();
+    let opened = powered.cluster.open_accounts(ACCOUNTS);
     let accounts: Arc<[String]> = opened.into_iter().map(|(id, _)| id).collect();
-    let addresses = site.cluster.addresses();
+    let addresses = powered.cluster.addresses();
     let mut tellers = Workload::start_everywhere(TELLERS, &addresses, &accounts, PACE, &mut rng);
     for cut in 1..=cuts {
         tellers.progress(LEAST_COMMANDS_PER_CUT);
         wait::let_pass(Duration::from_millis(rng.random_range(0..400)));
         tellers.check();
-        site.cut(&tellers);
-        site.spawn();
+        powered.cut(&tellers);
+        powered.spawn();
         if cut % TWICE_EVERY == 0 {
             wait::let_pass(Duration::from_millis(rng.random_range(0..1_500)));
-            site.cut(&tellers);
-            site.spawn();
+            powered.cut(&tellers);
+            powered.spawn();
         }
-        site.wait_ready();
+        powered.wait_ready();
     }
     tellers.progress(LEAST_COMMANDS_PER_CUT);
     let books = tellers.stop();
-    site.cluster.wait_same_logs();
-    let checked = audit_by(site.cluster.anywhere(), &accounts, &books);
-    site.cluster.assert_copies_agree(SHARDS, accounts.iter());
-    let (all, forgot, lasted) = (site.cuts, site.forgot, began.elapsed());
+    powered.cluster.wait_same_logs();
+    let checked = audit_by(powered.cluster.anywhere(), &accounts, &books);
+    powered.cluster.assert_copies_agree(SHARDS, accounts.iter());
+    let (all, forgot, lasted) = (powered.cuts, powered.forgot, began.elapsed());
     measured(TEST, format!("{all} in {lasted:.0?}, {checked:?}"));
     measured("disks that forgot what was not synced", forgot);
-    let disks = all * site.disks.len();
+    let disks = all * powered.disks.len();
     assert!(
         forgot * 2 > disks,
         "the power was not really cut: {forgot} of {disks} disks lost something"

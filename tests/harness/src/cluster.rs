@@ -79,6 +79,32 @@ impl Cluster {
         self.nodes[at] = Some(self.setups[at].spawn());
     }
 
+    /// Starts one more node, which knows node 1 and waits to be [admitted](Self::admit). Returns its id.
+    pub fn start_newcomer(
+        &mut self,
+        directory: &Path,
+        change: impl FnOnce(NodeSetup) -> NodeSetup,
+    ) -> u64 {
+        let (id, address) = (self.setups.len() as u64 + 1, ports::free_address());
+        let known = [(1, self.setups[0].cluster_address), (id, address)];
+        let setup = NodeSetup::member(directory, id, &known).set("CLUSTER__BOOTSTRAP", false);
+        self.setups.push(change(setup));
+        self.nodes.push(None);
+        self.start(id);
+        id
+    }
+
+    /// Asks node 1 to add a node that runs, until that one has joined and is ready.
+    pub fn admit(&self, node: u64) {
+        let address = self.setups[index(node)].cluster_address.to_string();
+        let body = serde_json::json!({"id": node, "address": address});
+        let join = Request::post("/v1/nodes", body.to_string());
+        wait::until("a node has joined", SOON, || {
+            (self.send(1, &join).status == 200).then_some(())
+        });
+        self.wait_ready(node);
+    }
+
     /// Three settled members with the tests' default settings.
     pub fn started(directory: &Path) -> Self {
         Self::started_with(directory, |setup| setup)

@@ -170,7 +170,9 @@ impl Run {
         let backup = self.backup();
         let verify_sample = self.verify_sample;
         move |setup| {
+            // A restarted node gets shards back, so that the next kill meets a leader too.
             load::patient(setup)
+                .balancing()
                 .set("MODULES__VERIFY_SAMPLE", verify_sample)
                 .set("ACTORS__SNAPSHOT_EVERY_EVENTS", 16)
                 .set("PROJECTIONS__STORE", &store)
@@ -263,20 +265,14 @@ impl Run {
     /// Adds `refold` to the request's query only if a refusal asks for it.
     fn activate(&mut self, module: &'static str, request: impl Fn(&str) -> Request) {
         let (node, mut query) = (self.any_node(), "");
-        let version = wait::until("a version is active", SOON, || {
-            let answer = self.cluster.send(node, &request(query));
-            if answer.status == 409 && query.is_empty() && answer.text().contains("--refold") {
-                query = "?refold=true";
-                return None;
-            }
-            assert!(
-                matches!(answer.status, 200 | 201 | 503 | 504),
-                "after {:?}: {}",
-                self.done,
-                answer.text()
-            );
-            (answer.status < 300).then(|| answer.json()["version"].take())
-        });
+        let mut answer = self.cluster.send(node, &request(query));
+        if answer.status == 409 && answer.text().contains("--refold") {
+            query = "?refold=true";
+            answer = self.cluster.send(node, &request(query));
+        }
+        let (done, text) = (&self.done, answer.text());
+        assert!(matches!(answer.status, 200 | 201), "after {done:?}: {text}");
+        let version = answer.json()["version"].take();
         self.done.push(format!(
             "{module} {version}{query} at {node}: {:?}",
             self.rules
@@ -308,7 +304,7 @@ impl Run {
         for view in &VIEWS {
             let node = self.any_node();
             let rebuild = Request::new("POST", &format!("/v1/projections/{}/rebuild", view.name));
-            let answer = self.cluster.send(node, &rebuild);
+            let answer = self.cluster.send_once(node, &rebuild);
             assert!(
                 matches!(answer.status, 200 | 409 | 503),
                 "{}",
@@ -340,7 +336,7 @@ impl Run {
                     return Some(());
                 };
                 let skip = Request::new("POST", &format!("{target}/{}/skip", letter["id"]));
-                let answer = self.cluster.send(node, &skip);
+                let answer = self.cluster.send_once(node, &skip);
                 assert!(
                     matches!(answer.status, 200 | 404 | 503 | 504),
                     "{}",
@@ -462,7 +458,8 @@ impl Run {
             self.cluster.setups[at] = self.cluster.setups[at]
                 .clone()
                 .set("CLUSTER__BOOTSTRAP", false);
-            admit(&mut self.cluster, id);
+            self.cluster.start(id);
+            admit(&self.cluster, id);
         }
     }
 }

@@ -21,7 +21,7 @@ use harness::{measured, wait};
 
 use super::{BACK_WITHIN, started, writer_of};
 use crate::network::net::NODES;
-use crate::network::site::Site;
+use crate::network::testbed::Testbed;
 
 const TARGET: &str = "/v1/views/accounts/changes";
 const KILLS: usize = 4;
@@ -184,11 +184,7 @@ fn open(addresses: &[SocketAddr], stop: &AtomicBool) -> Vec<(String, Position)> 
     let mut opened = Vec::new();
     while opened.len() <= 80 || !stop.load(Ordering::Relaxed) {
         let id = format!("once-{}", opened.len());
-        let at = wait::until("an account is opened", BACK_WITHIN, || {
-            let answer = http.try_send(&client::open(&id)).ok()?;
-            let at = answer.header("Phalanx-Position").map(position);
-            at.filter(|_| matches!(answer.status, 200 | 201))
-        });
+        let at = position(&client::store(&mut http, &client::open(&id)));
         opened.push((id, at));
         wait::let_pass(PACE);
     }
@@ -196,31 +192,31 @@ fn open(addresses: &[SocketAddr], stop: &AtomicBool) -> Vec<(String, Position)> 
 }
 
 /// Kills in turns the node that fills the views and the one that leads most, and starts it again.
-fn kill(site: &mut Site, round: usize) {
+fn kill(testbed: &mut Testbed, round: usize) {
     let victim = match round % 2 {
-        0 => writer_of(site),
-        _ => site.busiest().0,
+        0 => writer_of(testbed),
+        _ => testbed.busiest().0,
     };
-    let moment = site.random_ms(50..600);
+    let moment = testbed.random_ms(50..600);
     wait::let_pass(moment);
-    site.cluster.kill(victim);
+    testbed.cluster.kill(victim);
     wait::let_pass(CALM);
-    let next = writer_of(site);
+    let next = writer_of(testbed);
     assert_ne!(next, victim, "it is dead");
-    site.cluster.start(victim);
-    site.wait_whole();
+    testbed.cluster.start(victim);
+    testbed.wait_whole();
     wait::let_pass(CALM);
 }
 
 #[test]
 fn changes_at_any_node_are_told_or_called_lost_while_writers_and_leaders_die() {
     let _alone = crate::exclusive();
-    let Some((mut site, _server, _port)) = started("changes while nodes die", None) else {
+    let Some((mut testbed, _server, _port)) = started("changes while nodes die", None) else {
         return;
     };
-    let mut load = site.load();
-    let addresses = site.cluster.addresses();
-    writer_of(&site);
+    let mut load = testbed.load();
+    let addresses = testbed.cluster.addresses();
+    writer_of(&testbed);
     wait::until("changes are told at each node", BACK_WITHIN, || {
         let told = |address: &SocketAddr| {
             let head = Request::new("HEAD", TARGET);
@@ -243,7 +239,7 @@ fn changes_at_any_node_are_told_or_called_lost_while_writers_and_leaders_die() {
         .map(|node| {
             (
                 format!("at node {node}"),
-                way(&[site.cluster.address(node)], None),
+                way(&[testbed.cluster.address(node)], None),
             )
         })
         .into_iter()
@@ -256,7 +252,7 @@ fn changes_at_any_node_are_told_or_called_lost_while_writers_and_leaders_die() {
         std::thread::spawn(move || open(&addresses, &written))
     };
     for round in 0..KILLS {
-        kill(&mut site, round);
+        kill(&mut testbed, round);
         load.check();
     }
     written.store(true, Ordering::Relaxed);
@@ -272,7 +268,7 @@ fn changes_at_any_node_are_told_or_called_lost_while_writers_and_leaders_die() {
     }
     stop.store(true, Ordering::Relaxed);
     // The nodes end with it, and with them the streams.
-    site.finish(load);
+    testbed.finish(load);
     for follower in followers {
         follower
             .thread

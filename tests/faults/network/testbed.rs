@@ -2,7 +2,7 @@
 //!
 //! Owns the order of a run: start, load, harm (which the tests do), mended, stop, audit.
 //! Refuses a run in which too little happened.
-//! Invariant: dropping a site kills its nodes before it removes their network.
+//! Invariant: dropping a testbed kills its nodes before it removes their network.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,12 +35,9 @@ const WRITABLE_WITHIN: Duration = Duration::from_secs(2);
 /// A copy that lacks no more than this follows.
 const FOLLOWS: u64 = 64;
 
-/// Between two looks at the whole cluster.
-const LOOK_PAUSE: Duration = Duration::from_millis(30);
-
 /// See the file's description.
 #[derive(Debug)]
-pub(crate) struct Site {
+pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) net: Net,
     pub(crate) calm: Calm,
@@ -53,7 +50,7 @@ pub(crate) struct Site {
     _directory: TempDir,
 }
 
-/// The clients of a site.
+/// The clients of a testbed.
 #[derive(Debug)]
 pub(crate) struct Load {
     tellers: Workload,
@@ -63,8 +60,8 @@ pub(crate) struct Load {
     began: Instant,
 }
 
-impl Site {
-    /// Three nodes that are ready; `None` where there can be no such network.
+impl Testbed {
+    /// Three ready nodes with production timers; `None` where there can be no such network.
     pub(crate) fn start(test: &str) -> Option<Self> {
         Self::start_with(test, |_, setup| setup)
     }
@@ -78,7 +75,7 @@ impl Site {
         let net = Net::create(test, directory.path())?;
         let members = NODES.map(|node| (node, net.member_address(node)));
         let setups = NODES.map(|node| {
-            let mut setup = NodeSetup::member(directory.path(), node, &members);
+            let mut setup = NodeSetup::member(directory.path(), node, &members).production_timers();
             setup.address = net.http_address(node);
             let wrapper = net.wrapper(node);
             let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
@@ -91,7 +88,7 @@ impl Site {
         for node in NODES {
             cluster.start(node);
         }
-        let mut site = Self {
+        let mut testbed = Self {
             cluster,
             net,
             calm: Calm::start(),
@@ -101,27 +98,16 @@ impl Site {
             rng: seeded(test),
             _directory: directory,
         };
-        site.wait_whole();
-        let opened = site.cluster.open_accounts(ACCOUNTS);
+        testbed.wait_whole();
+        let opened = testbed.cluster.open_accounts(ACCOUNTS);
         let placed = |(id, position): (String, String)| (id, shard_of(&position));
-        site.accounts = opened.into_iter().map(placed).collect();
-        site.open_posts();
-        Some(site)
-    }
-
-    /// Opens accounts until there is one for the sentries of each shard.
-    fn open_posts(&mut self) {
-        let mut http = self.cluster.anywhere();
-        let mut posts: Vec<Option<String>> = vec![None; SHARDS];
-        for number in 0.. {
-            let id = format!("post-{number}");
-            let shard = shard_of(&client::store(&mut http, &client::open(&id)));
-            posts[shard].get_or_insert(id);
-            if posts.iter().all(Option::is_some) {
-                break;
-            }
+        testbed.accounts = opened.into_iter().map(placed).collect();
+        for shard in 0..SHARDS {
+            let id = client::id_in(shard as u64, "account", "post");
+            testbed.cluster.store_at(1, &client::open(&id));
+            testbed.posts.push(id);
         }
-        self.posts = posts.into_iter().flatten().collect();
+        Some(testbed)
     }
 
     /// Clients at all nodes, with and without retries.
@@ -221,19 +207,14 @@ impl Site {
 
     /// Waits until every node is ready, connected to the others and behind in nothing.
     pub(crate) fn wait_whole(&self) {
-        let mut last = String::new();
-        let whole = wait::poll(SOON * 2, || match self.lacks() {
-            None => Some(()),
-            Some(what) => {
-                last = what;
-                // Each look asks every node several questions.
-                wait::let_pass(LOOK_PAUSE);
-                None
-            }
+        let mut last = None;
+        let whole = wait::poll(SOON * 2, || {
+            last = self.lacks();
+            last.is_none().then_some(())
         });
         assert!(
             whole.is_some(),
-            "the cluster is not whole: {last}\n{}",
+            "the cluster is not whole: {last:?}\n{}",
             self.logs()
         );
     }
@@ -292,6 +273,17 @@ impl Site {
             }
         };
         shards.iter().map(outage).collect()
+    }
+
+    /// Waits until every node has acknowledged two more writes in every shard, with a read between them.
+    pub(crate) fn wait_served(&self, load: &Load) {
+        let shards: Vec<usize> = (0..SHARDS).collect();
+        for _ in 0..2 {
+            let now = Moment::now();
+            for node in NODES {
+                self.outages(load, &shards, &[node], now);
+            }
+        }
     }
 
     /// Stops the load, waits until all copies are the same, and holds everything against them.
