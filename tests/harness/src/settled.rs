@@ -48,7 +48,9 @@ fn check(nodes: &[(&NodeSetup, &Node)]) -> Result<(), String> {
             return Err(format!("leaders {agreed:?}, against {shards}"));
         }
         let views = get("/v1/projections")?.json();
-        let is_catching_up = |view: &&Value| view["whole"] == false && view["state"] == "running";
+        let is_catching_up = |view: &&Value| {
+            view["whole"] == false && (view["state"] == "running" || view["state"] == "checking")
+        };
         if let Some(view) = list(&views["projections"]).find(is_catching_up) {
             return Err(view.to_string());
         }
