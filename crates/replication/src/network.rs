@@ -7,9 +7,11 @@
 
 pub mod follower_batching;
 mod log_probe;
+mod log_reversion;
 mod pipeline;
 pub(super) mod wire;
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +36,7 @@ use tokio::time::Instant;
 
 use self::follower_batching::FollowerBatching;
 use self::log_probe::LogProbe;
+use self::log_reversion::LogReversion;
 use self::pipeline::Pipeline;
 use super::election::lease::{LeaderLease, LeaseGrant};
 use super::election::tie_break::TieBreak;
@@ -56,6 +59,8 @@ pub(crate) struct Network {
     pace: Arc<FollowerBatching>,
     patience: Duration,
     tie_break: Arc<TieBreak>,
+    /// That of each follower's newest heartbeat client.
+    reversions: BTreeMap<NodeId, Arc<LogReversion>>,
 }
 
 impl Network {
@@ -77,6 +82,7 @@ impl Network {
             pace,
             patience,
             tie_break,
+            reversions: BTreeMap::new(),
         }
     }
 }
@@ -98,11 +104,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             survey: LogProbe::new(self.log.clone()),
             vote_guard: Arc::clone(&self.log.vote_guard),
             tie_break: Arc::clone(&self.tie_break),
+            reversion: self.reversions.get(&target).cloned().unwrap_or_default(),
             is_for_heartbeats: false,
         }
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &BasicNode) -> Client {
+        // openraft creates the follower's replication client next. The tasks of earlier terms keep theirs.
+        self.reversions.insert(target, Arc::default());
         Client {
             is_for_heartbeats: true,
             ..self.new_client(target, node).await
@@ -117,6 +126,7 @@ pub(crate) struct Client {
     survey: LogProbe,
     vote_guard: Arc<VoteGuard>,
     tie_break: Arc<TieBreak>,
+    reversion: Arc<LogReversion>,
     is_for_heartbeats: bool,
 }
 
@@ -205,6 +215,17 @@ impl Way {
     }
 }
 
+/// Removes a commit of a later term than the request's. A stream that outlives its term can read one, and
+/// the follower would take it to cover this term's entries, which the later leader may have replaced.
+fn without_later_commit(
+    mut request: AppendEntriesRequest<TypeConfig>,
+) -> AppendEntriesRequest<TypeConfig> {
+    let term = request.vote.leader_id.term;
+    let commit = request.leader_commit;
+    request.leader_commit = commit.filter(|commit| **commit.committed_leader_id() <= term);
+    request
+}
+
 /// A failed call in openraft's terms: what says that the peer is not there makes openraft pause.
 pub(crate) fn failed(error: CallError) -> RpcError {
     match error {
@@ -241,11 +262,20 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        if self.is_for_heartbeats {
+        let input = input.map(without_later_commit);
+        let reversion = Arc::clone(&self.reversion);
+        let answers = if self.is_for_heartbeats {
             // The next one waits for this one, and has to arrive within the lease.
             self.way.patience = option.hard_ttl();
-        }
-        let answers = self.answers(input).flatten_stream().boxed();
+            let answers = self.answers(input).flatten_stream();
+            answers.map(move |answer| reversion.divert(answer)).boxed()
+        } else if let Some(entry) = reversion.take() {
+            self.survey.lacks(entry);
+            stream::iter([Ok(Err(StreamAppendError::Conflict(entry)))]).boxed()
+        } else {
+            let answers = self.answers(input).flatten_stream().boxed();
+            reversion.interrupt(answers).boxed()
+        };
         Box::pin(std::future::ready(Ok(answers)))
     }
 

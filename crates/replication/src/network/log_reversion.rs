@@ -1,0 +1,70 @@
+//! Tells openraft that a follower has lost entries, in order with that follower's other responses.
+//!
+//! openraft sends heartbeats and entries from two tasks. If the heartbeat task reported the loss, the
+//! replication task could still report an earlier success afterwards, and the follower would count
+//! toward a quorum for entries that it lacks. So a heartbeat's conflict is handed to the replication task.
+//!
+//! Invariant: only the replication task reports a conflict, and it then drops the responses to all
+//! requests that it has sent.
+
+use std::sync::Arc;
+use std::task::Poll;
+
+use futures_util::task::AtomicWaker;
+use futures_util::{Stream, StreamExt as _, stream};
+use openraft::base::BoxStream;
+use openraft::raft::{StreamAppendError, StreamAppendResult};
+use parking_lot::Mutex;
+
+use super::RpcError;
+use crate::storage::types::{RaftLogId, TypeConfig};
+
+type Response = Result<StreamAppendResult<TypeConfig>, RpcError>;
+
+/// Shared by the heartbeat client and the replication client of one follower, in one term.
+#[derive(Debug, Default)]
+pub(super) struct LogReversion {
+    /// An entry that the follower had confirmed and lacks. The heartbeat task locks it only on a conflict.
+    lost: Mutex<Option<RaftLogId>>,
+    replication_task: AtomicWaker,
+}
+
+impl LogReversion {
+    /// Hands a heartbeat's conflict to the replication task. The heartbeat succeeds instead, from which
+    /// openraft concludes only that the follower accepts this leader.
+    pub(super) fn divert(&self, response: Response) -> Response {
+        let Ok(Err(StreamAppendError::Conflict(entry))) = response else {
+            return response;
+        };
+        *self.lost.lock() = Some(entry);
+        self.replication_task.wake();
+        Ok(Ok(None))
+    }
+
+    /// Ends a replication stream with the conflict as soon as there is one.
+    ///
+    /// The conflict stays for the next stream to [take](Self::take), because openraft ignores it on a
+    /// stream whose probe has been answered.
+    pub(super) fn interrupt(
+        self: Arc<Self>,
+        responses: BoxStream<'_, Response>,
+    ) -> impl Stream<Item = Response> {
+        let mut responses = Some(responses);
+        stream::poll_fn(move |context| {
+            let Some(open) = &mut responses else {
+                return Poll::Ready(None);
+            };
+            self.replication_task.register(context.waker());
+            let Some(entry) = *self.lost.lock() else {
+                return open.poll_next_unpin(context);
+            };
+            responses = None;
+            Poll::Ready(Some(Ok(Err(StreamAppendError::Conflict(entry)))))
+        })
+    }
+
+    /// The lost entry that a new replication stream must report instead of sending anything.
+    pub(super) fn take(&self) -> Option<RaftLogId> {
+        self.lost.lock().take()
+    }
+}
