@@ -4,18 +4,20 @@
 //! change. A node becomes a voter only once it has caught up, and a majority of the resulting
 //! voters must have caught up.
 //!
-//! Invariants: the voter set changes only through joint consensus; a removed voter stays a learner
-//! until it has learned of its removal, so that it does not campaign afterwards.
+//! Invariants: the voter set changes only through joint consensus; a joint membership is followed by
+//! its new voters, never its old ones; a removed voter stays a learner until it has learned of its
+//! removal, so that it does not campaign afterwards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{BasicNode, ChangeMembers, ServerState};
+use openraft::{BasicNode, ChangeMembers, Precondition, ServerState};
 use phalanx_net::NodeId;
 use phalanx_net::status::{MAX_LAG, MembershipChangeOutcome};
 
 use super::{Group, text};
+use crate::storage::types::RaftLogId;
 
 /// Changes of the membership in one call; the longest way takes six.
 const MAX_CHANGES: usize = 8;
@@ -30,8 +32,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 struct Shape {
     configs: Vec<BTreeSet<NodeId>>,
     learners: BTreeSet<NodeId>,
-    /// The log index of the membership.
-    since: u64,
+    /// The log entry of the membership.
+    log_id: Option<RaftLogId>,
     last: u64,
     matched: Vec<(NodeId, u64)>,
 }
@@ -79,12 +81,14 @@ impl Group {
     ) -> Result<Option<MembershipChangeOutcome>, String> {
         let me = self.options.node_id;
         let shape = self.shape()?;
+        let from = shape.log_id;
         let Some(voters) = shape.configs.last() else {
             return Err("the group is not initialized".to_owned());
         };
         if shape.configs.len() > 1 {
-            // An earlier leader died during a joint change.
-            self.change(ChangeMembers::ReplaceAllVoters(voters.clone()))
+            // An earlier leader died during a joint change. Complete it whatever the goal is: if another
+            // leader went back instead, the two could commit with disjoint quorums.
+            self.change(from, ChangeMembers::ReplaceAllVoters(voters.clone()))
                 .await?;
             return Ok(None);
         }
@@ -94,7 +98,7 @@ impl Group {
         let unknown: Vec<(NodeId, BasicNode)> =
             unknown.map(|id| (id, BasicNode::default())).collect();
         if !unknown.is_empty() {
-            self.change(ChangeMembers::AddNodes(unknown.into_iter().collect()))
+            self.change(from, ChangeMembers::AddNodes(unknown.into_iter().collect()))
                 .await?;
             return Ok(None);
         }
@@ -113,7 +117,7 @@ impl Group {
             ));
         }
         if goal.contains(&me) {
-            self.change(ChangeMembers::ReplaceAllVoters(goal.clone()))
+            self.change(from, ChangeMembers::ReplaceAllVoters(goal.clone()))
                 .await?;
             return Ok(None);
         }
@@ -121,7 +125,8 @@ impl Group {
         if to.is_empty() {
             // Nobody could take over yet.
             let both = voters.union(goal).copied().collect();
-            self.change(ChangeMembers::ReplaceAllVoters(both)).await?;
+            self.change(from, ChangeMembers::ReplaceAllVoters(both))
+                .await?;
             return Ok(None);
         }
         let to = to.into_iter().filter(ready).collect();
@@ -137,7 +142,7 @@ impl Group {
         if shape.learners.is_empty() {
             return Ok(Some(MembershipChangeOutcome::Done));
         }
-        let since = shape.since;
+        let since = shape.log_id.map_or(0, |id| id.index());
         let wait = self.raft.wait(Some(REMOVAL_NOTICE_TIMEOUT));
         let told = wait.metrics(
             |m| {
@@ -157,8 +162,11 @@ impl Group {
                 "removing a voter that has not learned of its removal"
             );
         }
-        self.change(ChangeMembers::RemoveNodes(shape.learners.clone()))
-            .await?;
+        self.change(
+            shape.log_id,
+            ChangeMembers::RemoveNodes(shape.learners.clone()),
+        )
+        .await?;
         Ok(None)
     }
 
@@ -206,16 +214,24 @@ impl Group {
         Ok(Shape {
             configs: membership.get_joint_config().clone(),
             learners: membership.learner_ids().collect(),
-            since: now.membership_config.log_id().map_or(0, |id| id.index()),
+            log_id: *now.membership_config.log_id(),
             last: now.last_log_index.map_or(0, |last| last + 1),
             matched: matched.collect(),
         })
     }
 
-    /// Makes a change and waits until this node sees it.
-    async fn change(&self, change: ChangeMembers<NodeId, BasicNode>) -> Result<(), String> {
+    /// Makes a change and waits until this node sees it. Fails unless the membership is still the one in the
+    /// entry `from`: applied to a later, joint one, the change could restore the old voters.
+    pub(super) async fn change(
+        &self,
+        from: Option<RaftLogId>,
+        change: ChangeMembers<NodeId, BasicNode>,
+    ) -> Result<(), String> {
         phalanx_base::info!(shard = self.shard, %change, "changing the membership");
-        let changed = self.raft.change_membership(change, true);
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: from,
+        };
+        let changed = self.raft.change_membership_if(change, true, [unchanged]);
         let changed = tokio::time::timeout(CHANGE_TIMEOUT, changed).await;
         let response = changed
             .map_err(|_| "the change is not committed yet".to_owned())?
