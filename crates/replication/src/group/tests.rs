@@ -3,6 +3,7 @@
 mod disconnects;
 mod late;
 mod probes;
+mod races;
 mod rests;
 mod thrown;
 mod ties;

@@ -24,6 +24,8 @@ pub(super) struct Follower {
     pub(super) appends: Mutex<Vec<(Lane, usize)>>,
     /// The number of entries in each append that had any.
     pub(super) entries: Mutex<Vec<u64>>,
+    /// The commit in each append.
+    pub(super) commits: Mutex<Vec<Option<RaftLogId>>>,
     /// What other shards have on their way to it.
     backlog: AtomicUsize,
     /// The index of its last entry.
@@ -52,6 +54,7 @@ impl Follower {
     ) -> AppendEntriesResponse<TypeConfig> {
         let count = request.entries.len() as u64;
         self.entries.lock().extend((count > 0).then_some(count));
+        self.commits.lock().push(request.leader_commit);
         let from = request.prev_log_id.map_or(0, |prev| prev.index() + 1);
         if from > self.last.load(Ordering::Acquire) + 1 {
             return AppendEntriesResponse::Conflict;
@@ -87,12 +90,17 @@ impl Follower {
 
     /// Lets the oldest answer go, once there is one.
     async fn let_one_go(&self) {
+        self.calls.answered(self.take_held().await);
+    }
+
+    /// Takes the oldest answer, once there is one.
+    pub(super) async fn take_held(&self) -> Frame {
         let oldest = eventually("an answer that is held", || {
             let mut held = self.held.lock();
             let held = held.as_mut().filter(|held| !held.is_empty())?;
             Some(held.remove(0))
         });
-        self.calls.answered(oldest.await);
+        oldest.await
     }
 }
 
@@ -108,6 +116,7 @@ impl Script {
                 held: Mutex::default(),
                 is_deaf: AtomicBool::new(false),
                 entries: Mutex::default(),
+                commits: Mutex::default(),
                 backlog: AtomicUsize::new(0),
                 last: AtomicU64::new(0),
                 appends: Mutex::default(),

@@ -1,0 +1,203 @@
+//! The races of openraft that this crate closes; the README describes them.
+
+use futures_util::{StreamExt as _, stream};
+use openraft::entry::RaftEntry as _;
+use openraft::network::RPCOption;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::storage::RaftLogReader as _;
+use openraft::{ChangeMembers, EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _};
+
+use super::late::{Script, first_of_three, journal_on, leader_with};
+use super::*;
+use crate::network::Client;
+use crate::storage::types::{RaftEntry, RaftMembership, RaftVote};
+
+/// The heartbeat client and the replication client for node 2, created in openraft's order.
+async fn clients(script: &Script) -> (Client, Client, tempfile::TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let log = ShardLog::new(journal_on(&MemoryDisk::default(), dir.path()), SHARD);
+    let peers = Arc::new(script.clone());
+    let pace = Arc::new(FollowerBatching::new(Duration::ZERO));
+    let tie_break = Arc::new(TieBreak::new(1, LONG));
+    let mut network = Network::new(SHARD, log, peers, Arc::default(), pace, LONG, tie_break);
+    let node = BasicNode::default();
+    let heartbeats = network.new_heartbeat_client(2, &node).await;
+    (heartbeats, network.new_client(2, &node).await, dir)
+}
+
+fn log_id(term: u64, index: u64) -> RaftLogId {
+    RaftLogId::new_term_index(term, index)
+}
+
+/// A request of the leader of term 2, with the entries after `prev` up to `last`.
+fn append(prev: u64, last: u64, commit: Option<RaftLogId>) -> AppendEntriesRequest<TypeConfig> {
+    let entry = |index| RaftEntry::new(log_id(2, index), EntryPayload::Blank);
+    AppendEntriesRequest {
+        vote: RaftVote::new_committed(2, 1),
+        prev_log_id: Some(log_id(2, prev)),
+        entries: (prev + 1..=last).map(entry).collect(),
+        leader_commit: commit,
+    }
+}
+
+/// Sends the requests on one stream, and returns all responses.
+async fn send(
+    client: &mut Client,
+    requests: Vec<AppendEntriesRequest<TypeConfig>>,
+) -> Vec<StreamAppendResult<TypeConfig>> {
+    let responses = client.stream_append(stream::iter(requests), RPCOption::new(LONG));
+    responses.await.unwrap().map(Result::unwrap).collect().await
+}
+
+/// A leader of nodes 1, 2 and 3 that sends no heartbeats and whose timeouts outlast the test.
+async fn calm_leader(script: &Script) -> (Arc<Group>, u64, tempfile::TempDir) {
+    let options = GroupOptions {
+        election_timeout_min_ms: 30_000,
+        election_timeout_max_ms: 60_000,
+        ..first_of_three(ReadMode::Lease)
+    };
+    leader_with(script, options).await
+}
+
+/// The last entry for which the leader counts a node.
+fn matched(group: &Group, node: NodeId) -> Option<RaftLogId> {
+    let metrics = group.raft.metrics();
+    let now = metrics.borrow_watched();
+    *now.replication.as_ref()?.get(&node)?
+}
+
+/// Waits until the metrics reflect all responses that openraft's tasks have reported.
+async fn flush_metrics(group: &Group) {
+    group.raft.with_raft_state(|_| ()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_request_never_carries_the_commit_of_a_later_term() {
+    let script = Script::new([2]);
+    let (_, mut client, _dir) = clients(&script).await;
+    let [earlier, own, later] = [log_id(1, 0), log_id(2, 1), log_id(3, 9)].map(Some);
+    send(&mut client, vec![append(0, 1, earlier), append(1, 1, own)]).await;
+    send(&mut client, vec![append(1, 2, own), append(2, 2, later)]).await;
+    send(&mut client, vec![append(2, 3, later)]).await;
+    let commits = script.0[&2].commits.lock().clone();
+    assert_eq!(commits, [earlier, own, own, None, None]);
+}
+
+#[tokio::test]
+async fn a_late_success_does_not_count_after_a_log_reversion() {
+    const RECORDS: u64 = 100;
+    let script = Script::new([2, 3, 4]);
+    let (group, term, _dir) = calm_leader(&script).await;
+    for position in 1..=RECORDS {
+        let records = vec![record(position)].into();
+        group.propose(term, Batch { records }, Box::new(drop)).await;
+    }
+    // The leader bisects the log of a new learner. One success counts, and the next is delayed.
+    let learner = &script.0[&4];
+    learner.begin_with(RECORDS);
+    learner.hold();
+    let added = group.raft.add_learner(4, BasicNode::default(), false);
+    added.await.unwrap();
+    let late = loop {
+        let response = learner.take_held().await;
+        flush_metrics(&group).await;
+        if matched(&group, 4).is_some() {
+            break response;
+        }
+        learner.calls.answered(response);
+    };
+
+    learner.begin_with(0);
+    group.raft.trigger().heartbeat().await.unwrap();
+    learner.calls.answered(learner.take_held().await);
+    eventually("the reversion", || {
+        matched(&group, 4).is_none().then_some(())
+    })
+    .await;
+
+    learner.calls.answered(late);
+    // Another request means that the replication task is done with the delayed one.
+    let next = learner.take_held().await;
+    flush_metrics(&group).await;
+    assert_eq!(matched(&group, 4), None);
+
+    learner.calls.answered(next);
+    learner.let_all_go();
+    eventually("the learner has the log again", || {
+        matched(&group, 4).filter(|last| last.index() > RECORDS)
+    })
+    .await;
+    assert!(learner.last.load(Ordering::Acquire) > RECORDS);
+    group.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_log_reversion_after_an_answered_probe_is_reported_on_the_next_stream_too() {
+    let script = Script::new([2]);
+    let (mut heartbeats, mut client, _dir) = clients(&script).await;
+    let probe = || vec![append(0, 1, None)];
+    let success = Ok(Some(log_id(2, 1)));
+    let conflict = Err(StreamAppendError::Conflict(log_id(2, 1)));
+    let responses = client.stream_append(stream::iter(probe()), RPCOption::new(LONG));
+    let mut responses = responses.await.unwrap().map(Result::unwrap);
+    assert_eq!(responses.next().await.as_ref(), Some(&success));
+
+    script.0[&2].begin_with(0);
+    let heartbeat = send(&mut heartbeats, vec![append(1, 1, None)]).await;
+    assert_eq!(heartbeat, [Ok(None)]);
+
+    assert_eq!(responses.next().await.as_ref(), Some(&conflict));
+    drop(responses);
+    assert_eq!(send(&mut client, probe()).await, [conflict]);
+    assert_eq!(send(&mut client, probe()).await, [success]);
+}
+
+/// Commits the joint membership of an interrupted change.
+async fn interrupt_change(group: &Group, old: &BTreeSet<NodeId>, new: &BTreeSet<NodeId>) {
+    let joint = RaftMembership::new_with_defaults(vec![old.clone(), new.clone()], []);
+    let appended = group.raft.append_membership(joint, EntryPayload::Blank, []);
+    appended.await.unwrap();
+    flush_metrics(group).await;
+}
+
+#[tokio::test]
+async fn a_joint_change_is_completed_forwards_even_if_the_goal_is_the_old_voters() {
+    let (group, _, _dir) = calm_leader(&Script::new([2, 3, 4])).await;
+    let (old, new) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4]));
+    interrupt_change(&group, &old, &new).await;
+
+    let outcome = group.change_membership(&old, &(&old | &new)).await;
+    assert_eq!(outcome, Ok(MembershipChangeOutcome::Done));
+
+    let mut log = ShardLog::new(group.journal.clone(), SHARD);
+    let entries = log.try_get_log_entries(0..100).await.unwrap();
+    let memberships = entries.iter().filter_map(|entry| match &entry.payload {
+        EntryPayload::Membership(membership) => Some(membership.get_joint_config()),
+        EntryPayload::Blank | EntryPayload::Normal(_) => None,
+    });
+    let mut history: Vec<Vec<_>> = memberships.map(|sets| sets.iter().collect()).collect();
+    history.dedup();
+    let expected = [
+        vec![&old],
+        vec![&old, &new],
+        vec![&new],
+        vec![&new, &old],
+        vec![&old],
+    ];
+    assert_eq!(history, expected);
+    group.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_change_that_was_planned_before_a_joint_change_does_not_undo_it() {
+    let (group, _, _dir) = calm_leader(&Script::new([2, 3, 4])).await;
+    let (old, new) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4]));
+    let metrics = group.raft.metrics();
+    let planned_from = *metrics.borrow_watched().membership_config.log_id();
+    interrupt_change(&group, &old, &new).await;
+
+    let back = ChangeMembers::ReplaceAllVoters(old);
+    assert!(group.change(planned_from, back).await.is_err());
+    assert!(group.raft.voter_ids().any(|voter| voter == 4));
+    group.shutdown().await;
+}
