@@ -31,4 +31,4 @@ pub(crate) use self::revision::not_installed;
 pub use self::revision::{Conflict, Revision, Revisions, ViewVersion};
 pub(crate) use self::rules::Scripted;
 pub(crate) use self::transactions::TransactionCode;
-pub use crate::replay::fold::is_unavailable;
+pub use crate::replay::rules::RuleError;

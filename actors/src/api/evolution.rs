@@ -19,6 +19,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{OnceLock, RwLock};
 
+use bincode::error::DecodeError;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -34,6 +35,7 @@ use crate::format::shape::defaults::{self, Sampler};
 use crate::format::shape::{Shape, trace};
 use crate::format::variant;
 use crate::replay::fold::guarded;
+use crate::replay::rules::RuleError;
 
 /// The current form of a stored event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -445,9 +447,25 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
             (CodecError::Decode(cause), Some((event, version))) => CodecError::decoding(format_args!(
                 "`{event}`, version {version}, does not fit this build's type ({}). If a field's type or \
                  validation was edited, undo that edit, or read the earlier type in an upcaster",
-                codec::describe(cause)
+                mask_newer_build(&codec::describe(cause))
             )),
             _ => error,
+        })
+    }
+
+    /// Like [`Self::decode`], but tells an event of a newer build from one that is at fault.
+    pub(crate) fn read(&self, stored: &StoredEvent<'_>) -> Result<Upcast<E>, RuleError> {
+        self.decode(stored).map_err(|error| {
+            let is_too_new = match &error {
+                CodecError::SchemaVersion { .. } | CodecError::EventType { .. } => true,
+                // The translation has refused it.
+                CodecError::Decode(DecodeError::OtherString(_)) => self.identify(stored).is_none(),
+                _ => false,
+            };
+            match is_too_new {
+                true => RuleError::TooNew(error.to_string()),
+                false => error.into(),
+            }
         })
     }
 
@@ -563,10 +581,17 @@ pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
     first.downcast_ref().unwrap_or(made)
 }
 
-/// Whether the text of a failure says that an event needs a newer build. Dead letters and parked effects keep
-/// only that text, so every such error has these words, as it had in earlier releases.
+/// Marks the text of [`RuleError::TooNew`]. It is stored, and sent between nodes: never change it.
+const NEWER_BUILD: &str = "a newer build wrote it";
+
+/// Whether a stored reason or a released failure, which keep only text, says that an event needs a newer build.
 #[doc(hidden)]
 #[must_use]
 pub fn needs_newer_build(reason: &str) -> bool {
-    reason.contains("a newer build wrote it")
+    reason.contains(NEWER_BUILD)
+}
+
+/// Keeps a text of the domain's code, which may quote a client, from passing [`needs_newer_build`].
+pub(crate) fn mask_newer_build(text: &str) -> String {
+    text.replace(NEWER_BUILD, "a-newer-build-wrote-it")
 }

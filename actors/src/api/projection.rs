@@ -28,7 +28,9 @@ use std::fmt::Debug;
 
 use jiff::Timestamp;
 
+use super::evolution::mask_newer_build;
 use super::names::Position;
+use crate::replay::rules::RuleError;
 
 #[doc(hidden)]
 pub use self::columns::Columns;
@@ -172,7 +174,7 @@ impl HandlerError {
     /// events; the projection continues with other aggregates.
     #[must_use]
     pub fn refused(reason: impl Into<String>) -> Self {
-        Self(Stop::Refused(reason.into()))
+        Self(Stop::Refused(mask_newer_build(&reason.into())))
     }
 
     pub(crate) fn unavailable(reason: impl Into<String>) -> Self {
@@ -181,6 +183,16 @@ impl HandlerError {
 
     fn missing() -> Self {
         Self(Stop::Missing)
+    }
+}
+
+#[doc(hidden)]
+impl From<RuleError> for HandlerError {
+    fn from(error: RuleError) -> Self {
+        Self(match error {
+            RuleError::Failed(reason) | RuleError::TooNew(reason) => Stop::Refused(reason),
+            RuleError::Unavailable(reason) => Stop::Unavailable(reason),
+        })
     }
 }
 

@@ -58,7 +58,7 @@ impl Batches {
             }
         }
         match reply.await {
-            Ok(output) => Batched::Replied(output.map_err(ScriptError::sanitized)),
+            Ok(output) => Batched::Replied(output),
             Err(_) => Batched::Alone(revisions.turn().await),
         }
     }

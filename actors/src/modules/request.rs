@@ -17,7 +17,8 @@ use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::CodecError;
 use crate::format::effects::JsonCommand;
 use crate::format::record::RecordView;
-use crate::replay::fold::{LoadError, UNAVAILABLE};
+use crate::replay::fold::LoadError;
+use crate::replay::rules::RuleError;
 
 /// One version of a module's code.
 pub trait Script: Debug + Send + Sync {
@@ -67,7 +68,7 @@ pub enum ScriptError {
         step: usize,
     },
     /// The code was not run. A later attempt may succeed.
-    #[error("{UNAVAILABLE}: {0}")]
+    #[error("the module cannot run now: {0}")]
     Unavailable(String),
 }
 
@@ -77,22 +78,21 @@ impl ScriptError {
         Self::Failed { detail, step: 0 }
     }
 
-    /// A failure may quote a client's data, which must not pass for an outage.
-    pub(super) fn sanitized(mut self) -> Self {
-        if let Self::Failed { detail, .. } = &mut self {
-            *detail = detail.replace(UNAVAILABLE, "...");
-        }
-        self
-    }
-
     /// `sequence_of` gives the sequence number of the event at an index.
     pub(super) fn into_load_error(self, sequence_of: impl FnOnce(usize) -> u64) -> LoadError {
-        match self {
-            Self::Failed { detail, step } => LoadError::Fold {
-                sequence: sequence_of(step),
-                reason: detail,
-            },
-            Self::Unavailable(_) => LoadError::of_code(0, self.to_string()),
+        let sequence = match self {
+            Self::Failed { step, .. } => sequence_of(step),
+            Self::Unavailable(_) => 0,
+        };
+        LoadError::of_code(sequence, self.into())
+    }
+}
+
+impl From<ScriptError> for RuleError {
+    fn from(error: ScriptError) -> Self {
+        match error {
+            ScriptError::Failed { detail, .. } => Self::new(detail),
+            ScriptError::Unavailable(_) => Self::Unavailable(error.to_string()),
         }
     }
 }
@@ -253,7 +253,7 @@ impl Request<'_> {
         script: &dyn Script,
         engine: Option<usize>,
     ) -> Result<(String, usize), ScriptError> {
-        let called = script.call(ScriptCall {
+        script.call(ScriptCall {
             input: &self.text()?,
             engine,
             is_long: matches!(
@@ -267,8 +267,7 @@ impl Request<'_> {
                     | Self::Transact { .. }
                     | Self::Receive { .. }
             ),
-        });
-        called.map_err(ScriptError::sanitized)
+        })
     }
 }
 

@@ -198,7 +198,7 @@ impl Scripted {
         Ok(parts)
     }
 
-    fn upcast(&self, event: EventRef<'_>) -> Result<Upcast<DynEvent>, CodecError> {
+    fn upcast(&self, event: EventRef<'_>) -> Result<Upcast<DynEvent>, RuleError> {
         if event.meta.is_none() {
             let (name, data) = (self.static_name(event.r#type), event.data.to_owned().into());
             return Ok(Upcast::One(DynEvent::new(Event { name, data })));
@@ -208,7 +208,10 @@ impl Scripted {
             event,
         }
         .send(&*self.0.code.script);
-        let Upcasted { events } = upcasted.map_err(CodecError::decoding)?;
+        let Upcasted { events } = upcasted.map_err(|error| match error {
+            ScriptError::Unavailable(_) => RuleError::from(error),
+            ScriptError::Failed { .. } => CodecError::decoding(error).into(),
+        })?;
         let events: Vec<_> = events.into_iter().map(|it| self.event(it)).collect();
         Ok(match <[DynEvent; 1]>::try_from(events) {
             Ok([event]) => Upcast::One(event),
@@ -289,8 +292,7 @@ impl Rules for Scripted {
 
     fn evolve(&self, state: &mut DynState, events: &[DynEvent]) -> Result<(), RuleError> {
         let events: Vec<_> = events.iter().map(|it| Event::as_ref(it.get())).collect();
-        self.advance(state.get_mut(), &events, false)
-            .map_err(RuleError::new)
+        Ok(self.advance(state.get_mut(), &events, false)?)
     }
 
     fn evolve_reconsidered(
@@ -299,18 +301,15 @@ impl Rules for Scripted {
         events: &[DynEvent],
     ) -> Result<(), RuleError> {
         let events: Vec<_> = events.iter().map(|it| Event::as_ref(it.get())).collect();
-        self.advance(state.get_mut(), &events, true)
-            .map_err(RuleError::new)
+        Ok(self.advance(state.get_mut(), &events, true)?)
     }
 
     fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError> {
-        Ok(RawValue::to_owned(
-            &*self.json(state.get()).map_err(RuleError::new)?,
-        ))
+        Ok(RawValue::to_owned(&*self.json(state.get())?))
     }
 
     fn state_value(&self, state: &DynState) -> Result<Value, RuleError> {
-        let json = self.json(state.get()).map_err(RuleError::new)?;
+        let json = self.json(state.get())?;
         serde_json::from_str(json.get()).map_err(RuleError::new)
     }
 
@@ -406,11 +405,14 @@ impl Rules for Scripted {
         )
     }
 
-    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, CodecError> {
+    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, RuleError> {
         let mut events = Vec::new();
         if !erasure::is_erased_version(view.event_schema_version) {
-            self.read_record(view, u64::MAX, &mut events)
-                .map_err(CodecError::decoding)?;
+            let read = self.read_record(view, u64::MAX, &mut events);
+            read.map_err(|error| match error {
+                Unreadable::Newer(_) => RuleError::TooNew(CodecError::decoding(error).to_string()),
+                Unreadable::Codec(_) => CodecError::decoding(error).into(),
+            })?;
         }
         events.into_iter().map(|event| self.upcast(event)).collect()
     }

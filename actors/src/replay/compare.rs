@@ -49,7 +49,7 @@ pub(crate) struct Line<'a> {
 pub(crate) struct Broken {
     /// The inserted event by its place in the request, or the recorded one by its sequence number.
     at: Result<usize, u64>,
-    reason: String,
+    reason: RuleError,
 }
 
 impl<'a> Line<'a> {
@@ -74,24 +74,18 @@ impl<'a> Line<'a> {
 
     /// Folds what is recorded at a place, derived again, and what was inserted behind it.
     pub(crate) fn step(&mut self, sequence: u64, recorded: &[DynEvent]) -> Result<(), Broken> {
-        fold::guarded(|| Ok(self.rules.evolve_reconsidered(&mut self.state, recorded)?)).map_err(
-            |reason| Broken {
-                at: Err(sequence),
-                reason,
-            },
-        )?;
+        let at = Err(sequence);
+        fold::guarded_rules(|| self.rules.evolve_reconsidered(&mut self.state, recorded))
+            .map_err(|reason| Broken { at, reason })?;
         self.insert(sequence)
     }
 
     fn insert(&mut self, sequence: u64) -> Result<(), Broken> {
         while let Some(insertion) = self.waiting.next_if(|i| i.after_sequence == sequence) {
             let event = std::slice::from_ref(&insertion.event);
-            fold::guarded(|| Ok(self.rules.evolve(&mut self.state, event)?)).map_err(|reason| {
-                Broken {
-                    at: Ok(insertion.place),
-                    reason,
-                }
-            })?;
+            let at = Ok(insertion.place);
+            fold::guarded_rules(|| self.rules.evolve(&mut self.state, event))
+                .map_err(|reason| Broken { at, reason })?;
             self.added += 1;
         }
         Ok(())
@@ -106,7 +100,7 @@ impl<'a> Line<'a> {
 impl From<Broken> for Failure {
     fn from(broken: Broken) -> Self {
         let Broken { at, reason } = broken;
-        if fold::is_unavailable(&reason) {
+        if let RuleError::Unavailable(reason) = reason {
             return Self::new(FailureKind::NotReady, reason);
         }
         let detail = match at {
@@ -264,7 +258,7 @@ async fn walk(
                 }
                 let recorded = recorded.events();
                 see(sequence, recorded)?;
-                fold::guarded(|| Ok(rules.evolve(&mut folded.state, recorded)?))
+                fold::guarded_rules(|| rules.evolve(&mut folded.state, recorded))
                     .map_err(|reason| LoadError::of_code(sequence, reason).into_failure(stream))?;
                 folded.position = record.first_position + (sequence - record.first_sequence);
                 folded.sequence = sequence;
@@ -287,15 +281,14 @@ type Place = (u64, Upcast<DynEvent>);
 /// within the record.
 fn rest_of(rules: &dyn Rules, record: &Record, folded: &Replayed) -> Result<Vec<Place>, LoadError> {
     fold::check_not_erased(record)?;
-    let broken = |reason: String| LoadError::of_code(record.first_sequence, reason);
+    let broken = |error| LoadError::of_code(record.first_sequence, error);
     let expected = folded.sequence + 1;
     if record.first_sequence > expected {
-        return Err(broken(format!("event {expected} is missing")));
+        return Err(broken(RuleError::Failed(format!(
+            "event {expected} is missing"
+        ))));
     }
-    let events = fold::guarded(|| {
-        let view = RecordView::open(&record.bytes).map_err(|error| error.to_string())?;
-        rules.decode_all(&view).map_err(|error| error.to_string())
-    });
+    let events = fold::guarded_rules(|| rules.decode_all(&RecordView::open(&record.bytes)?));
     let numbered = (record.first_sequence..).zip(events.map_err(broken)?);
     Ok(numbered.filter(|(at, _)| *at >= expected).collect())
 }
@@ -309,7 +302,7 @@ fn view(
     let sequence = folded.sequence;
     let state = rules
         .state_json(&folded.state)
-        .map_err(|RuleError(reason)| LoadError::of_code(sequence, reason).into_failure(stream))?;
+        .map_err(|reason| LoadError::of_code(sequence, reason).into_failure(stream))?;
     Ok(StateView {
         stream: stream.clone(),
         sequence_number: sequence,

@@ -14,8 +14,9 @@ use serde_json::value::RawValue;
 pub use self::typed::{Folded, decode_events, load};
 use super::metrics::REPLAYED_EVENTS_TOTAL;
 use super::ports::{self, Journal, JournalError};
-use super::rules::{DynState, Rules};
+use super::rules::{DynState, RuleError, Rules};
 use super::{builds, snapshots};
+use crate::api::evolution::mask_newer_build;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::{self, CodecError, ValueType};
@@ -49,25 +50,18 @@ pub enum LoadError {
 #[error("{0}")]
 pub(crate) struct Postponed(pub(crate) String);
 
-/// Marks the text of a `ScriptError::Unavailable`.
-pub(crate) const UNAVAILABLE: &str = "the module cannot run now";
-
-/// Whether the text of an error comes from a `ScriptError::Unavailable`, which must never be stored or end
-/// anything for good. Released functions and error types pass on only text.
-#[doc(hidden)]
-#[must_use]
-pub fn is_unavailable(reason: &str) -> bool {
-    reason.contains(UNAVAILABLE)
-}
-
 impl LoadError {
-    /// [`Self::Fold`], unless the reason is that a module's code could not be run.
+    /// [`Self::Fold`], unless a module's code could not be run.
     #[doc(hidden)]
     #[must_use]
-    pub fn of_code(sequence: u64, reason: String) -> Self {
-        match is_unavailable(&reason) {
-            true => JournalError::Io(std::sync::Arc::new(Postponed(reason))).into(),
-            false => Self::Fold { sequence, reason },
+    pub fn of_code(sequence: u64, error: RuleError) -> Self {
+        match error {
+            RuleError::Unavailable(reason) => {
+                JournalError::Io(std::sync::Arc::new(Postponed(reason))).into()
+            }
+            RuleError::Failed(reason) | RuleError::TooNew(reason) => {
+                Self::Fold { sequence, reason }
+            }
         }
     }
 
@@ -337,11 +331,17 @@ pub(crate) fn guarded<T>(run: impl FnOnce() -> Result<T, String>) -> Result<T, S
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| Err(panic_text(&*panic)))
 }
 
+/// Like [`guarded`], and keeps the kind of an error.
+pub(crate) fn guarded_rules<T>(run: impl FnOnce() -> Result<T, RuleError>) -> Result<T, RuleError> {
+    guarded(|| Ok(run())).map_err(RuleError::Failed)?
+}
+
 /// What a panic said.
 fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic
         .downcast_ref::<&str>()
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    format!("its code panicked: {}", text.unwrap_or("no message"))
+    let text = mask_newer_build(text.unwrap_or("no message"));
+    format!("its code panicked: {text}")
 }

@@ -14,27 +14,45 @@ pub(crate) use self::native::Native;
 pub(crate) use self::values::{DynEvent, DynState, unbox};
 use super::builds::Maker;
 use super::fold::{LoadError, Replayed};
-use crate::api::evolution::Upcast;
+use crate::api::evolution::{Upcast, mask_newer_build};
 use crate::api::request::Failure;
 use crate::format::codec::CodecError;
 use crate::format::erasure;
 use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
 use crate::format::state_hash::StateHash;
 
-/// The domain's code failed. A state that it was changing is unusable.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct RuleError(pub(crate) String);
+/// Why the domain's code has no result. A state that it was changing is unusable.
+#[derive(Debug, Clone, thiserror::Error)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub enum RuleError {
+    /// The code or the event is at fault.
+    #[error("{0}")]
+    Failed(String),
+    /// Only a newer build can read the event.
+    #[error("{0}")]
+    TooNew(String),
+    /// A module's code could not be run now. This must never be stored, or end anything for good.
+    #[error("{0}")]
+    Unavailable(String),
+}
 
 impl RuleError {
+    /// [`Self::Failed`], for a cause that may quote anything.
     pub(crate) fn new(cause: impl ToString) -> Self {
-        Self(cause.to_string())
+        Self::Failed(mask_newer_build(&cause.to_string()))
+    }
+}
+
+impl From<CodecError> for RuleError {
+    fn from(error: CodecError) -> Self {
+        Self::new(error)
     }
 }
 
 impl From<RuleError> for String {
     fn from(error: RuleError) -> Self {
-        error.0
+        error.to_string()
     }
 }
 
@@ -130,14 +148,14 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     ) -> Result<(&'static str, Box<RawValue>), RuleError>;
 
     /// Each stored event of a record in its current form, in order. A stub or a tombstone has none.
-    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, CodecError>;
+    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, RuleError>;
 }
 
 /// Decodes the stored events of a record, in order. A stub or a tombstone has none.
-pub(super) fn decode_each<T>(
+pub(super) fn decode_each<T, E: From<CodecError>>(
     view: &RecordView<'_>,
-    decode: impl Fn(&StoredEvent<'_>) -> Result<T, CodecError>,
-) -> Result<Vec<T>, CodecError> {
+    decode: impl Fn(&StoredEvent<'_>) -> Result<T, E>,
+) -> Result<Vec<T>, E> {
     if erasure::is_erased_version(view.event_schema_version) {
         return Ok(Vec::new());
     }

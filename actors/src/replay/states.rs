@@ -2,7 +2,7 @@
 
 use serde_json::value::RawValue;
 
-use super::fold::{self, Bound, LoadError, Replayed, guarded};
+use super::fold::{self, Bound, LoadError, Replayed};
 use super::ports::Journal;
 use super::rules::Rules;
 use crate::api::names::ShardId;
@@ -41,9 +41,8 @@ pub(crate) fn after_each(
     folded: &mut Replayed,
     record: &Record,
 ) -> Result<Vec<Box<RawValue>>, LoadError> {
-    let states = guarded(|| {
-        let view = RecordView::open(&record.bytes).map_err(|error| error.to_string())?;
-        let events = rules.decode_all(&view).map_err(|error| error.to_string())?;
+    let states = fold::guarded_rules(|| {
+        let events = rules.decode_all(&RecordView::open(&record.bytes)?)?;
         let mut states = Vec::new();
         for event in events.iter().flat_map(|upcast| upcast.events()) {
             rules.evolve(&mut folded.state, std::slice::from_ref(event))?;
@@ -52,5 +51,5 @@ pub(crate) fn after_each(
         Ok(states)
     });
     folded.sequence += u64::from(record.event_count);
-    states.map_err(|reason| LoadError::of_code(record.first_sequence, reason))
+    states.map_err(|error| LoadError::of_code(record.first_sequence, error))
 }

@@ -37,7 +37,7 @@ use crate::replay::history::RecordedEvent;
 use crate::replay::import::StreamImport;
 use crate::replay::ports::{Journal, JournalError};
 use crate::replay::refresh::{SnapshotRefresh, Target};
-use crate::replay::rules::Native;
+use crate::replay::rules::{Native, RuleError};
 use crate::replay::verify::StreamCheck;
 
 /// A type's description, derived from its code.
@@ -256,6 +256,16 @@ impl TypeRegistry {
     /// # Errors
     /// Says why an event cannot be read.
     pub fn events(&self, shard: ShardId, record: &Record) -> Result<Vec<RecordedEvent>, String> {
+        Ok(self.read_events(shard, record)?)
+    }
+
+    /// [`Self::events`] with a typed error.
+    #[doc(hidden)]
+    pub fn read_events(
+        &self,
+        shard: ShardId,
+        record: &Record,
+    ) -> Result<Vec<RecordedEvent>, RuleError> {
         match self.erased(record.stream.aggregate_type()) {
             Some(known) => known.events(shard, record, 0),
             None => Ok(Vec::new()),

@@ -11,7 +11,7 @@ use phalanx_actors::effects::Attempt;
 use phalanx_actors::format::calls::{CALL_TYPE, provider_key};
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
 use phalanx_actors::format::erasure::is_erased;
-use phalanx_actors::modules::is_unavailable;
+use phalanx_actors::modules::RuleError;
 use phalanx_actors::modules::manifest::AggregateManifest;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed as _, FeedCursor, Journal as _, JournalError};
@@ -279,9 +279,9 @@ impl Sampler<'_> {
             .read_stream(self.shard, stream, 1, UPCAST_RECORDS)
             .map_err(not_ready)?
         {
-            match self.candidate.events(self.shard, &record) {
+            match self.candidate.read_events(self.shard, &record) {
                 Ok(upcast) => events.extend(upcast),
-                Err(reason) if is_unavailable(&reason) => return Err(not_ready(reason)),
+                Err(RuleError::Unavailable(reason)) => return Err(not_ready(reason)),
                 // The replay reports it.
                 Err(_) => break,
             }

@@ -9,7 +9,7 @@ use futures_util::future::{join_all, try_join_all};
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::modules::{self, stored_events};
 use phalanx_actors::format::record::Record;
-use phalanx_actors::modules::{EventFilter, is_unavailable};
+use phalanx_actors::modules::{EventFilter, RuleError};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed as _, FeedCursor, Journal as _};
 use phalanx_actors::request::Failure;
@@ -97,11 +97,11 @@ impl Query {
                 let mut events = stored_events(record).map_err(internal)?.into_iter();
                 events.find_map(|(name, version, data)| self.judge(name, version, data))
             }
-            Wanted::Misfit { .. } => match types.events(shard, record) {
+            Wanted::Misfit { .. } => match types.read_events(shard, record) {
                 Ok(events) => events
                     .iter()
                     .find_map(|it| self.judge(&it.event_type, it.schema_version, it.data.get())),
-                Err(reason) if is_unavailable(&reason) => return Err(not_ready(reason)),
+                Err(RuleError::Unavailable(reason)) => return Err(not_ready(reason)),
                 // What the active version cannot read is no loss.
                 Err(_) => None,
             },

@@ -211,9 +211,9 @@ impl Mapper {
                 ..Attributes::default()
             }
         } else {
-            let internal = match self.model.current_types().events(self.shard, record) {
+            let internal = match self.model.current_types().read_events(self.shard, record) {
                 Ok(internal) => internal,
-                Err(reason) => match LoadError::of_code(record.first_sequence, reason) {
+                Err(error) => match LoadError::of_code(record.first_sequence, error) {
                     LoadError::Journal(error) => return Err(error),
                     LoadError::Fold { reason, .. } => return unmappable(reason),
                 },

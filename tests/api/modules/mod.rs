@@ -27,6 +27,7 @@ mod outages;
 mod outdated;
 mod parity;
 mod publications;
+mod quoted_errors;
 mod reads;
 mod refusals;
 mod replay_limits;

@@ -12,6 +12,7 @@ use super::workspace::{Slice, Workspace};
 use super::{EventMeta, Handled, HandlerError};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::format::record::Record;
+use crate::replay::rules::RuleError;
 
 /// Decodes the records of one aggregate type for a projection.
 pub(crate) trait Handler: Debug + Send + Sync {
@@ -82,7 +83,7 @@ pub struct DecodedEvent {
     /// When it was decided, in microseconds since the Unix epoch.
     pub time_us: i64,
     origin: Origin,
-    body: Result<Box<dyn Body>, String>,
+    body: Result<Box<dyn Body>, RuleError>,
 }
 
 impl DecodedEvent {
@@ -92,7 +93,7 @@ impl DecodedEvent {
         record: &Record,
         sequence_number: u64,
         origin: Origin,
-        body: Result<Box<dyn Body>, String>,
+        body: Result<Box<dyn Body>, RuleError>,
     ) -> Self {
         let number = record.first_position + (sequence_number - record.first_sequence);
         Self {
@@ -120,7 +121,7 @@ impl DecodedEvent {
     pub(super) fn apply(&self, rows: &mut Rows<'_>) -> Handled {
         match &self.body {
             Ok(body) => body.apply(&self.meta(), rows),
-            Err(reason) => Err(HandlerError::refused(reason)),
+            Err(error) => Err(HandlerError::from(error.clone())),
         }
     }
 
@@ -172,6 +173,16 @@ impl DecodedEvent {
     /// Why it could not be decoded, if so.
     #[must_use]
     pub fn decode_error(&self) -> Option<&str> {
-        self.body.as_ref().err().map(String::as_str)
+        let (RuleError::Failed(reason)
+        | RuleError::TooNew(reason)
+        | RuleError::Unavailable(reason)) = self.body.as_ref().err()?;
+        Some(reason)
+    }
+
+    /// Whether only a newer build can decode it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_too_new(&self) -> bool {
+        matches!(self.body, Err(RuleError::TooNew(_)))
     }
 }

@@ -166,7 +166,7 @@ impl Body for StateEvent {
             Ok(folded) => folded,
             Err(HandlerError(Stop::Refused(reason))) => {
                 rows.put_at(states, stored.with("failure", &reason))?;
-                return Err(HandlerError::refused(reason));
+                return Err(Stop::Refused(reason).into());
             }
             Err(error) => return Err(error),
         };
@@ -203,9 +203,8 @@ impl StateEvent {
         for record in records {
             if record.first_sequence != folded.sequence + 1 {
                 let gap = format!("the state lacks event {}", folded.sequence + 1);
-                return Err(HandlerError::refused(
-                    stored.text("failure").unwrap_or(&gap),
-                ));
+                let reason = stored.text("failure").unwrap_or(&gap);
+                return Err(Stop::Refused(reason.to_owned()).into());
             }
             folded.sequence = last_sequence(record);
         }
@@ -213,7 +212,8 @@ impl StateEvent {
             let result = rules.fold(&mut folded.state, records, u64::MAX);
             result.map_err(|error| match error {
                 LoadError::Journal(error) => HandlerError::unavailable(error.to_string()),
-                LoadError::Fold { .. } => HandlerError::refused(error.to_string()),
+                // Not masked: it may be an event of a newer build.
+                LoadError::Fold { .. } => Stop::Refused(error.to_string()).into(),
             })?;
         }
         let mut snapshot = Vec::new();
@@ -226,8 +226,7 @@ impl StateEvent {
 
     /// The row whose columns are the state's fields of their names.
     fn fields(&self, table: &Table, state: &DynState) -> Result<Row, HandlerError> {
-        let state = self.handler.rules.state_json(state);
-        let state = state.map_err(|error| HandlerError::refused(error.to_string()))?;
+        let state = self.handler.rules.state_json(state)?;
         let fields: BTreeMap<String, &RawValue> =
             serde_json::from_str(state.get()).unwrap_or_default();
         let mut row = Row::default();

@@ -13,8 +13,8 @@ use crate::api::evolution::{Upcast, schema_of};
 use crate::api::names::ShardId;
 use crate::format::record::{Record, RecordView};
 use crate::format::{erasure, variant};
-use crate::replay::fold::guarded;
-use crate::replay::rules::{DynState, Native, Rules};
+use crate::replay::fold::guarded_rules;
+use crate::replay::rules::{DynState, Native, RuleError, Rules};
 
 /// Handles one event of an aggregate type.
 type HandlerFn<A> = fn(&<A as Aggregate>::Event, &EventMeta<'_>, &mut Rows<'_>) -> Handled;
@@ -214,9 +214,9 @@ impl<A: Aggregate> Typed<A> {
         &self,
         record: &Record,
         mut each: impl FnMut(u64, Box<dyn Body>, Origin),
-    ) -> Result<(), String> {
-        let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
-        let metadata = view.metadata().map_err(|e| e.to_string())?;
+    ) -> Result<(), RuleError> {
+        let view = RecordView::open(&record.bytes)?;
+        let metadata = view.metadata()?;
         let origin = Origin::new(metadata.principal, metadata.occurred_at());
         let schema = schema_of::<A>();
         let wanted = |event: &A::Event| match &self.only {
@@ -224,8 +224,7 @@ impl<A: Aggregate> Typed<A> {
             Some(only) => variant::variant_name(event).is_some_and(|n| only.contains(&n)),
         };
         for (sequence, stored) in (record.first_sequence..).zip(view.events()) {
-            let stored = stored.map_err(|e| e.to_string())?;
-            let upcast = match schema.decode(&stored).map_err(|e| e.to_string())? {
+            let upcast = match schema.read(&stored?)? {
                 Upcast::One(event) if wanted(&event) => Upcast::One(event),
                 Upcast::Parts(parts) => Upcast::Parts(parts.into_iter().filter(wanted).collect()),
                 Upcast::One(_) | Upcast::Dropped(_) => continue,
@@ -245,7 +244,7 @@ impl<A: Aggregate> Handler for Typed<A> {
         let event =
             |sequence, body, origin| DecodedEvent::new(shard, record, sequence, origin, body);
         let before = out.len();
-        let decoded = guarded(|| {
+        let decoded = guarded_rules(|| {
             self.bodies(record, |sequence, body, origin| {
                 if sequence >= from {
                     out.push(event(sequence, Ok(body), origin));

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::check_exact;
+use crate::api::evolution::mask_newer_build;
 use crate::api::names::ShardId;
 use crate::api::projection::EventMeta;
 use crate::api::publication::{AnyState, tombstone_meta};
@@ -134,7 +135,7 @@ fn outcome(
     let unmapped = |error: ScriptError| UnmappedEvent {
         sequence_number,
         part,
-        reason: error.to_string(),
+        reason: mask_newer_build(&error.to_string()),
     };
     match mapped {
         // The message is not at fault, so it must not be parked.
@@ -160,7 +161,7 @@ impl JsonMapping for Mapping {
             let (manifest, stream, sequence) =
                 (self.code.manifest(), &record.stream, record.first_sequence);
             let events = self.source.events(shard, record, 0);
-            let events = events.map_err(|reason| LoadError::of_code(sequence, reason))?;
+            let events = events.map_err(|error| LoadError::of_code(sequence, error))?;
             let states = match manifest.with_state {
                 true => {
                     self.source

@@ -18,9 +18,8 @@ use crate::format::record::Record;
 use crate::modules::manifest::ViewManifest;
 use crate::modules::module::{Code, InvalidModule};
 use crate::modules::names::intern;
-use crate::modules::request::{Request, ScriptError, ScriptMeta, read_reply};
+use crate::modules::request::{Request, ScriptMeta, read_reply};
 use crate::modules::revision::{Conflict, Revision, Revisions};
-use crate::replay::fold::is_unavailable;
 use crate::replay::history::RecordedEvent;
 use crate::replay::rules::{DynState, Rules};
 use crate::runtime::types::TypeRegistry;
@@ -197,14 +196,9 @@ impl Handler for ViewHandler {
                 code.code.manifest.api > 1 && known.rules.revision().is_some();
             return handler.decode(shard, record, from, out);
         }
-        let mut events = match types.events(shard, record) {
+        let mut events = match types.read_events(shard, record) {
             Ok(events) => events,
-            Err(reason) if is_unavailable(&reason) => {
-                let error = ScriptError::Unavailable(reason);
-                let body = ViewEvent::refused(Arc::clone(code), Vec::new(), error);
-                return out.push(failed(Ok(Box::new(body))));
-            }
-            Err(reason) => return out.push(failed(Err(reason))),
+            Err(error) => return out.push(failed(Err(error))),
         };
         let source = code.manifest().reader.source(kind);
         events.retain(|it| {
@@ -284,10 +278,7 @@ struct MadeRow<'a> {
 
 impl RowOfState for ScriptedRow {
     fn row(&self, state: &DynState, meta: &EventMeta<'_>) -> Result<Option<Row>, HandlerError> {
-        let state = self
-            .rules
-            .state_json(state)
-            .map_err(HandlerError::refused)?;
+        let state = self.rules.state_json(state)?;
         check_exact(&state)?;
         let request = Request::Row {
             view: self.view.name(),

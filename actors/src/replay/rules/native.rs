@@ -112,7 +112,7 @@ impl<A: Aggregate> Rules for Native<A> {
     }
 
     fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError> {
-        fold::to_json(state.get::<A::State>()).map_err(RuleError)
+        fold::to_json(state.get::<A::State>()).map_err(RuleError::new)
     }
 
     fn state_value(&self, state: &DynState) -> Result<Value, RuleError> {
@@ -167,9 +167,9 @@ impl<A: Aggregate> Rules for Native<A> {
         EncodedEvents::of(events, |event| self.schema.version_of(event.get()), append)
     }
 
-    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, CodecError> {
+    fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, RuleError> {
         decode_each(view, |event| {
-            Ok(self.schema.decode(event)?.map(DynEvent::new))
+            Ok(self.schema.read(event)?.map(DynEvent::new))
         })
     }
 
@@ -181,6 +181,6 @@ impl<A: Aggregate> Rules for Native<A> {
         &self,
         stored: &StoredEvent<'_>,
     ) -> Result<(&'static str, Box<RawValue>), RuleError> {
-        self.schema.as_stored(stored).map_err(RuleError)
+        self.schema.as_stored(stored).map_err(RuleError::Failed)
     }
 }

@@ -35,7 +35,7 @@ use crate::format::lasting::Receipt;
 use crate::format::record::CommandMetadata;
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::state_hash::Hasher;
-use crate::modules::{check_targets, is_unavailable};
+use crate::modules::check_targets;
 use crate::replay::fold::{self, Replayed};
 use crate::replay::rules::{DynEvent, RuleError};
 use crate::runtime::admission::Occupancy;
@@ -93,11 +93,11 @@ impl Live {
         } else {
             let state = match self.rules.state_json(&self.folded.state) {
                 Ok(state) => state,
-                Err(RuleError(reason)) if is_unavailable(&reason) => {
+                Err(RuleError::Unavailable(reason)) => {
                     reply.fail(Failure::new(FailureKind::NotReady, reason));
                     return Ok(());
                 }
-                Err(RuleError(reason)) => {
+                Err(RuleError::Failed(reason) | RuleError::TooNew(reason)) => {
                     shard_term
                         .sequencer()
                         .answer_after(self.ticket, quarantined(&reason), reply);

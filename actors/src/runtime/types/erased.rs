@@ -240,8 +240,8 @@ impl ErasedType {
         shard: ShardId,
         record: &crate::format::record::Record,
         from: u64,
-    ) -> Result<Vec<RecordedEvent>, String> {
-        fold::guarded(|| recorded_events(&*self.rules, shard, record, from))
+    ) -> Result<Vec<RecordedEvent>, RuleError> {
+        fold::guarded_rules(|| recorded_events(&*self.rules, shard, record, from))
     }
 
     /// Whether the stream is understood as it was when it was stored.
@@ -319,10 +319,7 @@ impl ErasedType {
             let state = self
                 .rules
                 .state_json(&folded.state)
-                .map_err(|RuleError(reason)| LoadError::Fold {
-                    sequence: folded.sequence,
-                    reason,
-                })?;
+                .map_err(|error| LoadError::of_code(folded.sequence, error))?;
             Ok(Some(StateView {
                 stream: stream.clone(),
                 sequence_number: folded.sequence,
@@ -371,11 +368,11 @@ fn recorded_events(
     shard: ShardId,
     record: &crate::format::record::Record,
     from: u64,
-) -> Result<Vec<RecordedEvent>, String> {
-    let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
-    let events = rules.decode_all(&view).map_err(|e| e.to_string())?;
-    let circumstances = view.metadata().map_err(|e| e.to_string())?;
-    let cause = view.effects().map_err(|e| e.to_string())?.cause;
+) -> Result<Vec<RecordedEvent>, RuleError> {
+    let view = RecordView::open(&record.bytes)?;
+    let events = rules.decode_all(&view)?;
+    let circumstances = view.metadata()?;
+    let cause = view.effects()?.cause;
     let causation_id = cause.as_ref().map_or(view.head.key, |c| &c.event_id);
     let numbered = (record.first_sequence..).zip(record.first_position..);
     numbered
@@ -383,7 +380,9 @@ fn recorded_events(
         .filter(|((sequence, _), _)| *sequence >= from)
         .flat_map(|(numbers, upcast)| upcast.events().iter().map(move |event| (numbers, event)))
         .map(|((sequence_number, number), event)| {
-            let event_type = rules.event_name(event).ok_or("an event must be an enum")?;
+            let event_type = rules.event_name(event);
+            let event_type =
+                event_type.ok_or_else(|| RuleError::new("an event must be an enum"))?;
             let data = rules.event_data(event, event_type)?;
             Ok(RecordedEvent {
                 event_type: event_type.into(),

@@ -127,7 +127,9 @@ impl Undeliverable {
             || failure.starts_with("there is no aggregate type `")
             || (failure.starts_with('`') && failure.contains("` has no command `"))
             || (failure.starts_with("this aggregate is quarantined") && needs_newer_build(failure))
-            || (source_type == SCHEDULE_TYPE && reason.ends_with("is not registered on this node"))
+            || (source_type == SCHEDULE_TYPE
+                && failure.starts_with("nothing was stored: an effect is invalid: ")
+                && failure.ends_with("is not registered on this node"))
     }
 }
 
@@ -598,6 +600,11 @@ mod tests {
             ),
             ("s", unregistered, false),
             (SCHEDULE_TYPE, unregistered, true),
+            (
+                SCHEDULE_TYPE,
+                "a.js:1: Error: Ada is not registered on this node",
+                false,
+            ),
         ] {
             for what in [
                 "its target cannot take it",

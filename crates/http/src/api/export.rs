@@ -12,7 +12,7 @@ use http::header::LINK;
 use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::modules::is_unavailable;
+use phalanx_actors::modules::RuleError;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::history::parts;
 use phalanx_actors::replay::ports::FeedCursor;
@@ -83,7 +83,10 @@ pub enum ExportError {
     )]
     UnknownType(StreamName),
     #[error("the events of {stream} cannot be read: {reason}")]
-    Unreadable { stream: StreamName, reason: String },
+    Unreadable {
+        stream: StreamName,
+        reason: RuleError,
+    },
 }
 
 /// Renders the records of some aggregate types.
@@ -126,10 +129,10 @@ impl<'a> Exporter<'a> {
         if self.types.get(kind).is_none() {
             return Err(ExportError::UnknownType(stream.clone()));
         }
-        let events = self.types.events(shard, record);
+        let events = self.types.read_events(shard, record);
         let events = events.map_err(|reason| ExportError::Unreadable {
             stream: stream.clone(),
-            reason: reason.to_string(),
+            reason,
         })?;
         for (part, event) in parts(&events) {
             put_event(out, self.url, stream, event, part);
@@ -190,9 +193,10 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
             }
             let put = exporter.put(&mut lines, shard, record);
             put.map_err(|error| match error {
-                ExportError::Unreadable { reason, .. } if is_unavailable(&reason) => {
-                    Problem::new(Code::NotReady, reason)
-                }
+                ExportError::Unreadable {
+                    reason: RuleError::Unavailable(reason),
+                    ..
+                } => Problem::new(Code::NotReady, reason),
                 error => Problem::new(Code::AggregateQuarantined, error.to_string()),
             })?;
         }

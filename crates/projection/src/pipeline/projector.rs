@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use phalanx_actors::evolution::needs_newer_build;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::format::retries::Retry;
 use phalanx_actors::names::{Position, ShardId, StreamName};
@@ -445,10 +444,9 @@ fn decode(
             return Err(Cut::Retry(retry, Position { shard, number }));
         }
         definition.decode(shard, record, 1, events);
-        let error = events.get(first).and_then(DecodedEvent::decode_error);
-        if let Some(error) =
-            error.filter(|error| definition.is_in_time_order() && needs_newer_build(error))
-        {
+        let stops = |event: &&DecodedEvent| definition.is_in_time_order() && event.is_too_new();
+        let stop = events.get(first).filter(stops);
+        if let Some(error) = stop.and_then(DecodedEvent::decode_error) {
             let (stream, sequence) = (&record.stream, record.first_sequence);
             let reason =
                 format!("it waits for a build that reads event {sequence} of {stream}: {error}");

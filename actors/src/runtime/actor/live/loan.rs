@@ -16,6 +16,7 @@ use crate::api::transaction::members::{AnyCommand, internal};
 use crate::format::effects::StoredEffect;
 use crate::format::state_hash::Hasher;
 use crate::replay::fold::{self, Replayed};
+use crate::replay::rules::RuleError;
 use crate::runtime::actor::Lend;
 use crate::runtime::actor::keys::Keys;
 use crate::runtime::actor::request::Request;
@@ -113,9 +114,9 @@ impl Loan {
 
     pub(in crate::runtime::actor) fn state_json(&self) -> Result<Box<RawValue>, Failure> {
         let json = self.live.rules.state_json(&self.live.folded.state);
-        json.map_err(|error| match fold::is_unavailable(&error.0) {
-            true => Failure::new(FailureKind::Overloaded, error.0),
-            false => internal(format!("the state of {}: {error}", self.stream)),
+        json.map_err(|error| match error {
+            RuleError::Unavailable(reason) => Failure::new(FailureKind::Overloaded, reason),
+            error => internal(format!("the state of {}: {error}", self.stream)),
         })
     }
 

@@ -17,7 +17,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use http::request;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::modules::is_unavailable;
+use phalanx_actors::modules::RuleError;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::history::{RecordedEvent, parts};
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
@@ -345,12 +345,12 @@ impl Reader {
         for record in &records {
             match self.put_record(shard, record, piece) {
                 Ok(()) => continue,
-                Err(reason) if is_unavailable(&reason) => {
+                Err(RuleError::Unavailable(_)) => {
                     let cursor = &mut self.cursors[turn];
                     *cursor = FeedCursor::after(cursor.shard(), record.first_position - 1);
                     self.awaits_engine = true;
                 }
-                Err(reason) => self.fail_at(shard, record, piece, &reason),
+                Err(error) => self.fail_at(shard, record, piece, &error.to_string()),
             }
             break;
         }
@@ -362,7 +362,7 @@ impl Reader {
         shard: usize,
         record: &Record,
         piece: &mut BytesMut,
-    ) -> Result<(), String> {
+    ) -> Result<(), RuleError> {
         let seen = self.seen.get(shard).copied().unwrap_or_default();
         let kind = record.stream.aggregate_type();
         let wanted = self.types.is_empty() || self.types.iter().any(|t| t == kind);
@@ -372,7 +372,7 @@ impl Reader {
         let types = wanted.then(|| self.app.router.current_types());
         if let Some(types) = types.filter(|it| it.get(kind).is_some()) {
             let shard_id = u32::try_from(shard).unwrap_or(u32::MAX);
-            let events = types.events(shard_id, record)?;
+            let events = types.read_events(shard_id, record)?;
             let mut rest = parts(&events).peekable();
             while let Some((part, event)) = rest.next() {
                 let more = rest.peek().is_some_and(|(part, _)| *part > 0);

@@ -4,7 +4,7 @@ use axum::extract::State;
 use bytes::BytesMut;
 use http::request;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::modules::is_unavailable;
+use phalanx_actors::modules::RuleError;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::history::{RecordedEvent, parts};
 use phalanx_auth::Need;
@@ -130,10 +130,14 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
                     }
                 }
             }
-            Err(failure) if is_unavailable(&failure.reason) => {
-                return Err(Problem::new(Code::NotReady, failure.reason).into());
+            Err(RuleError::Unavailable(reason)) => {
+                return Err(Problem::new(Code::NotReady, reason).into());
             }
-            Err(failure) => unreadable.push(failure),
+            Err(error) => unreadable.push(Unreadable {
+                aggregate: record.stream.to_string(),
+                sequence_number: record.first_sequence,
+                reason: error.to_string(),
+            }),
         }
     }
     rendered(&Page {
@@ -150,17 +154,13 @@ fn read_near(text: &str, selection: &Selection) -> Result<Position, Problem> {
     position.ok_or_else(|| Problem::query("near", detail))
 }
 
-fn decode(app: &App, shard: ShardId, record: &Record) -> Result<Vec<RecordedEvent>, Unreadable> {
+fn decode(app: &App, shard: ShardId, record: &Record) -> Result<Vec<RecordedEvent>, RuleError> {
     let types = app.router.current_types();
-    let failure = |reason| Unreadable {
-        aggregate: record.stream.to_string(),
-        sequence_number: record.first_sequence,
-        reason,
-    };
     if types.get(record.stream.aggregate_type()).is_none() {
-        return Err(failure("this node has no such aggregate type".to_owned()));
+        let reason = "this node has no such aggregate type";
+        return Err(RuleError::Failed(reason.to_owned()));
     }
-    types.events(shard, record).map_err(failure)
+    types.read_events(shard, record)
 }
 
 fn render(
