@@ -250,17 +250,23 @@ impl Failure {
         }
     }
 
-    /// The failure of a command that needs a data format which some member may be unable to read.
+    /// The failure of `what`, which needs a data format that some member may be unable to read.
+    pub(crate) fn needs_format(format: u32, what: &str) -> Self {
+        let detail = format!(
+            "{what} needs data format {format}, which is written only after every member of the cluster \
+             has been reached on a release that reads it; start or upgrade the others. Nothing was stored"
+        );
+        Self {
+            pointer: (format == 2).then(|| "/events".to_owned()),
+            ..Self::new(FailureKind::NotReady, detail)
+        }
+    }
+
+    /// The failure of a command that needs data format 2. A router waits a moment for that gate to open.
     #[doc(hidden)]
     #[must_use]
     pub fn format_gate() -> Self {
-        let detail = "this needs data format 2, which is written only after every member of the cluster \
-                      has been reached on a release that reads it; start or upgrade the others. Nothing \
-                      was stored";
-        Self {
-            pointer: Some("/events".to_owned()),
-            ..Self::new(FailureKind::NotReady, detail)
-        }
+        Self::needs_format(2, "this")
     }
 
     /// Whether it is [`Self::format_gate`]: no other failure of its kind points at events.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::actor::room::{check_format_3_gate, check_room};
+use super::actor::room::check_room;
 use super::admission::Gauge;
 use super::sequencer::{NewRecord, Reply, closed};
 use super::shard_term::{ShardTerm, overloaded};
@@ -156,7 +156,7 @@ impl Leadership {
         streams: Vec<StreamName>,
         outcomes: Vec<Position>,
     ) -> Result<(), Failure> {
-        check_format_3_gate(&self.term, "a purge")?;
+        self.term.services().require_format(3, "a purge")?;
         self.record(128 * streams.len(), |stream, sequence, time_us| {
             erasure::purge_record(stream, sequence, time_us, &streams, outcomes)
         })

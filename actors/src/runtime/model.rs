@@ -181,6 +181,12 @@ impl CommandModel {
         (self.revisions()).follow(types, projections, publications, engines);
     }
 
+    /// Refuses `what` unless every member is known to read this data format.
+    #[doc(hidden)]
+    pub fn require_format(&self, format: u32, what: &str) -> Result<(), Failure> {
+        self.0.services.require_format(format, what)
+    }
+
     /// The newest data format that every member is known to read.
     #[doc(hidden)]
     #[must_use]

@@ -85,6 +85,20 @@ pub struct Services {
 }
 
 impl Services {
+    /// Refuses `what` unless every member is known to read this data format.
+    pub(crate) fn require_format(&self, format: u32, what: &str) -> Result<(), Failure> {
+        let is_accepted = match format {
+            2 => self.journal.accepts_format_2(),
+            3 => self.journal.accepts_format_3(),
+            4 => self.journal.accepts_format_4(),
+            _ => format == 1,
+        };
+        match is_accepted {
+            true => Ok(()),
+            false => Err(Failure::needs_format(format, what)),
+        }
+    }
+
     /// Puts the parts together.
     #[must_use]
     pub fn new(

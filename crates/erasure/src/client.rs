@@ -27,7 +27,7 @@ pub async fn status(
     within: Duration,
 ) -> Result<Option<Status>, Failure> {
     let deadline = Instant::now() + within;
-    router.require_format_3().await?;
+    router.require_format(3, "this").await?;
     let shard = stream.shard(router.shards());
     let locate = |reply| Call::Locate(stream.clone(), reply);
     let records = match router.ask(shard, locate, left(deadline)).await? {
@@ -56,7 +56,7 @@ pub async fn status(
 /// unable to read data format 3.
 pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure> {
     let deadline = Instant::now() + within;
-    router.require_format_3().await?;
+    router.require_format(3, "this").await?;
     let counts = gather(router, Call::Request, deadline).await?;
     Ok(counts.into_iter().sum())
 }
@@ -67,7 +67,7 @@ pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure
 /// When a shard's leader cannot be asked, and while a member may be unable to read data format 3.
 pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Failure> {
     let deadline = Instant::now() + within;
-    router.require_format_3().await?;
+    router.require_format(3, "this").await?;
     // A member that hangs costs each group of shards its timeout.
     let groups = router.shards().div_ceil(CONCURRENT_SHARDS as u32).max(1);
     let timeout = ANSWER_TIMEOUT.min(left(deadline) / 2 / groups);

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_base::claim_source::ClaimSource;
 use phalanx_base::util::blocking;
@@ -103,11 +102,7 @@ impl Modules {
         deployment: Deployment,
         outbox: Option<Arc<Outbox>>,
     ) -> Result<Vec<Deployed>, DeployError> {
-        if !self.journal.accepts_format_3() {
-            let detail = "a module needs data format 3, which is written only after every member of the cluster \
-                          reads it; start or upgrade the others";
-            return Err(Failure::new(FailureKind::NotReady, detail).into());
-        }
+        self.router.require_format(3, "a module").await?;
         let arrival = self.revision_at_arrival();
         let deploy = async move {
             let _alone = self.deploying.lock().await;

@@ -19,7 +19,7 @@ use super::lookup::Stored;
 use super::message::{CommandMessage, Instruction};
 use super::quarantined;
 use super::request::{Content, Request, circumstances, receipt_record};
-use super::room::{check_effect_gate, check_format_gate, check_room};
+use super::room::{check_effect_gate, check_room};
 use super::size::StateSize;
 use super::timers::RecentTimers;
 use crate::api::aggregate::Context;
@@ -446,7 +446,7 @@ fn checked_effects(
         }
     })?;
     if !effects.is_empty() {
-        check_format_gate(term)?;
+        term.services().require_format(2, "this")?;
     }
     check_effect_gate(term, &effects)?;
     Ok(effects)

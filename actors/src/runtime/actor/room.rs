@@ -36,27 +36,21 @@ pub(crate) fn check_room(
         return Err(Failure::new(FailureKind::Overloaded, reason));
     }
     if needs_format_2 || (kind.starts_with('_') && !is_members) {
-        check_format_gate(term)?;
+        term.services().require_format(2, "this")?;
     }
     Ok(())
-}
-
-pub(crate) fn check_format_gate(term: &ShardTerm) -> Result<(), Failure> {
-    if term.services().journal.accepts_format_2() {
-        return Ok(());
-    }
-    Err(Failure::format_gate())
 }
 
 /// Refuses effects while a member may run a release that would take a call for a command, fire a cron timer
 /// only once, or could not read the target's id.
 pub(super) fn check_effect_gate(term: &ShardTerm, effects: &[StoredEffect]) -> Result<(), Failure> {
-    if has_cron(effects) && !term.services().journal.accepts_format_4() {
-        Err(gate_closed("a cron timer", 4))
+    let services = term.services();
+    if has_cron(effects) {
+        services.require_format(4, "a cron timer")
     } else if has_call(effects) {
-        check_format_3_gate(term, "a call")
+        services.require_format(3, "a call")
     } else if targets_partition(effects) {
-        check_format_3_gate(term, "an effect for an id with `!`")
+        services.require_format(3, "an effect for an id with `!`")
     } else {
         Ok(())
     }
@@ -64,22 +58,7 @@ pub(super) fn check_effect_gate(term: &ShardTerm, effects: &[StoredEffect]) -> R
 
 pub(crate) fn check_partition_gate(term: &ShardTerm, stream: &StreamName) -> Result<(), Failure> {
     match stream.partition() {
-        Some(_) => check_format_3_gate(term, "an id with `!`"),
+        Some(_) => term.services().require_format(3, "an id with `!`"),
         None => Ok(()),
     }
-}
-
-pub(crate) fn check_format_3_gate(term: &ShardTerm, what: &str) -> Result<(), Failure> {
-    if term.services().journal.accepts_format_3() {
-        return Ok(());
-    }
-    Err(gate_closed(what, 3))
-}
-
-fn gate_closed(what: &str, format: u32) -> Failure {
-    let detail = format!(
-        "{what} needs data format {format}, which is written only after every member of the cluster reads it; \
-         start or upgrade the others. Nothing was stored"
-    );
-    Failure::new(FailureKind::NotReady, detail)
 }

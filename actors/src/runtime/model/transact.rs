@@ -7,7 +7,6 @@ use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
 use crate::modules::not_installed;
 use crate::runtime::activation_queue::ActivationPermit;
-use crate::runtime::actor::room::check_format_3_gate;
 use crate::runtime::actor::{Lend, TransactionRequest};
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard::ShardHandle;
@@ -131,7 +130,7 @@ impl CommandModel {
             return Err(Failure::new(FailureKind::Internal, "no participants"));
         };
         let (shard_term, permit) = self.admit_to_shard(home, term, transaction.weight())?;
-        check_format_3_gate(&shard_term, "a transaction")?;
+        shard_term.services().require_format(3, "a transaction")?;
         if revision.is_some() {
             shard_term.check_revision()?;
         }

@@ -30,7 +30,6 @@ use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
 use crate::replay::rules::{RuleError, Rules};
 use crate::replay::states;
 use crate::replay::verify::{self, StreamCheck};
-use crate::runtime::actor::room::check_format_3_gate;
 use crate::runtime::actor::{AggregateMessage, CommandMessage, Instruction, Key, stored_views};
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::Reply;
@@ -100,7 +99,7 @@ impl ErasedType {
             return Ok(Instruction::Answer(Box::new(rejection)));
         }
         if is_trusted && name == ERASE_COMMAND {
-            check_format_3_gate(shard_term, "an erasure")?;
+            shard_term.services().require_format(3, "an erasure")?;
             return Ok(Instruction::Erase);
         }
         let command = self.parse(name, body, is_trusted)?;
@@ -108,14 +107,8 @@ impl ErasedType {
         if request.precondition == Precondition::Never {
             self.rules.check_command(&command, true)?;
         }
-        if (self.rules.name(), name) == NEW_SAMPLE_COMMAND
-            && !shard_term.services().journal.accepts_format_3()
-        {
-            let detail = format!(
-                "`{name}` needs data format 3, which is written only after every member of the cluster \
-                 reads it; start or upgrade the others"
-            );
-            return Err(Failure::new(FailureKind::NotReady, detail));
+        if (self.rules.name(), name) == NEW_SAMPLE_COMMAND {
+            (shard_term.services()).require_format(3, &format!("`{name}`"))?;
         }
         match self.validate(name, body, is_trusted) {
             Ok(()) => Ok(Instruction::Decide(command)),

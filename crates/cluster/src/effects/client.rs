@@ -155,7 +155,7 @@ impl EffectsClient<'_> {
 
     /// Retries or discards every parked effect, and returns their number. After a failure, some may have been.
     pub async fn resolve_all(&self, resolution: Resolution) -> Result<u64, Failure> {
-        self.router.require_format_3().await?;
+        self.router.require_format(3, "this").await?;
         let call = |reply| Call::ResolveAll(resolution, reply);
         // One shard's failure must not stop the others halfway.
         let counts = join_all(self.router.ask_all(call, Limit::Each(self.within)));
@@ -165,7 +165,7 @@ impl EffectsClient<'_> {
     /// Gives a parked effect the rejection `given-up` unless it has an outcome, and tells its source. After a
     /// failure it may have its outcome and still be parked.
     pub async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
-        self.router.require_format_3().await?;
+        self.router.require_format(3, "this").await?;
         let shard = id.source.shard(self.router.shards());
         let call = |reply| Call::Reject(id, reply);
         self.router.ask(shard, call, self.within).await

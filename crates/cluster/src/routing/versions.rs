@@ -37,16 +37,14 @@ impl Router {
         self.0.model.accepted_format() >= format
     }
 
+    /// Refuses `what` unless [`Self::accepts_format`].
+    ///
     /// # Errors
-    /// [`FailureKind::NotReady`], unless [`Self::accepts_format_3`].
+    /// [`FailureKind::NotReady`].
     #[doc(hidden)]
-    pub async fn require_format_3(&self) -> Result<(), Failure> {
-        if self.accepts_format_3().await {
-            return Ok(());
-        }
-        let detail = "this is served only after every member of the cluster has been reached on a release \
-                      that reads data format 3; start or upgrade the others";
-        Err(Failure::new(FailureKind::NotReady, detail))
+    pub async fn require_format(&self, format: u32, what: &str) -> Result<(), Failure> {
+        self.accepts_format(format).await;
+        self.0.model.require_format(format, what)
     }
 
     /// Refuses an id with a partition while a member is known to run a release without partitions.

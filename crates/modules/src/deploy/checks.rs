@@ -86,15 +86,14 @@ impl Modules {
         outbox: Option<&Outbox>,
     ) -> Result<Unreadable, DeployError> {
         let options = deployment.options;
-        let is_upgraded = self.router.accepts_format(4).await;
+        let format_4 = self.router.require_format(4, "this deployment").await;
+        let is_upgraded = format_4.is_ok();
         let is_new = versions.len() > 1
             || options.refold
             || options.keep_rows
             || next.manifests().any(|(_, it)| it.format > 3);
-        if is_new && !is_upgraded {
-            let detail = "this deployment needs data format 4, which is written only after every member of the cluster \
-                          reads it; start or upgrade the others";
-            return Err(not_ready(detail).into());
+        if is_new {
+            format_4?;
         }
         let is_rollback = |module: &str| {
             (before.index.modules.get(module))

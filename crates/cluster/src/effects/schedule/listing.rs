@@ -73,7 +73,7 @@ pub async fn list(
     cursor: &Cursor,
     limit: usize,
 ) -> Result<(Vec<Scheduled>, Option<Cursor>), Failure> {
-    client.router.require_format_3().await?;
+    client.router.require_format(3, "this").await?;
     let ask = |shard| {
         let mut from = cursor.key.clone();
         // Equal places are in the order of their shards.

@@ -148,7 +148,10 @@ async fn erase(
     let name = ERASE_COMMAND.to_owned();
     let mut command = Command::new(stream, name, Bytes::from_static(b"{}"), headers, dry_run);
     if let Some(when) = when {
-        app.router.require_format_3().await.map_err(Problem::from)?;
+        app.router
+            .require_format(3, "this")
+            .await
+            .map_err(Problem::from)?;
         Box::pin(refuse_impossible(&app, &command)).await?;
         return Box::pin(command.schedule(&app, when)).await;
     }

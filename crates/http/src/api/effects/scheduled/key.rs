@@ -34,7 +34,7 @@ pub(super) async fn schedule_id(
     };
     if target.partition().is_some() {
         // The schedule's own id has no `!`, so its leader would not refuse it.
-        app.router.require_format_3().await?;
+        app.router.require_format(3, "this").await?;
     }
     let is_format_3 = app.router.accepts_format_3().await;
     if key.is_some() && exists(app, &format_2_id).await? {
