@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use phalanx_base::settings::Settings;
+use phalanx_base::settings::{Settings, max_waiting_pulls};
 use phalanx_base::util::rate_limit::Bucket;
-use phalanx_outbox::max_waiting_pulls;
 
 /// Replays per second that are free under any rate limit: a batch of the largest size.
 const MIN_FREE_REPLAYS: u32 = 1000;

@@ -38,7 +38,9 @@ pub use self::sections::actors::ActorSettings;
 pub use self::sections::auth::{AuthSettings, IssuerSettings};
 pub use self::sections::backup::BackupSettings;
 pub use self::sections::calls::{CallSettings, EndpointSettings};
-pub use self::sections::cluster::{ClusterSettings, ExtraClusterSettings, Peer, ReadMode};
+pub use self::sections::cluster::{
+    ClusterSettings, ExtraClusterSettings, Peer, ReadMode, max_waiting_pulls,
+};
 pub use self::sections::effects::EffectSettings;
 pub use self::sections::erasure::ErasureSettings;
 pub use self::sections::http::{ExtraHttpSettings, HttpSettings, HttpTlsSettings};

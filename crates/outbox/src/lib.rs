@@ -52,7 +52,7 @@ pub use self::context::{Context, prepare_purge};
 pub use self::erasures::Erasures;
 pub use self::error::{OutboxError, Refusal};
 pub use self::model::Parked;
-pub use self::operations::{AckToken, Operations, Pull, Pulled, StartAt, max_waiting_pulls};
+pub use self::operations::{AckToken, Operations, Pull, Pulled, StartAt};
 use self::shard::{Breakers, LedShard};
 pub use self::sink::{SinkError, Sinks};
 pub use self::store::OutboxLog;

@@ -8,6 +8,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::publications::PublicationRegistry;
+use phalanx_base::settings::max_waiting_pulls;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::runtime::Handle;
@@ -23,8 +24,6 @@ use super::model::{Definition, Parked, REGISTRY_SHARD, Start};
 const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest wait of one call. A leader goes on waiting after the pull has been served elsewhere.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Calls that the waiting pulls of a node may have in flight, one per shard each.
-const MAX_PULL_CALLS: usize = 2048;
 /// Calls in flight when all dead letters are retried.
 const CONCURRENT_RETRIES: usize = 16;
 
@@ -128,11 +127,6 @@ impl Drop for Pulled {
 pub struct Operations {
     context: Arc<Context>,
     pulls: Semaphore,
-}
-
-/// How many pulls may wait on a node at once.
-pub fn max_waiting_pulls(shards: u32) -> usize {
-    (MAX_PULL_CALLS / shards.max(1) as usize).max(2)
 }
 
 impl Operations {

@@ -82,6 +82,14 @@ impl ClusterSettings {
     }
 }
 
+/// How many pulls of subscriptions may wait on a node at once.
+#[must_use]
+pub fn max_waiting_pulls(shards: u32) -> usize {
+    /// Calls that the waiting pulls may have in flight, one per shard each.
+    const MAX_PULL_CALLS: usize = 2048;
+    (MAX_PULL_CALLS / shards.max(1) as usize).max(2)
+}
+
 impl Default for ClusterSettings {
     fn default() -> Self {
         Self {
