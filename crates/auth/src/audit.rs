@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, Failure};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::{Aggregate, Context};
 use phalanx_cluster::routing::calls::internal;
 use phalanx_cluster::routing::{Router, command_request};
@@ -103,13 +104,13 @@ impl AuditWriter {
         let entry = entry.clone();
         let mut request = command_request(&AuditCommand::RecordAction { entry })?;
         request.idempotency_key = Some(key.to_owned());
+        let command = CommandEnvelope::new(request);
         // One segment early, where an earlier attempt with this key may have been stored.
         let mut segment = self.segment.load(Ordering::Relaxed).saturating_sub(1);
         loop {
-            match router.command(&stream(segment)?, &request, within).await {
+            match router.submit(&stream(segment)?, &command, within).await? {
                 Answer::Accepted(_) => return Ok(()),
                 Answer::Rejected { .. } => segment += 1,
-                Answer::Failed(failure) => return Err(failure),
                 other => return Err(internal(format!("unexpected answer: {other:?}"))),
             }
             self.segment.fetch_max(segment, Ordering::Relaxed);

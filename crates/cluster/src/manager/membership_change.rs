@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::request::{Answer, Failure, FailureKind};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_net::NodeId;
 use phalanx_net::rpc::transport::PeerState;
 use phalanx_net::status::{MemberChange, MembershipStatus};
@@ -19,6 +20,7 @@ use super::bootstrap::Bootstrap;
 use super::local_node::LocalNode;
 use crate::membership::cache::MembershipSnapshot;
 use crate::membership::members::{Members, MembersCommand, MembersRejection, MembersState};
+use crate::protocol::RequestError;
 use crate::routing::{Router, command_request};
 
 /// How long the leader of the members may take.
@@ -171,8 +173,10 @@ impl MembersClient {
         };
         let stream = Members::stream().ok_or_else(|| broken("no stream of members".to_owned()))?;
         let request = command_request(command).map_err(ChangeError::Failed)?;
-        let answer = Box::pin(router.command(&stream, &request, COMMAND_TIMEOUT));
-        match in_time(answer, FailureKind::OutcomeUnknown).await {
+        let command = CommandEnvelope::new(request);
+        let answer = Box::pin(router.submit(&stream, &command, COMMAND_TIMEOUT));
+        let answer = in_time(answer, FailureKind::OutcomeUnknown).await;
+        match answer.map_err(ChangeError::Failed)? {
             Answer::Accepted(_) => Ok(()),
             Answer::Rejected {
                 code,
@@ -183,7 +187,6 @@ impl MembersClient {
                 detail,
                 fields,
             }),
-            Answer::Failed(failure) => Err(ChangeError::Failed(failure)),
             other => Err(broken(format!("unexpected response type: {other:?}"))),
         }
     }
@@ -195,8 +198,8 @@ impl MembersClient {
         let Some(stream) = Members::stream() else {
             return Ok(None);
         };
-        let answer = async { router.read(&stream, COMMAND_TIMEOUT).await.0 };
-        match in_time(answer, FailureKind::NoLeader).await {
+        let answer = async { router.read_fresh(&stream, COMMAND_TIMEOUT).await.0 };
+        match in_time(answer, FailureKind::NoLeader).await? {
             Answer::State(view) => {
                 let members: MembersState = serde_json::from_str(view.state.get())
                     .map_err(|error| broken(error.to_string()))?;
@@ -208,7 +211,6 @@ impl MembersClient {
                 Ok(Some(members))
             }
             Answer::NotFound => Ok(None),
-            Answer::Failed(failure) => Err(failure),
             other => Err(broken(format!("unexpected response type: {other:?}"))),
         }
     }
@@ -308,14 +310,18 @@ impl MembersClient {
 
 /// An answer, or a failure of this kind when there is none in time: where this node leads, nobody else looks
 /// at the clock.
-async fn in_time(answer: impl Future<Output = Answer>, kind: FailureKind) -> Answer {
+async fn in_time(
+    answer: impl Future<Output = Result<Answer, RequestError>>,
+    kind: FailureKind,
+) -> Result<Answer, Failure> {
     // Whoever does look is to have the last word.
     let patience = COMMAND_TIMEOUT + COMMAND_TIMEOUT / 10;
     let answered = tokio::time::timeout(patience, answer).await;
-    answered.unwrap_or_else(|_| {
+    let answer = answered.map_err(|_| {
         let seconds = patience.as_secs();
         let detail =
             format!("the leader of the membership shard did not answer within {seconds} s");
-        Answer::Failed(Failure::new(kind, detail))
-    })
+        Failure::new(kind, detail)
+    })?;
+    Ok(answer?)
 }

@@ -36,7 +36,7 @@ impl Router {
         // A read by time confirms the leadership and also waits for proposals in flight. A follower may
         // have streamed those before the leader has released their replies.
         let barrier = At::Time(Timestamp::UNIX_EPOCH);
-        let (_, leader) = self.state_at(&probe, barrier, within).await?;
+        let (_, leader) = self.read_past(&probe, barrier, within).await?;
         let head = if leader == self.node_id() {
             self.own_head(shard)
         } else {
