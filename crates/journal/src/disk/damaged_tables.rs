@@ -14,6 +14,7 @@ use phalanx_actors::names::ShardId;
 use rocksdb::{DB, LiveFile};
 
 use super::reclaim::{files_of, handle};
+use super::rocks::is_corruption;
 use super::{log_tables, wal};
 use crate::format::disk::{DiskError, Table};
 
@@ -108,9 +109,7 @@ fn marker(db: &DB, name: &str) -> PathBuf {
 /// Not synced: without the marker, the damage is only found once more.
 fn mark(db: &DB, name: &str, reason: &str) {
     report(db, name);
-    let corrupt = checksum(db, name)
-        .ok()
-        .filter(|_| reason.starts_with("Corruption"));
+    let corrupt = checksum(db, name).ok().filter(|_| is_corruption(reason));
     if let Err(error) = fs::write(marker(db, name), corrupt.unwrap_or_default()) {
         phalanx_base::warn!(%error, "failed to record the damage for the next start");
     }

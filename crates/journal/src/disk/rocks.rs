@@ -192,7 +192,7 @@ impl RocksDisk {
                 None if damaged.note_compaction(&self.db, reason) => {}
                 None => quarantine::condemn(&self.dir, reason),
             }
-        } else if reason.contains("Input/output error") {
+        } else if is_bad_sector(reason) {
             // A bad sector would stop every start.
             damaged.note_compaction(&self.db, reason);
         }
@@ -476,6 +476,16 @@ fn disk_error(error: rocksdb::Error) -> DiskError {
     }
 }
 
+// RocksDB gives no error numbers, so the functions from here on read its texts.
+
+pub(crate) fn is_bad_sector(text: &str) -> bool {
+    text.contains("Input/output error")
+}
+
+pub(super) fn is_corruption(text: &str) -> bool {
+    text.starts_with("Corruption")
+}
+
 /// Whether a write was turned away because a flush or compaction found no space. RocksDB answers
 /// with that older error, which names a table, before it touches the write-ahead log, and goes on by
 /// itself once there is space. An error of the write-ahead log itself names a log file.
@@ -524,7 +534,7 @@ fn is_damage(kind: ErrorKind, text: &str) -> bool {
 /// Whether the reason of an [`OpenError::Damaged`] rules out that the files are whole. A quota, say, or a release
 /// that does not know their format would meet several nodes at once, and pass.
 pub(crate) fn proves_damage(reason: &str) -> bool {
-    let is_corrupt = reason.starts_with("Corruption") && !reason.contains("format_version");
+    let is_corrupt = is_corruption(reason) && !reason.contains("format_version");
     is_corrupt || reason == BAD_CHECKSUM || reason.contains("No such file or directory")
 }
 

@@ -17,6 +17,7 @@ use super::expiry_clock::ExpiryClock;
 use super::queue::{Queue, Taken};
 use super::shard::Shard;
 use super::writer::Writer;
+use crate::disk::rocks::is_bad_sector;
 use crate::disk::wal;
 use crate::format::disk::{Disk, DiskError};
 use crate::format::entries::Damage;
@@ -111,8 +112,7 @@ impl Shard {
             DiskError::Corrupt(reason) => reason,
             error => {
                 let text = error.to_string();
-                let is_lost = text.contains("Input/output error");
-                if !is_lost || !self.is_replaceable.load(Ordering::Relaxed) {
+                if !is_bad_sector(&text) || !self.is_replaceable.load(Ordering::Relaxed) {
                     return JournalError::Io(error.into_source());
                 }
                 text
