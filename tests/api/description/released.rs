@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use crate::cases::Fixture;
 
 /// `/openapi.json` of the sample node, without its text.
-const RELEASES: [&str; 2] = [
+const RELEASES: [&str; 3] = [
     include_str!("../../fixtures/openapi-0.2.0.json"),
     include_str!("../../fixtures/openapi-0.3.0.json"),
+    include_str!("../../fixtures/openapi-0.4.0.json"),
 ];
 /// Constraints that were lifted on purpose.
 const LIFTED: [&str; 2] = [
