@@ -3,6 +3,8 @@
 
 mod erasure;
 mod format_3;
+mod format_4;
+mod requests;
 mod unfinished;
 
 use std::path::{Path, PathBuf};
@@ -17,7 +19,7 @@ use harness::{build, repository, temp_dir, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const FORMATS_WITH_WORK: [&str; 2] = ["2", "3"];
+const FORMATS_WITH_WORK: [&str; 3] = ["2", "3", "4"];
 
 const AGGREGATES: [(&str, &str); 5] = [
     ("account", "a-1"),
@@ -28,7 +30,7 @@ const AGGREGATES: [(&str, &str); 5] = [
 ];
 
 /// A fixture has the rows of the first so many; append only.
-const VIEWS: [&str; 10] = [
+const VIEWS: [&str; 12] = [
     "accounts",
     "account_totals",
     "orders",
@@ -39,6 +41,8 @@ const VIEWS: [&str; 10] = [
     "customers",
     "wallets",
     "owners",
+    "meters",
+    "readings",
 ];
 
 /// The commands of a fixture. Those of a recorded fixture never change.
@@ -178,10 +182,17 @@ fn assert_whole(node: &Node, answers: &Value) {
     if let Some(recorded) = answers.get("format_3") {
         assert_keeps(&format_3::answers(&mut node.client()), recorded, "format_3");
     }
+    let format_4 = answers.get("format_4");
+    if let Some(recorded) = format_4 {
+        assert_keeps(&format_4::answers(&mut node.client()), recorded, "format_4");
+    }
     if let Some(recorded) = answers.get("unfinished") {
         let http = &mut node.client();
         assert_keeps(&unfinished::answers(http), recorded, "unfinished");
-        unfinished::finish(http);
+        unfinished::finish(http, usize::from(format_4.is_some()));
+    }
+    if format_4.is_some() {
+        format_4::finish(&mut node.client());
     }
     let next = expect_success(&mut node.client(), &client::deposit("a-1", 1));
     assert_eq!(next.json()["sequence_number"], 6);
@@ -265,6 +276,7 @@ fn record_a_fixture() {
         .built_as(&build::named_by("PHALANX_OLDER").expect("set PHALANX_OLDER"))
         .set("BACKUP__URL", backup::file_url(&backup))
         .set("JOURNAL__RESERVE_FREE_BYTES", 0);
+    format_4::begin(&setup);
     format_3::begin(&setup);
     unfinished::begin(&setup);
     let (mut node, mut replies) = (at(&setup, "2100-01-01 00:00:00").start(), Vec::new());
@@ -282,6 +294,7 @@ fn record_a_fixture() {
         "aggregates": aggregates(&node),
         "views": views(&node, VIEWS.len()),
         "format_3": format_3::answers(&mut node.client()),
+        "format_4": format_4::answers(&mut node.client()),
         "unfinished": unfinished::answers(&mut node.client()),
     });
     node.kill();

@@ -23,7 +23,7 @@ fn data_with(directory: &Path, text: &str) -> Vec<String> {
 
 fn history(http: &mut Client, aggregate: &str) -> (u16, String) {
     let request = Request::get(&format!("/v1/aggregates/{aggregate}/events"));
-    let answer = http.send_until_answered(&request);
+    let answer = http.send(&request);
     (answer.status, answer.text())
 }
 

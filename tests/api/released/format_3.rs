@@ -13,6 +13,7 @@ use harness::node::NodeSetup;
 use harness::wait;
 use serde_json::{Value, json};
 
+use super::requests::{deploy, post, send};
 use super::{at, reply};
 
 /// A second module, with a view of a type that is written in Rust.
@@ -27,28 +28,8 @@ const PURGED: &str = "wallet/acme!purged";
 const UNPURGED: &str = "wallet/acme!unpurged";
 const UNPURGED_OWNER: &str = "gneiss5120unpurged";
 
-fn deploy(http: &mut Client, name: &str, source: &str) {
-    let put = Request::new("PUT", &format!("/v1/modules/{name}"));
-    expect_success(
-        http,
-        &put.header("Content-Type", "text/javascript").body(source),
-    );
-}
-
 fn wallet(version: u32) -> String {
     include_str!("wallet.js").replace("VERSION = 1", &format!("VERSION = {version}"))
-}
-
-fn post(http: &mut Client, target: &str, body: &Value) {
-    expect_success(http, &Request::post(target, body.to_string()));
-}
-
-fn send(http: &mut Client, aggregate: &str, command: &str, body: &Value) {
-    post(
-        http,
-        &format!("/v1/aggregates/{aggregate}/commands/{command}"),
-        body,
-    );
 }
 
 /// One transaction that tops up each of these wallets.
@@ -118,7 +99,7 @@ pub(super) fn answers(http: &mut Client) -> Value {
     let replay = expect_success(http, &retried_transaction());
     assert_eq!(replay.header("Idempotent-Replay"), Some("true"));
     let mut answers = json!({"/v1/transactions": replay.json()});
-    let mut get = |target: &str| http.send_until_answered(&Request::get(target));
+    let mut get = |target: &str| http.send(&Request::get(target));
     for version in 1..=3 {
         let target = format!("/v1/modules/wallet/versions/{version}");
         answers[&target] = reply(&get(&target));

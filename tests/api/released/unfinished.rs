@@ -13,17 +13,10 @@ use harness::wait;
 use serde_json::{Value, json};
 
 use super::at;
+use super::requests::{get, post};
 
 const SOON: Duration = Duration::from_secs(90);
 const SUBSCRIPTION: &str = "/v1/subscriptions/worker";
-
-fn get(http: &mut Client, target: &str) -> Value {
-    expect_success(http, &Request::get(target)).json()
-}
-
-fn post(http: &mut Client, target: &str, body: &Value) -> Value {
-    expect_success(http, &Request::post(target, body.to_string())).json()
-}
 
 fn register(http: &mut Client, id: &str, email: &str) {
     let body = json!({"name": id, "email": email}).to_string();
@@ -44,7 +37,7 @@ fn schedule(http: &mut Client, year: u32) -> String {
     let target =
         format!("/v1/aggregates/account/saver/commands/Withdraw?at={year}-01-01T00:00:00Z");
     let request = Request::post(&target, r#"{"amount_cents":7}"#).key(&year.to_string());
-    let reply = http.send_until_answered(&request);
+    let reply = http.send(&request);
     assert_eq!(reply.status, 202, "{}", reply.text());
     reply.header("Location").unwrap().to_owned()
 }
@@ -158,8 +151,8 @@ pub(super) fn answers(http: &mut Client) -> Value {
     answers
 }
 
-/// Asserts that every piece of work goes on from where it was, and happens once.
-pub(super) fn finish(http: &mut Client) {
+/// Asserts that every piece of work goes on from where it was, and happens once. Cron timers stay pending.
+pub(super) fn finish(http: &mut Client, cron_timers: usize) {
     post(http, &format!("{SUBSCRIPTION}/resume"), &json!({}));
     assert_eq!(drain(http, 2, ""), json!({"acked": [3], "a-1": [15000]}));
     let letters = format!("{SUBSCRIPTION}/dead-letters");
@@ -186,8 +179,8 @@ pub(super) fn finish(http: &mut Client) {
     post(http, target, &json!({"email": "new@example.com"}));
 
     let (past, future) = (schedule(http, 2015), schedule(http, 2199));
-    wait::until("only the two future timers are left", SOON, || {
-        let idle = json!({"commands": 0, "timers": 2, "parked": 0});
+    wait::until("only the future timers are left", SOON, || {
+        let idle = json!({"commands": 0, "timers": 2 + cron_timers, "parked": 0});
         let is_sent = get(http, &past)["status"] == "done";
         (is_sent && get(http, "/v1/effects")["totals"] == idle).then_some(())
     });
