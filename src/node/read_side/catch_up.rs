@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 /// How long one question to a leader may take.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a shard may lack a leader before its replicas are asked instead.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The least time for which a shard must lack a leader before its replicas are asked instead.
+const MIN_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 /// A process that did not run for this long has been away, as in a suspended virtual machine.
 const MAX_STANDSTILL: Duration = Duration::from_secs(10);
@@ -46,11 +46,14 @@ pub(crate) fn begin(
 }
 
 /// The last position of a shard. A shard without a leader must not keep all views down, so its replicas answer in
-/// the end, unless this node is in a minority and may have missed anything.
+/// the end, unless this node is in a minority and may have missed anything. Replicas that have just restarted
+/// do not know all that was committed, so an election gets its full time first.
 async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
     let logged = feed.logged_position(shard);
     let (mut applied, mut since) = (0, Instant::now());
     let mut backoff = BACKOFF;
+    // Six leases. The first election after a restart can take three.
+    let leader_timeout = MIN_LEADER_TIMEOUT.max(router.isolation_delay() * 3);
     loop {
         if router.has_peers() {
             if let Ok(head) = Box::pin(router.head(shard, HEAD_TIMEOUT)).await {
@@ -61,10 +64,10 @@ async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
         }
         // After a crash, a shard has no leader while its log is applied again.
         let applied_now = feed.committed_position(shard).min(logged);
-        if applied_now > applied {
+        if applied_now > applied || router.is_cut_off() {
             (applied, since) = (applied_now, Instant::now());
-        } else if since.elapsed() > LEADER_TIMEOUT {
-            if !router.is_cut_off() && !feed.unreadable_shards().contains(&shard) {
+        } else if since.elapsed() > leader_timeout {
+            if !feed.unreadable_shards().contains(&shard) {
                 feed.look_around().await;
                 return feed.committed_position(shard);
             }

@@ -145,7 +145,9 @@ fn a_new_cluster_answers_its_first_query_also_through_a_node_without_views() {
 #[test]
 fn a_member_that_was_down_does_not_answer_from_its_old_rows() {
     let directory = temp_dir();
-    let mut cluster = Cluster::started(directory.path());
+    // The election after the restart then takes over five seconds.
+    let slow = |setup: NodeSetup| setup.set("RAFT__ELECTION_TIMEOUT_MAX_MS", 4_000);
+    let mut cluster = Cluster::started_with(directory.path(), slow);
     cluster.kill(3);
     fill(&cluster, &[1, 2]);
     cluster.kill(1);
@@ -190,6 +192,7 @@ fn a_member_that_was_cut_off_catches_up_again() {
 fn shards_without_a_leader_do_not_keep_the_views_of_a_restarted_member_down() {
     let directory = temp_dir();
     let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        let setup = setup.production_timers();
         setup.set("CLUSTER__REPLICATION_FACTOR", 2)
     });
     fill(&cluster, &[1, 3]);
