@@ -408,7 +408,7 @@ impl Ballast {
         let ballast = Self(path.to_owned());
         let mut file = File::create(path).expect("a file can be made");
         let zeros = vec![0; 64 * 1024];
-        let full = wait::poll(BACK_WITHIN, || file.write_all(&zeros).err());
+        let full = (0..DISK_BYTES / 1024).find(|_| file.write_all(&zeros).is_err());
         assert!(full.is_some(), "the disk does not fill up");
         // What was free within its files is used up by and by.
         let lags = wait::poll(BACK_WITHIN, || base.lag().filter(|lag| *lag > 100));
