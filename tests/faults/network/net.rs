@@ -63,7 +63,7 @@ pub(crate) struct Net {
     applied: BTreeMap<String, String>,
     rules_file: PathBuf,
     /// Locked as long as this process owns the number; the kernel unlocks it when the process dies.
-    _claim: File,
+    claim: File,
 }
 
 impl Net {
@@ -80,7 +80,7 @@ impl Net {
             parted: BTreeSet::new(),
             applied: BTreeMap::new(),
             rules_file: directory.join("rules.nft"),
-            _claim: claim,
+            claim,
         };
         // A container may have the tools and root but not the right, a kernel no bridge rules.
         match net.build().and_then(|()| net.apply()) {
@@ -270,6 +270,12 @@ impl Net {
 
 impl Drop for Net {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            // The failed test's clients may still be sending, and without this network their packets would
+            // take the machine's default route. A later run removes it.
+            std::mem::forget(self.claim.try_clone());
+            return;
+        }
         remove(&self.name());
     }
 }
