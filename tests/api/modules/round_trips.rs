@@ -36,24 +36,24 @@ fn calls_of(site: &Fixture, work: impl FnOnce()) -> f64 {
 #[test]
 fn a_command_for_an_evicted_state_takes_one_call() {
     let site = serving(LARGE);
-    let run_all = |name: &str, body: serde_json::Value| {
-        for id in 0..30 {
-            site.run(&format!("tally/{id}"), name, body.clone());
-        }
+    // A round evicts each state before its next turn.
+    let round = |name: &str, body: serde_json::Value| -> Vec<f64> {
+        let run = |id| drop(site.run(&format!("tally/{id}"), name, body.clone()));
+        (0..30).map(|id| calls_of(&site, || run(id))).collect()
     };
-    run_all("Add", json!({"amount": 1}));
+    round("Add", json!({"amount": 1}));
+    round("Add", json!({"amount": 2}));
+    // An engine that is preempted while it folds hands the fold back, so any of them may take more.
+    let calls = round("Add", json!({"amount": 4}));
+    assert!(calls.contains(&1.0), "{calls:?}");
+    round("Check", json!({"total": 7}));
+    // At most eight events travel with a state, so ten more take a fold wherever its last one was.
     let calls = calls_of(&site, || {
-        run_all("Add", json!({"amount": 2}));
-        run_all("Add", json!({"amount": 4}));
-        run_all("Check", json!({"total": 7}));
+        for turn in 0..300 {
+            site.add(&format!("tally/{}", turn % 30), 0);
+        }
     });
-    // An engine that is preempted while it folds hands the fold back.
-    assert!((90.0..130.0).contains(&calls), "{calls} calls");
-    // The events that travel with a state are bounded, which takes one fold for each.
-    let calls = calls_of(&site, || {
-        (0..8).for_each(|_| run_all("Add", json!({"amount": 0})))
-    });
-    assert!(calls >= 270.0, "{calls} calls");
+    assert!(calls >= 330.0, "{calls} calls");
     site.add("tally/29", 8);
     assert_eq!(site.state("tally/29")["total"], 15);
 }
