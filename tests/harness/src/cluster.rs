@@ -118,7 +118,7 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until the nodes that run are ready, agree on every shard's leader, and have whole views.
+    /// Waits until the nodes that run are ready, agree on the members and leaders, and have whole views.
     #[track_caller]
     pub fn wait_settled(&self) {
         let all = self.setups.iter().zip(&self.nodes);

@@ -1,4 +1,4 @@
-//! Waits until nodes have finished starting. `/readyz` alone ignores views and moving leaders.
+//! Waits until nodes have finished starting. `/readyz` alone ignores views, moving leaders and the members' own events.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::wait;
 /// For a node that has to catch up, with room for a busy machine.
 const SETTLED_WITHIN: Duration = Duration::from_secs(90);
 
-/// Waits until these nodes are ready, agree on every shard's leader, and have whole views. A node that needs a
-/// token shows only the first.
+/// Waits until these nodes are ready, agree on every shard's leader, have announced themselves, and have whole
+/// views. A node that needs a token shows only the first.
 #[track_caller]
 pub fn wait_settled(nodes: &[(&NodeSetup, &Node)]) {
     let mut reason = String::new();
@@ -46,6 +46,14 @@ fn check(nodes: &[(&NodeSetup, &Node)]) -> Result<(), String> {
             .collect();
         if leaders.contains(&None) || *agreed.get_or_insert_with(|| leaders.clone()) != leaders {
             return Err(format!("leaders {agreed:?}, against {shards}"));
+        }
+        // An announcement is an event, which would otherwise land anywhere among the test's own.
+        let cluster = get("/v1/cluster")?.json();
+        let is_unannounced = |member: &&Value| {
+            member["state"] == "connected" && member.get("zone").is_some_and(Value::is_null)
+        };
+        if let Some(member) = list(&cluster["members"]).find(is_unannounced) {
+            return Err(format!("not announced: {member}"));
         }
         let views = get("/v1/projections")?.json();
         let is_catching_up = |view: &&Value| {
