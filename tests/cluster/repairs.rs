@@ -136,6 +136,12 @@ fn quick_elections(setup: NodeSetup) -> NodeSetup {
         .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
 }
 
+/// For [`damage_old_event`]. After a restart, a view bisects the log for its offset. It could meet the damage first,
+/// or bring the intact block into the cache, where it hides the damage from every later read.
+fn without_views(setup: NodeSetup) -> NodeSetup {
+    setup.set("PROJECTIONS__ENABLED", false)
+}
+
 /// Waits until 30 checks in a row succeed, 100 ms apart, which spans several [quick elections](quick_elections).
 /// Unlike with one long sleep, a stall of the machine does not count.
 fn wait_lasting(what: &str, holds: impl Fn() -> bool) {

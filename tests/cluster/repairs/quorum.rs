@@ -8,7 +8,7 @@ use harness::{client, temp_dir, wait};
 
 use super::{
     ILL, QUIET, change_members, cluster_of, damage_old_event, join_new_node, newest,
-    quick_elections, start_ready, store_old_events, wait_lasting, wait_voters,
+    quick_elections, start_ready, store_old_events, wait_lasting, wait_voters, without_views,
 };
 
 fn readiness(cluster: &Cluster, node: u64) -> u16 {
@@ -19,6 +19,7 @@ fn readiness(cluster: &Cluster, node: u64) -> u16 {
 fn a_flipped_bit_on_the_leader_and_a_dead_follower_leave_the_shard_available() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 3, 1);
+    cluster.set_up(without_views);
     cluster.start_all();
     store_old_events(&mut cluster.anywhere());
     // More entries than a new replica may lack when it gets its vote.

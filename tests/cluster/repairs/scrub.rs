@@ -6,15 +6,16 @@ use harness::cluster::SOON;
 use harness::node::NodeSetup;
 use harness::{client, temp_dir, wait};
 
-use super::{ILL, cluster_of, damage_old_event, start_ready, store_old_events, wait_voters};
+use super::{
+    ILL, cluster_of, damage_old_event, start_ready, store_old_events, wait_voters, without_views,
+};
 
 #[test]
 fn damage_on_a_follower_is_repaired_as_soon_as_the_others_can_stand_in() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 3, 1);
     cluster.set_up(|setup| setup.set("JOURNAL__SCRUB_INTERVAL_S", 1));
-    // A view that catches up after the restart could read the damage before the scrub does.
-    cluster.set_up(|setup| setup.set("PROJECTIONS__ENABLED", false));
+    cluster.set_up(without_views);
     cluster.start_all();
     store_old_events(&mut cluster.anywhere());
     cluster.nodes[2].take().expect("it runs").stop();
@@ -32,7 +33,7 @@ fn damage_on_a_follower_is_repaired_as_soon_as_the_others_can_stand_in() {
 fn a_single_node_reports_damage_at_the_configured_rate_and_goes_on_serving() {
     const RATE: f64 = 65536.0;
     let directory = temp_dir();
-    let setup = NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1);
+    let setup = without_views(NodeSetup::new(directory.path())).set("CLUSTER__SHARDS", 1);
     let mut node = setup.start();
     store_old_events(&mut node.client());
     node.stop();
