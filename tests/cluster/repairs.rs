@@ -398,7 +398,7 @@ fn nothing_is_thrown_away_while_the_others_are_no_majority() {
     site.cluster.start(ILL);
     site.cluster.wait_log(ILL, "the replica is damaged");
     // As long as a repair takes otherwise.
-    wait::let_pass(Duration::from_secs(15));
+    site.cluster.node(ILL).let_run(Duration::from_secs(15));
     let refused = wait::poll(SOON, || refuses(&site.cluster, 0).then_some(()));
     assert!(refused.is_some(), "{}", site.cluster.node(ILL).log());
     let log = site.cluster.node(ILL).log();

@@ -6,7 +6,7 @@ use harness::cluster::Cluster;
 use harness::http::{Client, Connection, Request};
 use harness::node::Node;
 use harness::receiver::Receiver;
-use harness::{client, temp_dir, wait};
+use harness::{client, temp_dir};
 use serde_json::{Value, json};
 
 use super::healing::{deposit_many, one_shard};
@@ -102,7 +102,7 @@ fn leave_during_a_long_poll(node: &Node) {
     let mut worker = Connection::open(node.address).unwrap();
     let pull = Request::post("/v1/subscriptions/s/pull?wait=60s&lease=600s", "");
     worker.write(&pull.to_bytes(node.address)).unwrap();
-    wait::let_pass(Duration::from_millis(300));
+    node.let_run(Duration::from_millis(300));
 }
 
 #[test]

@@ -161,7 +161,7 @@ fn founders_start_one_by_one_and_a_member_is_started_only_when_it_is_ready() {
     fs::remove_dir_all(&cluster.setups[1].data_dir).unwrap();
     let mut emptied = Supervisor::start(&mut cluster, 2);
     emptied.wait_for("was emptied or replaced");
-    wait::let_pass(A_NEWCOMERS_WAIT);
+    cluster.node(2).let_run(A_NEWCOMERS_WAIT);
     assert!(!restarted.has_heard("READY=1"), "{}", restarted.heard);
     assert!(!emptied.has_heard("READY=1"), "{}", emptied.heard);
 

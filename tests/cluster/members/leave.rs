@@ -46,7 +46,7 @@ fn terms(cluster: &Cluster, at: u64) -> Vec<u64> {
 fn wait_no_election(cluster: &Cluster, at: u64) {
     wait::until("a timeout passes without an election", CALM_WITHIN, || {
         let before = terms(cluster, at);
-        wait::let_pass(ELECTION_TIMEOUT);
+        cluster.node(at).let_run(ELECTION_TIMEOUT);
         (before == terms(cluster, at)).then_some(())
     });
 }

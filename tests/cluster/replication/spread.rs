@@ -112,7 +112,7 @@ fn a_lost_shard_leaves_nodes_ready_that_have_another() {
         (answer.status == 200 && counted.count() == 1).then_some(())
     });
     // Longer than a lost shard still counts as ready.
-    wait::let_pass(Duration::from_secs(2));
+    cluster.node(apart).let_run(Duration::from_secs(2));
     cluster.wait_ready(apart);
     cluster.wait_ready(partner);
     // Nobody can tell it then who votes in the other shard.

@@ -278,6 +278,16 @@ impl Node {
         Client::new(self.address)
     }
 
+    /// Waits until it has run for this long. Unlike in one sleep, a stall of the node or the machine does not count.
+    pub fn let_run(&self, time: Duration) {
+        const STEP: Duration = Duration::from_millis(100);
+        let mut http = self.client();
+        for _ in 0..time.as_millis().div_ceil(STEP.as_millis()) {
+            wait::let_pass(STEP);
+            http.get("/livez");
+        }
+    }
+
     /// [`Client::send`] over a connection of its own.
     #[track_caller]
     pub fn send(&self, request: &Request) -> Response {
