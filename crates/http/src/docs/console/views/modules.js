@@ -91,7 +91,9 @@ function activation(name, version) {
     try {
       await post(target, { version });
     } catch (error) {
-      if (!(error instanceof ApiError && error.status === 409 && error.message.includes("--refold"))) throw error;
+      if (!(error instanceof ApiError && error.problem.code === "module-incompatible")) throw error;
+      // Throws unless a refold removes every reason.
+      await post(`${target}?refold=true&dry_run=true`, { version });
       const text = h("span", { class: "reason" }, `Refolding replaces the present states with those that version ${version} gives for the stored events.\n\n${error.problem.detail}`);
       if (!(await confirm({ title: `Refold the aggregates of ${name}?`, text, verb: "Refold" }))) throw error;
       await post(`${target}?refold=true`, { version });
