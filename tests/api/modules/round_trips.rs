@@ -27,7 +27,12 @@ fn serving(statements: &str) -> Fixture {
 }
 
 fn calls_of(site: &Fixture, work: impl FnOnce()) -> f64 {
-    let calls = || site.node.metric("phalanx_module_calls_total").unwrap();
+    // The counter appears with the first call.
+    let calls = || {
+        site.node
+            .metric("phalanx_module_calls_total")
+            .unwrap_or(0.0)
+    };
     let before = calls();
     work();
     calls() - before
@@ -91,7 +96,7 @@ fn commands_that_wait_together_share_calls_and_keep_their_own_states_and_times()
         let items: Vec<_> = (0..40).map(add).collect();
         send_all(&site, &items);
         let calls = calls_of(&site, || (0..10).for_each(|_| send_all(&site, &items)));
-        assert!(calls < 400.0, "{calls} calls");
+        assert!((1.0..400.0).contains(&calls), "{calls} calls");
         for id in 0..40 {
             let aggregate = format!("tally/{id}");
             assert_eq!(site.state(&aggregate)["total"], 11 * id);
