@@ -60,6 +60,14 @@ groups:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} lacks {{ $value }} log entries."
           runbook: docs/runbook.md#nodes-and-leaders
 
+      - alert: PhalanxClockSkewed
+        expr: abs(phalanx_clock_skew_seconds) > 5
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}."
+          runbook: docs/runbook.md#nodes-and-leaders
+
   - name: phalanx-requests
     rules:
       - alert: PhalanxServerErrors

@@ -17,6 +17,7 @@ use phalanx_actors::runtime::shard::ShardHandle;
 use phalanx_actors::runtime::shard_term::{ResidencyLimits, Services};
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_cluster::clock::ClusterClock;
 use phalanx_cluster::dispatch::Receiver;
 use phalanx_cluster::effects::{self, EffectsDeps};
 use phalanx_cluster::listing;
@@ -97,8 +98,11 @@ impl Core {
     /// When a shard's actor cannot be started.
     pub async fn start(settings: &Settings, deps: CoreDeps) -> Result<Self, NodeError> {
         let extra = ExtraSettings::default();
-        let (journal, clock) = (deps.journal.clone(), Arc::clone(&deps.clock));
-        let mut core = Box::pin(Self::start_guarded(settings, &extra, deps, None)).await?;
+        let (journal, clock) = (
+            deps.journal.clone(),
+            ClusterClock::new(Arc::clone(&deps.clock)),
+        );
+        let mut core = Box::pin(Self::start_guarded(settings, &extra, deps, &clock, None)).await?;
         let deps = ErasureDeps {
             router: core.router.clone(),
             manager: Arc::clone(&core.steward),
@@ -119,11 +123,12 @@ impl Core {
         settings: &Settings,
         extra: &ExtraSettings,
         mut deps: CoreDeps,
+        clock: &Arc<ClusterClock>,
         guard: Option<Arc<dyn FoundingGuard>>,
     ) -> Result<Self, NodeError> {
         let services = Services::new(
             Arc::new(deps.journal.clone()),
-            Arc::clone(&deps.clock),
+            Arc::clone(clock) as _,
             residency_limits(settings),
             Admission::new(admission_limits(settings)),
         );
@@ -176,6 +181,8 @@ impl Core {
             deps.peers,
             deps.roster,
         );
+        routing.manager.set_clock(clock);
+        let keeping_time = Arc::clone(clock).run(Arc::clone(&peers));
         let copies = NodeReplicas::new(&routing, deps.journal.clone());
         let copies: Arc<dyn LocalReplicas> = Arc::new(copies);
         let feed = ClusterFeed::new(
@@ -194,15 +201,15 @@ impl Core {
         );
         let tasks = Tasks::current();
         let mut background = started.background;
+        background.push(tasks.spawn("clock", keeping_time));
         let searches = listing::serve(&routing.router, deps.journal.clone());
         background.push(tasks.spawn("listing", searches));
         background.extend(effects::start(
             &settings.effects,
             EffectsDeps {
                 router: routing.router.clone(),
-                manager: Arc::clone(&routing.manager),
                 journal: deps.journal.clone(),
-                clock: Arc::clone(&deps.clock),
+                clock: Arc::clone(clock) as _,
                 calls: extra.calls.clone(),
             },
         ));

@@ -43,6 +43,7 @@ fn the_tasks_of_a_single_node_stop_it() {
         "backup",
         "backup-gauges",
         "ballast",
+        "clock",
         "damage-watch",
         "effects",
         "expired-keys",

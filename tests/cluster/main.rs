@@ -7,6 +7,7 @@
 
 mod backup;
 mod claims;
+mod clocks;
 mod doctor;
 mod effects;
 mod erasure;

@@ -418,3 +418,12 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{ labels: '{alertname="PhalanxIssuerKeysUnavailable",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_clock_skew_seconds{job="phalanx-bad"}', values: -60x60 }
+      - { series: 'phalanx_clock_skew_seconds{job="phalanx-ok"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxClockSkewed",job="phalanx-bad"}', value: 1 }]

@@ -516,6 +516,12 @@ pub trait Clock: Debug + Send + Sync + 'static {
 
     /// Nanoseconds since some fixed moment; never runs backwards.
     fn monotonic_ns(&self) -> u64;
+
+    /// Waits until [`Clock::now`] is reliable enough to timestamp events.
+    #[doc(hidden)]
+    fn synchronized(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }
 
 /// The machine's clock.

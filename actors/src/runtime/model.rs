@@ -211,6 +211,13 @@ impl CommandModel {
         &self.0.services.unverified
     }
 
+    /// The time that an event would get now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn now(&self) -> jiff::Timestamp {
+        self.0.services.clock.now()
+    }
+
     /// This node's id.
     #[must_use]
     pub fn node_id(&self) -> u64 {

@@ -282,6 +282,7 @@ impl ShardState {
                 last_position,
             } => {
                 if term > self.led {
+                    self.services.clock.synchronized().await;
                     self.lead(myself, term, last_position);
                 }
             }

@@ -10,6 +10,8 @@
     reason = "public for the layers above"
 )]
 
+#[doc(hidden)]
+pub mod clock;
 mod compat;
 #[doc(hidden)]
 pub mod dispatch;

@@ -68,6 +68,7 @@ use self::rebalancer::Rebalancer;
 use self::relay::Relay;
 use self::status::StatusReporter;
 use self::step_down::StepDown;
+use super::clock::ClusterClock;
 use super::membership::cache::MembershipCache;
 use super::membership::members::MembersState;
 use super::protocol;
@@ -332,12 +333,14 @@ impl ClusterManager {
     /// The answers tell by which clock idempotency keys end. None ends while a peer has never answered, for
     /// `key_lifetime` at most.
     pub async fn ping(self: Arc<Self>, silence: Duration, key_lifetime: Duration) {
-        self.pinger.ping(silence, key_lifetime).await;
+        let synchronizing = Box::pin(self.pinger.synchronize_clock());
+        tokio::join!(self.pinger.ping(silence, key_lifetime), synchronizing);
     }
 
-    /// How far this node's clock is ahead of most members', by the answers to [`Self::ping`].
-    pub(crate) fn clock_lead(&self) -> Duration {
-        *self.pinger.clock_lead.lock()
+    /// Feeds the answers to [`Self::ping`] into `clock`.
+    #[doc(hidden)]
+    pub fn set_clock(&self, clock: &Arc<ClusterClock>) {
+        self.pinger.clock.get_or_init(|| Arc::clone(clock));
     }
 
     /// Hands a shard to another voter, wherever it is led.

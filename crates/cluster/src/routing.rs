@@ -194,6 +194,13 @@ impl Router {
         self.0.model.revisions()
     }
 
+    /// The cluster's time. Compare the times of events with this, not with the wall clock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn now(&self) -> jiff::Timestamp {
+        self.0.model.now()
+    }
+
     /// This node.
     #[must_use]
     pub fn node_id(&self) -> NodeId {

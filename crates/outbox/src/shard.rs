@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
@@ -368,7 +367,7 @@ impl LedShard {
     }
 
     pub(super) fn statuses(&self) -> BTreeMap<String, ShardStatus> {
-        let (head, now_us) = (self.head(), Timestamp::now().as_microsecond());
+        let (head, now_us) = (self.head(), self.context.router.now().as_microsecond());
         let status = |worker: &WorkerHandle| {
             let progress = worker.progress.borrow().clone();
             let (breaker, sink_error) = worker.breaker.status();

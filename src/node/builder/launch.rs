@@ -8,7 +8,7 @@ use std::time::Duration;
 use metrics_exporter_prometheus::PrometheusHandle;
 use phalanx_actors::CommandModel;
 use phalanx_actors::projection::ProjectionRegistry;
-use phalanx_actors::replay::ports::{Clock, Feed, SystemClock};
+use phalanx_actors::replay::ports::{Clock, Feed};
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -20,6 +20,7 @@ use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{ExtraSettings, Settings};
 use phalanx_base::telemetry::metrics;
 use phalanx_base::timeline::Timeline;
+use phalanx_cluster::clock::ClusterClock;
 use phalanx_erasure::ErasureDeps;
 use phalanx_http::{Callers, Doctor, HttpApp, HttpLimits, Inboxes};
 use phalanx_journal::{Identity, Journal, JournalOptions, OpenError, Storage};
@@ -42,6 +43,7 @@ use crate::node::care::{ballast, expired_keys, lease, reclaim, restart};
 use crate::node::core::{Core, CoreDeps};
 use crate::node::members::other_clusters::{self, Outsiders};
 use crate::node::members::{Members, founding};
+use crate::node::process::clock::MachineClock;
 use crate::node::read_side::ReadSideDeps;
 use crate::node::read_side::config::StoreConfig;
 use crate::node::read_side::runner::ReadSide;
@@ -84,9 +86,9 @@ impl NodeBuilder {
         let routes = application.protected_prefixes();
         let access = Access::load(&settings, deployer)?;
         let inboxes = Inboxes::new(types.inboxes(), &extra.inboxes)?;
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+        let clock = ClusterClock::new(Arc::new(MachineClock::new()));
         let backup_store = Store::configured(&settings.backup)?;
-        let journal = open_journal(&settings, Arc::clone(&clock)).await?;
+        let journal = open_journal(&settings, Arc::clone(&clock) as _).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
         let store = backup_store.as_ref();
         let joining = Launch::join(&settings, &extra, types, journal, clock, store);
@@ -193,7 +195,7 @@ struct Launch<'a> {
     timeline: Timeline,
     shapes: Arc<ShapeCheck>,
     journal: Journal,
-    clock: Arc<dyn Clock>,
+    clock: Arc<ClusterClock>,
 }
 
 impl<'a> Launch<'a> {
@@ -203,7 +205,7 @@ impl<'a> Launch<'a> {
         extra: &'a ExtraSettings,
         types: TypeRegistry,
         journal: Journal,
-        clock: Arc<dyn Clock>,
+        clock: Arc<ClusterClock>,
         backup_store: Option<&Store>,
     ) -> Result<(Members, Outsiders, Self), NodeFailure> {
         let member_cache = Arc::new(members::member_cache(settings, &journal)?);
@@ -222,13 +224,13 @@ impl<'a> Launch<'a> {
         let deps = CoreDeps {
             types,
             journal: journal.clone(),
-            clock: Arc::clone(&clock),
+            clock: Arc::clone(&clock) as _,
             peers: members.peers(),
             roster: member_cache,
             key_seed: rand::random(),
         };
         let peers = Arc::clone(&deps.peers);
-        let core = Core::start_guarded(settings, extra, deps, guard).await?;
+        let core = Core::start_guarded(settings, extra, deps, &clock, guard).await?;
         let launch = Self {
             settings,
             extra,
@@ -300,7 +302,7 @@ impl<'a> Launch<'a> {
                 feed: Arc::clone(feed),
                 journal: Arc::new(self.journal.clone()),
                 streams: read_side::streams(&self.core),
-                clock: Arc::clone(&self.clock),
+                clock: Arc::clone(&self.clock) as _,
             },
         });
         let views = current_views(&self.core.model, own);
@@ -334,7 +336,7 @@ impl<'a> Launch<'a> {
             router: self.core.router.clone(),
             manager: Arc::clone(&self.core.steward),
             journal: self.journal.clone(),
-            clock: Arc::clone(&self.clock),
+            clock: Arc::clone(&self.clock) as _,
             backup: Some(Arc::clone(backup)),
             views: Some(Arc::clone(read_side) as _),
         };

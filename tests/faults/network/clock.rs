@@ -2,31 +2,27 @@
 //!
 //! One node runs under `libfaketime`, which reads what to add to the time of day from a file that the
 //! test replaces; its monotonic clock is left alone, as by an operator or a time server that sets a
-//! clock. Invariant: each jump is seen in the time of an event before anything is held against it, so
+//! clock. Invariant: each jump is seen in the skew metric before anything is held against it, so
 //! a node whose clock did not jump fails the test.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use harness::client;
+use harness::clock::FakeClock;
 use harness::cluster::SOON;
 use harness::http::{Client, Request, Response};
 use harness::load::{Deposit, Load, assert_unharmed, audit, patient, summary};
-use harness::node::NodeSetup;
-use harness::{measured, skipped, temp_dir, wait};
+use harness::{measured, skipped, wait};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
-use tempfile::TempDir;
 
 use super::net::NODES;
 use super::sentries::{Report, Said, Seen, Sentries};
 use super::testbed::{SHARDS, Testbed};
 
 const TEST: &str = "clock jumps";
-const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 /// The node whose clock jumps.
 const JUMPS: u64 = 1;
 /// Who leads each shard: the node whose clock jumps leads two.
@@ -41,7 +37,7 @@ const BEHIND: SignedDuration = SignedDuration::from_hours(-23);
 /// Those at which sentries stand: the ones that the node with the clock leads at first.
 const WATCHED_SHARDS: usize = 2;
 const JUMPS_IN_ALL: usize = 3;
-/// What events' times may differ by from the clock that the test set.
+/// What events' times may differ by from the test's clock.
 const PRECISION: SignedDuration = SignedDuration::from_secs(60);
 /// After each jump: long past every lease and every election, and past the patience of sentries.
 const WATCHED: Duration = Duration::from_millis(2_700);
@@ -51,88 +47,18 @@ const LEAST_DEPOSITS: usize = 30;
 /// Writes in a second, and fresh reads in a second, below which a jump met a cluster that stood still.
 const LEAST_RATE: f64 = 4.0;
 
-/// What a node adds to its time of day.
-struct Clock {
-    library: PathBuf,
-    offset: PathBuf,
-    directory: TempDir,
-    /// Who goes by it.
-    process: Cell<Option<u32>>,
-}
-
-impl Clock {
-    /// A clock that is right; without the library, says why the test is skipped.
-    fn create() -> Option<Self> {
-        let Some(library) = library() else {
-            skipped(
-                TEST,
-                "`libfaketime` is missing; on Debian: apt-get install faketime",
-            );
-            return None;
-        };
-        let directory = temp_dir();
-        let clock = Self {
-            library,
-            offset: directory.path().join("offset"),
-            directory,
-            process: Cell::new(None),
-        };
-        clock.set(SignedDuration::ZERO);
-        Some(clock)
-    }
-
-    /// Lets a node go by it. The variables hold for what starts the node as well.
-    fn given_to(&self, setup: NodeSetup) -> NodeSetup {
-        let text = |path: &Path| path.to_string_lossy().into_owned();
-        setup
-            .variable("LD_PRELOAD", &text(&self.library))
-            .variable("FAKETIME_TIMESTAMP_FILE", &text(&self.offset))
-            .variable("FAKETIME_NO_CACHE", "1")
-            .variable("DONT_FAKE_MONOTONIC", "1")
-            // Times of files do not jump with a clock.
-            .variable("NO_FAKE_STAT", "1")
-    }
-
-    /// A cluster in which one node goes by it.
-    fn testbed(&self, test: &str) -> Option<Testbed> {
-        let testbed = Testbed::start_with(test, |node, setup| {
-            // Leaders that are moved to even the load out would look like leaders that are lost.
-            let setup = patient(setup).set("CLUSTER__BALANCE_INTERVAL_MS", 0);
-            match node {
-                JUMPS => self.given_to(setup),
-                _ => setup,
-            }
-        })?;
-        self.process
-            .set(Some(testbed.cluster.node(JUMPS).process()));
-        Some(testbed)
-    }
-
-    /// Lets it jump. A file that is renamed is never read half written.
-    fn set(&self, offset: SignedDuration) {
-        let next = self.directory.path().join("next");
-        std::fs::write(&next, format!("{:+}\n", offset.as_secs())).expect("a file can be written");
-        std::fs::rename(&next, &self.offset).expect("a file can be renamed");
-    }
-}
-
-impl Drop for Clock {
-    /// Removes what the library leaves in memory that is shared when its process is killed.
-    fn drop(&mut self) {
-        if let Some(process) = self.process.get() {
-            for name in ["faketime_shm_", "sem.faketime_sem_"] {
-                drop(std::fs::remove_file(format!("/dev/shm/{name}{process}")));
-            }
+/// A cluster in which one node goes by this clock.
+fn testbed_with(clock: &FakeClock, test: &str) -> Option<Testbed> {
+    let testbed = Testbed::start_with(test, |node, setup| {
+        // Leaders that are moved to even the load out would look like leaders that are lost.
+        let setup = patient(setup).set("CLUSTER__BALANCE_INTERVAL_MS", 0);
+        match node {
+            JUMPS => clock.given_to(setup),
+            _ => setup,
         }
-    }
-}
-
-fn library() -> Option<PathBuf> {
-    let libraries = std::fs::read_dir("/usr/lib").ok()?.flatten();
-    let mut places = libraries.map(|entry| entry.path().join(LIBRARY));
-    places
-        .find(|place| place.is_file())
-        .or_else(|| Some(Path::new("/usr/lib64").join(LIBRARY)).filter(|place| place.is_file()))
+    })?;
+    clock.clean_up_after(testbed.cluster.node(JUMPS));
+    Some(testbed)
 }
 
 /// An account in `SHARD` with commands whose keys are used again after each jump.
@@ -208,7 +134,7 @@ struct Watched {
     when: &'static str,
     from: Instant,
     to: Instant,
-    /// By how much the clock was seen to be off.
+    /// By how much an event's time was off.
     offset: SignedDuration,
     /// Whether the machine kept going.
     calm: bool,
@@ -280,7 +206,7 @@ fn place(testbed: &Testbed) {
 /// was lost and the machine stood still meanwhile, which says nothing about clocks.
 fn jump(
     testbed: &Testbed,
-    clock: &Clock,
+    clock: &FakeClock,
     offset: SignedDuration,
     when: &'static str,
     witness: &mut Witness,
@@ -288,12 +214,10 @@ fn jump(
     let before = terms(testbed);
     let led = SHARD + usize::from(before[SHARD].1 != JUMPS);
     let from = Instant::now();
-    clock.set(offset);
+    clock.set(offset.as_secs());
     let (id, seen) = offset_seen(testbed, led, &when.replace(' ', "-"));
-    assert!(
-        (seen - offset).abs() < PRECISION,
-        "the clock did not jump: it is off by {seen:#}, not {offset:#}"
-    );
+    assert!(seen.abs() < PRECISION, "an event is off by {seen:#}");
+    clock.wait_skew(testbed.cluster.node(JUMPS));
     witness.opened.push(id);
     witness.pay(testbed, when);
     wait::let_pass(WATCHED);
@@ -321,7 +245,7 @@ fn jump(
 }
 
 /// All jumps and a move of a shard to a node whose clock is right; those after which leaders stayed.
-fn jumps(testbed: &Testbed, clock: &Clock, witness: &mut Witness) -> Vec<Watched> {
+fn jumps(testbed: &Testbed, clock: &FakeClock, witness: &mut Witness) -> Vec<Watched> {
     let mut watched = Vec::new();
     for (offset, when) in [(AHEAD, "a day ahead"), (BEHIND, "two days back")] {
         match jump(testbed, clock, offset, when, witness) {
@@ -345,22 +269,13 @@ fn jumps(testbed: &Testbed, clock: &Clock, witness: &mut Witness) -> Vec<Watched
     watched
 }
 
-/// No account's time runs backwards, and it did stand still where the clock went back.
+/// No account's time runs backwards, or into the future.
 fn assert_times(testbed: &Testbed, accounts: &[String]) {
-    let (mut all, mut waited) = (0, 0);
     for id in accounts {
-        let times: Vec<Timestamp> = events(testbed, id).iter().map(time_of).collect();
-        for pair in times.windows(2) {
-            assert!(pair[0] <= pair[1], "{id}: {} before {}", pair[0], pair[1]);
-            waited += usize::from(pair[0] == pair[1]);
-        }
-        all += times.len();
+        let mut times: Vec<Timestamp> = events(testbed, id).iter().map(time_of).collect();
+        times.push(Timestamp::now() + PRECISION);
+        assert!(times.is_sorted(), "{id}: {times:?}");
     }
-    measured(
-        &format!("{TEST}, events"),
-        format!("{all}; {waited} have the time of the one before"),
-    );
-    assert!(waited > 0, "no event met a clock that had gone back");
 }
 
 /// After each jump, clients that never retry were refused nothing, and all clients together did enough
@@ -411,10 +326,10 @@ fn assert_unnoticed(report: &Report, deposits: &[Deposit], watched: &[Watched]) 
 #[test]
 fn a_clock_that_jumps_costs_no_leader_no_request_and_no_key() {
     let _alone = crate::exclusive();
-    let Some(clock) = Clock::create() else {
+    let Some(clock) = FakeClock::create(TEST) else {
         return;
     };
-    let Some(testbed) = clock.testbed(TEST) else {
+    let Some(testbed) = testbed_with(&clock, TEST) else {
         return;
     };
     place(&testbed);
@@ -452,11 +367,11 @@ fn a_clock_that_jumps_costs_no_leader_no_request_and_no_key() {
 fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
     let _alone = crate::exclusive();
     for (offset, first, second) in [(AHEAD * 2, HEIR, JUMPS), (-AHEAD * 2, JUMPS, HEIR)] {
-        let Some(clock) = Clock::create() else {
+        let Some(clock) = FakeClock::create(TEST) else {
             return;
         };
-        clock.set(offset);
-        let Some(testbed) = clock.testbed("clocks that differ") else {
+        clock.set(offset.as_secs());
+        let Some(testbed) = testbed_with(&clock, "clocks that differ") else {
             return;
         };
         testbed
@@ -466,7 +381,7 @@ fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
         let witness = Witness::create(&testbed);
         if first == JUMPS {
             // Nobody has looked at a key while it was behind.
-            clock.set(SignedDuration::ZERO);
+            clock.set(0);
             // For a few pings to tell the others, of which nothing shows outside.
             wait::let_pass(Duration::from_secs(1));
         }
@@ -478,17 +393,16 @@ fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
 #[test]
 fn a_key_from_a_dead_leader_whose_clock_was_behind_outlives_a_restart_of_the_others() {
     let _alone = crate::exclusive();
-    let Some(clock) = Clock::create() else {
+    let Some(clock) = FakeClock::create(TEST) else {
         return;
     };
-    clock.set(-AHEAD * 2);
-    let Some(mut testbed) = clock.testbed("a slow clock that is gone") else {
+    clock.set(-AHEAD.as_secs() * 2);
+    let Some(mut testbed) = testbed_with(&clock, "a slow clock that is gone") else {
         return;
     };
     testbed.transfer(SHARD, JUMPS);
     let witness = Witness::create(&testbed);
-    let first = time_of(&events(&testbed, &witness.account)[0]);
-    assert!(first < Timestamp::now() - AHEAD, "not behind: {first}");
+    clock.wait_skew(testbed.cluster.node(JUMPS));
     for node in NODES {
         testbed.cluster.kill(node);
     }

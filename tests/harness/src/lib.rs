@@ -23,6 +23,7 @@ pub mod backup;
 pub mod build;
 pub mod cases;
 pub mod client;
+pub mod clock;
 pub mod cluster;
 pub mod conda;
 pub mod doctor;

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
 use phalanx_base::util::Backoff;
@@ -42,7 +41,7 @@ pub(super) async fn make(
     within: Duration,
 ) -> Result<Point, PointError> {
     let router = &worker.leaders.router;
-    let (time, deadline) = (Timestamp::now(), Instant::now() + within);
+    let (time, deadline) = (router.now(), Instant::now() + within);
     let heads = stream::iter(0..router.shards());
     let heads = heads.map(|shard| router.head(shard, within));
     let heads = heads.buffered(CONCURRENT_CALLS).try_collect().await;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, JournalError};
@@ -168,7 +167,7 @@ impl Slot {
                 .unwrap_or_default(),
         };
         let age_us = oldest.map_or(0, |record| {
-            Timestamp::now().as_microsecond() - record.time_us
+            self.router.now().as_microsecond() - record.time_us
         });
         let seconds = Duration::from_micros(age_us.max(0).unsigned_abs()).as_secs_f64();
         Lag { events, seconds }

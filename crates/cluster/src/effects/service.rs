@@ -27,19 +27,15 @@ use super::metrics::{EffectMetrics, ShardGauges};
 use super::outcome::{self, Course};
 use super::schedule::listing;
 use super::{parked, resume};
-use crate::manager::ClusterManager;
 use crate::routing::calls::{Replying, ServiceCall as _, internal};
 use crate::routing::{LeaderService, Router};
 
-/// A leader whose clock is further ahead of most members goes by theirs for its timers.
-const MAX_CLOCK_LEAD: Duration = Duration::from_secs(5);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the delivery of effects stands on.
 #[derive(Debug)]
 pub struct EffectsDeps {
     pub router: Router,
-    pub manager: Arc<ClusterManager>,
     pub journal: Journal,
     pub clock: Arc<dyn Clock>,
     pub calls: BTreeMap<String, CallSettings>,
@@ -52,7 +48,6 @@ pub(super) struct Effects {
     pub(super) journal: Journal,
     pub(super) max_in_flight: usize,
     pub(super) max_loop_width: usize,
-    manager: Arc<ClusterManager>,
     turns: Vec<Turn>,
     /// For each shard; see [`Self::watch_updates`].
     updates: Vec<watch::Sender<()>>,
@@ -84,7 +79,6 @@ pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>
         journal: deps.journal,
         max_in_flight: settings.max_in_flight,
         max_loop_width: settings.max_loop_width,
-        manager: deps.manager,
         turns: shards.clone().map(|_| Turn::default()).collect(),
         updates: shards.clone().map(|_| watch::Sender::new(())).collect(),
     });
@@ -102,11 +96,7 @@ pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>
 impl Effects {
     /// The time by which timers are due.
     pub(super) fn timer_time(&self) -> Timestamp {
-        let now = self.deliverer.clock.now();
-        match self.manager.clock_lead() {
-            lead if lead > MAX_CLOCK_LEAD => now.checked_sub(lead).unwrap_or(now),
-            _ => now,
-        }
+        self.deliverer.clock.now()
     }
 
     /// Changes once the index shows that effects of the shard were settled or parked.

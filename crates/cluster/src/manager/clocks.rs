@@ -1,5 +1,5 @@
-//! Tracks how far each peer's wall clock is behind this node's. It never sets a clock or changes
-//! event times.
+//! Tracks how far each peer's wall clock is behind this node's time, for the expiry of idempotency keys.
+//! Everything else uses the [cluster's time](crate::clock).
 //!
 //! An idempotency key is stamped by the leader of the moment and expired by a later leader's clock.
 //! With a large skew, a key only seconds old would expire and a retry would be executed again.
@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 /// Two clocks that differ by more are worth a warning.
 const SKEW_WARNING_THRESHOLD: SignedDuration = SignedDuration::from_secs(5);
-const DIFFER: &str = "the clocks of this node and a peer differ: events get the leader's time, and idempotency \
-     keys are kept longer; synchronize both with NTP";
+const DIFFER: &str = "the clocks of this node and a peer differ: idempotency keys may be kept longer; \
+     synchronize both with NTP";
 
 /// The wall-clock offset of each peer.
 #[derive(Debug)]
@@ -67,18 +67,6 @@ impl Clocks {
     pub(super) fn lead(&self, peers: &[NodeId]) -> Duration {
         let known = peers.iter().filter_map(|peer| self.behind.get(peer));
         known.max().copied().unwrap_or_default()
-    }
-
-    /// How far the clock here is ahead of a majority of the members, this node included. A peer that has not
-    /// told the time is taken to agree.
-    pub(super) fn lead_over_majority(&self, peers: &[NodeId]) -> Duration {
-        let lead = |peer| self.behind.get(peer).copied().unwrap_or_default();
-        let mut leads: Vec<Duration> = peers.iter().map(lead).chain([Duration::ZERO]).collect();
-        leads.sort_unstable();
-        leads
-            .get((leads.len() - 1) / 2)
-            .copied()
-            .unwrap_or_default()
     }
 
     /// Whether one of these peers, or of those before them, has not told the time and is still waited for.
@@ -128,14 +116,5 @@ mod tests {
         clocks.note(4, at(100), at(900)..=at(920));
         assert_eq!(clocks.lead(&[2, 3, 4]), Duration::from_secs(800));
         assert_eq!(clocks.lead(&[2, 3]), Duration::ZERO, "it has left");
-    }
-
-    #[test]
-    fn one_slow_clock_holds_no_timer_back_and_a_majority_does() {
-        let mut clocks = Clocks::new(DAY);
-        clocks.note(2, at(100), at(900)..=at(900));
-        assert_eq!(clocks.lead_over_majority(&[2, 3]), Duration::ZERO);
-        clocks.note(3, at(200), at(900)..=at(900));
-        assert_eq!(clocks.lead_over_majority(&[2, 3]), Duration::from_secs(700));
     }
 }

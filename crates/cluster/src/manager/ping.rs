@@ -9,8 +9,8 @@
 //! suspect its peers. Invariant: only committed membership is passed on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,16 +26,21 @@ use phalanx_net::status::NodeView;
 use super::clocks::Clocks;
 use super::local_node::{LocalNode, STATUS_TIMEOUT};
 use super::membership_change::MembersClient;
+use crate::clock::ClusterClock;
 use crate::protocol::{self, WireError};
 
 /// Rounds without an answer after which a peer is silent.
 const MAX_MISSED_PINGS: u32 = 3;
 /// Longer than any keepalive: a ping ends with its answer or with its connection.
 const PING_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a node's first leadership waits for a majority of clocks to agree.
+const CLOCK_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+const CLOCK_SYNC_PAUSE: Duration = Duration::from_millis(50);
 
 /// One on its way.
 struct Ping<'a> {
-    answer: BoxFuture<'a, Result<Bytes, CallError>>,
+    /// Gives the peer's wall-clock time.
+    answer: BoxFuture<'a, Result<Option<Timestamp>, CallError>>,
     sent: Timestamp,
     rounds: u32,
 }
@@ -77,8 +82,7 @@ pub(super) struct Pinger {
     pinged_by: Mutex<BTreeSet<NodeId>>,
     /// It reaches others, and none of them reaches it.
     pub(super) is_unreachable: AtomicBool,
-    /// How far this node's clock is ahead of most members'.
-    pub(super) clock_lead: Mutex<Duration>,
+    pub(super) clock: OnceLock<Arc<ClusterClock>>,
 }
 
 impl Pinger {
@@ -88,7 +92,7 @@ impl Pinger {
             members: Arc::clone(members),
             pinged_by: Mutex::default(),
             is_unreachable: AtomicBool::new(false),
-            clock_lead: Mutex::default(),
+            clock: OnceLock::new(),
         }
     }
 
@@ -124,7 +128,7 @@ impl Pinger {
                     pulse.unasked = 0;
                 }
                 let Some(ended) = ended else { return true };
-                if let Some(said) = self.take_news(ended) {
+                if let Ok(Some(said)) = ended {
                     clocks.note(*peer, said, ping.sent..=self.node.groups.time_of_day());
                 }
                 false
@@ -164,7 +168,6 @@ impl Pinger {
 
     fn compare_clocks(&self, clocks: &mut Clocks) {
         let peers = self.node.peers.peers();
-        *self.clock_lead.lock() = clocks.lead_over_majority(&peers);
         let awaits = clocks.awaits(&peers);
         self.node.groups.set_clock_lead(clocks.lead(&peers), awaits);
     }
@@ -173,8 +176,31 @@ impl Pinger {
     pub(super) async fn ask_for_members(&self) {
         let peers = self.node.peers.peers().into_iter();
         let peers = peers.filter(|peer| self.node.reaches(*peer));
-        let ask = async |peer| self.take_news(self.send_ping(peer, STATUS_TIMEOUT).answer.await);
-        join_all(peers.map(ask)).await;
+        self.ping_once(peers).await;
+    }
+
+    async fn ping_once(&self, peers: impl Iterator<Item = NodeId>) {
+        join_all(peers.map(|peer| self.send_ping(peer, STATUS_TIMEOUT).answer)).await;
+    }
+
+    /// Asks for the time as soon as a leader needs it, without waiting for the next round.
+    pub(super) async fn synchronize_clock(&self) {
+        let Some(clock) = self.clock.get() else {
+            return;
+        };
+        clock.is_needed.notified().await;
+        let began = tokio::time::Instant::now();
+        while !clock.is_synchronized() {
+            self.ping_once(self.node.peers.peers().into_iter()).await;
+            // Any other leader that hears no peer has no quorum either, and loses nothing by waiting.
+            let mut shards = self.node.groups.shards().into_iter();
+            let is_sole_voter = shards.any(|it| it.voters == [self.node.me()]);
+            if began.elapsed() >= CLOCK_SYNC_TIMEOUT && (is_sole_voter || clock.has_heard_a_peer())
+            {
+                clock.accept_estimate();
+            }
+            tokio::time::sleep(CLOCK_SYNC_PAUSE).await;
+        }
     }
 
     fn send_ping(&self, peer: NodeId, within: Duration) -> Ping<'_> {
@@ -186,10 +212,18 @@ impl Pinger {
             .map(|heard| heard.sequence);
         let request = protocol::housekeeping(&known.unwrap_or(0)).unwrap_or_default();
         let sent = self.node.groups.time_of_day();
+        let clock = self.clock.get().map(|it| (it, it.monotonic_us()));
         let answer = self
             .node
             .peers
             .call(peer, Lane::Raft, CallKind::Ping, request, within);
+        let answer = Box::pin(async move {
+            let time = self.take_news(&answer.await?);
+            if let (Some(time), Some((clock, sent_us))) = (time, clock) {
+                clock.observe(peer, time, sent_us);
+            }
+            Ok(time)
+        });
         Ping {
             answer,
             sent,
@@ -198,8 +232,8 @@ impl Pinger {
     }
 
     /// Gives the peer's time of day, if it has told it.
-    fn take_news(&self, ended: Result<Bytes, CallError>) -> Option<Timestamp> {
-        let (heard, time) = protocol::read_pong(&ended.ok()?).ok()?;
+    fn take_news(&self, pong: &[u8]) -> Option<Timestamp> {
+        let (heard, time) = protocol::read_pong(pong).ok()?;
         if let Some(heard) = heard {
             self.members.hear(heard);
         }
@@ -212,6 +246,10 @@ impl Pinger {
         let known: u64 = protocol::read_housekeeping(request)?;
         let heard = self.node.membership.roster.heard();
         let news = heard.as_deref().filter(|heard| heard.sequence > known);
-        protocol::pong(news, self.node.groups.time_of_day())
+        let time = match self.clock.get() {
+            Some(clock) => clock.wall_time(),
+            None => self.node.groups.time_of_day(),
+        };
+        protocol::pong(news, time)
     }
 }

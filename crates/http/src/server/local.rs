@@ -128,7 +128,7 @@ impl LocalApi {
         let answer = answer?;
         let mut settlement = Settlement::Unsettled;
         if let Answer::Accepted(accepted) = &answer {
-            app.after_write.note(accepted);
+            app.after_write.note(&app.router, accepted);
             if !accepted.events.is_empty() {
                 note_stored();
             }

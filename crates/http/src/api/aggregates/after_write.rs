@@ -47,9 +47,9 @@ impl AfterWrite {
     }
 
     /// Notes a command that has just been answered, and was no dry run.
-    pub(crate) fn note(&self, accepted: &Accepted) {
+    pub(crate) fn note(&self, router: &Router, accepted: &Accepted) {
         if !accepted.replayed && !accepted.events.is_empty() {
-            self.remember(accepted.position, Timestamp::now());
+            self.remember(accepted.position, router.now());
         }
     }
 
@@ -73,7 +73,7 @@ impl AfterWrite {
                     tokio::spawn(async move {
                         let found = this.look_up(&router, &stream, sequence, position, within);
                         if let Ok(written) = Box::pin(found).await {
-                            this.count_if_late(&stream, written);
+                            this.count_if_late(&router, &stream, written);
                         }
                         drop(permit);
                     });
@@ -81,11 +81,11 @@ impl AfterWrite {
                 return Ok(true);
             }
         };
-        Ok(!self.count_if_late(stream, written) || self.window.is_none())
+        Ok(!self.count_if_late(router, stream, written) || self.window.is_none())
     }
 
-    fn count_if_late(&self, stream: &StreamName, written: Timestamp) -> bool {
-        let age = Duration::try_from(Timestamp::now().duration_since(written));
+    fn count_if_late(&self, router: &Router, stream: &StreamName, written: Timestamp) -> bool {
+        let age = Duration::try_from(router.now().duration_since(written));
         let is_late = age.is_ok_and(|age| age > self.window.unwrap_or(DEFAULT_WINDOW));
         if is_late {
             late_reads(stream.aggregate_type()).increment(1);

@@ -398,7 +398,7 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     // A dry run's sequence number is of a state that was never stored; a replay's is real.
     if !dry_run || accepted.replayed {
-        app.after_write.note(accepted);
+        app.after_write.note(&app.router, accepted);
         headers.insert(ETAG, rendered.etag);
     }
     headers.insert(POSITION, rendered.position);

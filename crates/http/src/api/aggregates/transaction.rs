@@ -271,7 +271,7 @@ pub(crate) async fn route(
     let answer = answer.map_err(Problem::from)?;
     if !dry_run && let TransactionAnswer::Accepted { results, .. } = &answer {
         for result in results {
-            app.after_write.note(result);
+            app.after_write.note(&app.router, result);
         }
     }
     Ok(answer)

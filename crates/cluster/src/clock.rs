@@ -1,0 +1,246 @@
+//! The cluster's time, which events, timers, retention and purges use.
+//!
+//! It advances with the monotonic clock, so a step of the wall clock has no effect by itself. Each wall clock
+//! is described by its *origin*: the time that it implies for the zero of this node's monotonic clock.
+//!
+//! Invariant: a member's time moves only as far as most of the clocks that it hears have moved, and never for a
+//! single one. A node without peers follows a large forward step only after [`STEP_HOLD_US`].
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use jiff::{SignedDuration, Timestamp};
+use metrics::{describe_gauge, gauge};
+use parking_lot::Mutex;
+use phalanx_actors::replay::ports::{BoxFuture, Clock};
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_net::NodeId;
+use phalanx_net::rpc::peers::Peers;
+use tokio::sync::{Notify, watch};
+
+/// How far this node's wall clock is ahead of the cluster's time; negative if it is behind.
+const SKEW: &str = "phalanx_clock_skew_seconds";
+
+/// More skew is reported in the log and by the doctor.
+pub const MAX_SKEW: SignedDuration = SignedDuration::from_secs(5);
+
+const SECOND_US: i64 = 1_000_000;
+/// Clocks that are this close agree. A wall clock that agrees with the cluster's time is used as it is.
+const TOLERANCE_US: i64 = SECOND_US;
+/// A peer that has been silent for longer may have been corrected since.
+const READING_LIFETIME_US: i64 = 10 * SECOND_US;
+/// The largest forward step that a node without peers follows at once.
+const MAX_STEP_US: i64 = 3600 * SECOND_US;
+const STEP_HOLD_US: i64 = 3600 * SECOND_US;
+
+/// One node's estimate of the cluster's time.
+#[derive(Debug)]
+pub struct ClusterClock {
+    local: Arc<dyn Clock>,
+    /// Written under the lock of `state`.
+    origin_us: AtomicI64,
+    state: Mutex<State>,
+    /// False from the start until a peer has confirmed or corrected the wall clock.
+    is_synchronized: watch::Sender<bool>,
+    /// Notified when a leader waits for that.
+    pub(crate) is_needed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    peers: BTreeMap<NodeId, Reading>,
+    step: Option<Step>,
+}
+
+/// Bounds on a wall clock's origin. They differ by the time that the reading took.
+#[derive(Debug, Clone, Copy)]
+struct Reading {
+    min_us: i64,
+    max_us: i64,
+    taken_us: i64,
+}
+
+impl Reading {
+    fn new(time: Timestamp, between_us: RangeInclusive<i64>) -> Self {
+        Self {
+            min_us: time.as_microsecond() - between_us.end(),
+            max_us: time.as_microsecond() - between_us.start(),
+            taken_us: *between_us.end(),
+        }
+    }
+}
+
+/// A large step of the only wall clock, from one origin to another.
+#[derive(Debug, Clone, Copy)]
+struct Step {
+    from_us: i64,
+    to_us: i64,
+    since_us: i64,
+}
+
+impl ClusterClock {
+    pub fn new(local: Arc<dyn Clock>) -> Arc<Self> {
+        let clock = Self {
+            local,
+            origin_us: AtomicI64::new(0),
+            state: Mutex::default(),
+            is_synchronized: watch::Sender::new(false),
+            is_needed: Notify::new(),
+        };
+        clock.set_origin(clock.own_reading().min_us);
+        Arc::new(clock)
+    }
+
+    /// How far the wall clock is ahead of the cluster's time.
+    pub fn skew(&self) -> SignedDuration {
+        let (own, origin_us) = (self.own_reading(), self.origin_us());
+        SignedDuration::from_micros(origin_us.clamp(own.min_us, own.max_us) - origin_us)
+    }
+
+    /// Reports skew, and follows the wall clock while there are no peers, until it is dropped.
+    pub async fn run(self: Arc<Self>, peers: Arc<dyn Peers>) {
+        describe_gauge!(SKEW, "The wall clock's lead over the cluster's time");
+        let (gauge, mut was_skewed) = (gauge!(SKEW), false);
+        let mut rounds = AlignedInterval::every(GRANULARITY);
+        loop {
+            rounds.next().await;
+            let is_alone = peers.peers().is_empty();
+            if is_alone {
+                self.follow_own();
+            }
+            let skew = self.skew();
+            gauge.set(skew.as_secs_f64());
+            let (skew_s, is_skewed) = (skew.as_secs(), skew.abs() > MAX_SKEW);
+            match (was_skewed, is_skewed) {
+                (false, true) if is_alone => phalanx_base::warn!(
+                    skew_s,
+                    "the clock has stepped forward; events, timers and purges keep the former time for an \
+                     hour. Correct the clock, or restart the node if it is right"
+                ),
+                (false, true) => phalanx_base::warn!(
+                    skew_s,
+                    "this node's clock differs from the cluster's time, and is not used; check NTP"
+                ),
+                (true, false) => phalanx_base::info!("this node's clock is in use again"),
+                _ => {}
+            }
+            was_skewed = is_skewed;
+        }
+    }
+
+    /// What this node reports to peers. Reporting its estimate would let one clock count several times.
+    pub(crate) fn wall_time(&self) -> Timestamp {
+        self.local.now()
+    }
+
+    pub(crate) fn monotonic_us(&self) -> i64 {
+        (self.local.monotonic_ns() / 1000).cast_signed()
+    }
+
+    /// Takes a peer's answer to a ping that was sent at the monotonic time `sent_us`.
+    pub(crate) fn observe(&self, peer: NodeId, time: Timestamp, sent_us: i64) {
+        let mut state = self.state.lock();
+        let own = self.own_reading();
+        let peers = &mut state.peers;
+        peers.retain(|_, it| own.taken_us - it.taken_us < READING_LIFETIME_US);
+        peers.insert(peer, Reading::new(time, sent_us..=own.taken_us));
+        let (min_us, max_us) = median_bounds(peers.values().chain([&own]));
+        if self.is_synchronized() {
+            self.set_origin(self.origin_us().clamp(min_us, max_us));
+        } else if max_us - min_us <= TOLERANCE_US {
+            self.set_origin(own.min_us.clamp(min_us, max_us));
+            self.accept_estimate();
+        } else {
+            // Without a majority, the earlier time delays timers rather than firing them.
+            self.set_origin(min_us);
+        }
+    }
+
+    pub(crate) fn is_synchronized(&self) -> bool {
+        *self.is_synchronized.borrow()
+    }
+
+    pub(crate) fn has_heard_a_peer(&self) -> bool {
+        !self.state.lock().peers.is_empty()
+    }
+
+    /// Lets leaders use the present estimate.
+    pub(crate) fn accept_estimate(&self) {
+        self.is_synchronized.send_replace(true);
+    }
+
+    /// A backward step is followed at once, but remembered, so that its correction is not held back.
+    fn follow_own(&self) {
+        let mut state = self.state.lock();
+        let own = self.own_reading();
+        let is_near = |origin_us: i64| (own.min_us - origin_us).abs() <= MAX_STEP_US;
+        let from_us = state.step.map_or(self.origin_us(), |step| step.from_us);
+        state.step = match state.step {
+            _ if is_near(from_us) => None,
+            Some(step) if is_near(step.to_us) => {
+                (own.taken_us - step.since_us < STEP_HOLD_US).then_some(step)
+            }
+            _ => Some(Step {
+                from_us,
+                to_us: own.min_us,
+                since_us: own.taken_us,
+            }),
+        };
+        self.set_origin(match state.step {
+            Some(_) => from_us.min(own.min_us),
+            None => from_us.clamp(own.min_us, own.max_us),
+        });
+        self.accept_estimate();
+    }
+
+    fn own_reading(&self) -> Reading {
+        let before_us = self.monotonic_us();
+        let time = self.local.now();
+        Reading::new(time, before_us..=self.monotonic_us())
+    }
+
+    fn origin_us(&self) -> i64 {
+        self.origin_us.load(Ordering::Relaxed)
+    }
+
+    fn set_origin(&self, origin_us: i64) {
+        self.origin_us.store(origin_us, Ordering::Relaxed);
+    }
+}
+
+/// The latest origin that a majority is at or after, and the earliest that a majority is at or before.
+/// Majorities overlap, so the first is never the greater.
+fn median_bounds<'a>(readings: impl Iterator<Item = &'a Reading>) -> (i64, i64) {
+    let (mut mins, mut maxes): (Vec<i64>, Vec<i64>) =
+        readings.map(|it| (it.min_us, it.max_us)).unzip();
+    mins.sort_unstable();
+    maxes.sort_unstable();
+    (mins[(mins.len() - 1) / 2], maxes[maxes.len() / 2])
+}
+
+impl Clock for ClusterClock {
+    fn now(&self) -> Timestamp {
+        let wall = self.local.now();
+        let cluster_us = self.origin_us() + self.monotonic_us();
+        if (wall.as_microsecond() - cluster_us).abs() <= TOLERANCE_US {
+            return wall;
+        }
+        Timestamp::from_microsecond(cluster_us).unwrap_or(wall)
+    }
+
+    fn monotonic_ns(&self) -> u64 {
+        self.local.monotonic_ns()
+    }
+
+    fn synchronized(&self) -> BoxFuture<'_, ()> {
+        self.is_needed.notify_one();
+        let mut changes = self.is_synchronized.subscribe();
+        // It cannot fail: `self` holds the sender.
+        Box::pin(async move { drop(changes.wait_for(|it| *it).await) })
+    }
+}
+
+#[cfg(test)]
+mod tests;
