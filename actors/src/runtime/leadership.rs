@@ -6,7 +6,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::actor::room::check_room;
+use super::actor::room::{Space, check_room};
 use super::admission::Gauge;
 use super::sequencer::{NewRecord, Reply, closed};
 use super::shard_term::{ShardTerm, overloaded};
@@ -140,7 +140,11 @@ impl Leadership {
         outcomes: Vec<Position>,
     ) -> Result<(), Failure> {
         let bytes = 128 * updates.len();
-        self.record(bytes, |stream, sequence, time_us| {
+        let space = match updates[..] {
+            [Update::Pause(_)] => Space::All,
+            _ => Space::Reserve,
+        };
+        self.record(bytes, space, |stream, sequence, time_us| {
             effects::update_record(stream, sequence, time_us, updates, outcomes)
         })
         .await
@@ -157,7 +161,8 @@ impl Leadership {
         outcomes: Vec<Position>,
     ) -> Result<(), Failure> {
         self.term.services().require_format(3, "a purge")?;
-        self.record(128 * streams.len(), |stream, sequence, time_us| {
+        let bytes = 128 * streams.len();
+        self.record(bytes, Space::Ordinary, |stream, sequence, time_us| {
             erasure::purge_record(stream, sequence, time_us, &streams, outcomes)
         })
         .await
@@ -167,6 +172,7 @@ impl Leadership {
     async fn record(
         &self,
         bytes: usize,
+        space: Space,
         draft: impl FnOnce(&StreamName, u64, i64) -> Result<Draft, CodecError>,
     ) -> Result<(), Failure> {
         let services = self.term.services();
@@ -186,7 +192,7 @@ impl Leadership {
                     (stream.map_err(|error| internal(error.to_string()))?, 1)
                 }
             };
-            check_room(&self.term, &stream, true)?;
+            check_room(&self.term, &stream, space, true)?;
             let draft = draft(&stream, sequence, time_us);
             let record = NewRecord {
                 draft: draft.map_err(|error| internal(error.to_string()))?,

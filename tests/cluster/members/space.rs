@@ -1,10 +1,12 @@
 //! A node that joins relieves the disks of the others.
 
+use harness::backup::Ran;
 use harness::cluster::Cluster;
 use harness::http::{Client, Request};
 use harness::load::{Load, audit};
+use harness::scratch_disk::MemoryDisk;
 use harness::tables::log_files;
-use harness::{client, temp_dir, wait};
+use harness::{client, erasure, skipped, temp_dir, wait};
 
 use crate::members::{CHANGE, accounts, assert_spread, cli, everything, finish, member, newcomer};
 
@@ -77,4 +79,58 @@ fn replicas_that_moved_free_their_space_and_can_move_back() {
     for node in 1..=3 {
         harness::views::check_accounts(&mut Client::new(cluster.address(node)), &histories);
     }
+}
+
+#[test]
+fn a_cluster_whose_disks_are_all_full_can_stop_its_work_and_move_to_new_nodes() {
+    const RESERVE_BYTES: u64 = 32 << 20;
+    let directory = temp_dir();
+    let disk = match MemoryDisk::create(directory.path(), 8 * RESERVE_BYTES) {
+        Ok(disk) => disk,
+        Err(why) => return skipped("three full disks", &why),
+    };
+    let small = |setup| {
+        member(setup)
+            .set("CLUSTER__SHARDS", 2)
+            .set("JOURNAL__RESERVE_FREE_BYTES", RESERVE_BYTES)
+            .set("JOURNAL__WRITE_BUFFER_BYTES", 4 << 20)
+    };
+    let mut cluster = Cluster::started_with(directory.path(), |setup| {
+        let data_dir = disk.path().join(setup.address.port().to_string());
+        small(setup).data_in(&data_dir)
+    });
+    let (address, mut http) = (cluster.address(3), cluster.client(3));
+    erasure::plant(&mut http);
+    client::store(&mut http, &client::open("a"));
+    let subscribe = Request::new("PUT", "/v1/subscriptions/s")
+        .header("Content-Type", "application/json")
+        .body(r#"{"publication":"payments","start":"now"}"#);
+    client::expect_success(&mut http, &subscribe);
+    let later = Request::post(
+        "/v1/aggregates/account/a/commands/CloseAccount?delay=1h",
+        "{}",
+    );
+    let later = http.send(&later.key("later")).json();
+
+    let filler = vec![0; usize::try_from(disk.free_bytes() - RESERVE_BYTES / 2).unwrap()];
+    std::fs::write(disk.path().join("filler"), filler).unwrap();
+    (1..=3).for_each(|node| cluster.wait_log(node, "the disk is full up to the reserve"));
+    let deposit = client::deposit("a", 5).key("deposit");
+    assert_eq!(http.send(&deposit).status, 507);
+
+    Ran::asking(address, &["effects", "pause"]).ok();
+    Ran::asking(address, &["subscriptions", "pause", "s"]).ok();
+    client::store(&mut http, &erasure::erase_request("account/ada"));
+    let schedule = format!("/v1/scheduled/{}", later["schedule_id"].as_str().unwrap());
+    client::expect_success(&mut http, &Request::new("DELETE", &schedule));
+    for _ in 0..2 {
+        let id = cluster.start_newcomer(directory.path(), small);
+        cluster.admit(id);
+    }
+    for id in ["1", "2"] {
+        finish(&cluster, cli(&cluster, 3, &["leave", "--id", id]));
+    }
+    wait::until("commands are stored again", CHANGE, || {
+        (http.send(&deposit).status == 200).then_some(())
+    });
 }

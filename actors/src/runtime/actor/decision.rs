@@ -13,7 +13,7 @@ use super::lending::TransactionRequest;
 use super::live::{Loan, Plan};
 use super::message::Key;
 use super::request::{Request, circumstances};
-use super::room::check_room;
+use super::room::{Space, check_room};
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, Failure};
 use crate::api::transaction::members::{Aborted, AnyCommand, Members, internal};
@@ -167,7 +167,7 @@ impl<'a> Decision<'a> {
         if self.request.dry_run {
             return Ok(None);
         }
-        check_room(self.term, &self.home, true).map_err(failed)?;
+        check_room(self.term, &self.home, Space::Ordinary, true).map_err(failed)?;
         Ok(Some(header))
     }
 

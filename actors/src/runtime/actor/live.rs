@@ -19,7 +19,7 @@ use super::lookup::Stored;
 use super::message::{CommandMessage, Instruction};
 use super::quarantined;
 use super::request::{Content, Request, circumstances, receipt_record};
-use super::room::{check_effect_gate, check_room};
+use super::room::{Space, check_effect_gate, check_room};
 use super::size::StateSize;
 use super::timers::RecentTimers;
 use crate::api::aggregate::Context;
@@ -267,7 +267,12 @@ impl Live {
         let is_lasting = request.key.lasting.is_some();
         if store
             && is_alone
-            && let Err(failure) = check_room(shard_term, stream, is_lasting)
+            && let Err(failure) = check_room(
+                shard_term,
+                stream,
+                Space::of(stream, request.name),
+                is_lasting,
+            )
         {
             // A newer leader may have stored the command without this node knowing.
             return Ok(Plan::Answer(Answer::Failed(failure)));

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 use super::message::Key;
-use super::room::check_room;
+use super::room::{Space, check_room};
 use crate::api::names::StreamName;
 use crate::api::request::{EventView, Failure, FailureKind, Origin};
 use crate::format::codec::CodecError;
@@ -154,7 +154,7 @@ pub(super) fn receipt_record(
     request: &Request<'_>,
     receipt: Receipt,
 ) -> Result<NewRecord, Failure> {
-    check_room(term, &receipt.target, true)?;
+    check_room(term, &receipt.target, Space::Ordinary, true)?;
     let services = term.services();
     let record = request.receipt(receipt, services.clock.now().as_microsecond());
     let fitting = record.ok();

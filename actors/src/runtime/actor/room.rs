@@ -6,36 +6,72 @@ use crate::api::request::{Failure, FailureKind};
 use crate::format::calls::has_call;
 use crate::format::effects::StoredEffect;
 use crate::format::effects::cron::has_cron;
+use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::version::targets_partition;
+use crate::replay::ports::DiskSpace;
 use crate::runtime::shard_term::ShardTerm;
 
 /// The one hidden type that format 1 has.
 const MEMBERS_TYPE: &str = "_members";
 
+/// What [`Space::Reserve`] leaves free: a quarter of the reserve, and at most this.
+const MAX_FLOOR_BYTES: u64 = 64 << 20;
+
+/// The disk space that a record may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Space {
+    /// Only that above the reserve.
+    Ordinary,
+    /// Most of the reserve too. For records that end work or remove data.
+    Reserve,
+    /// Any. For the few records with which an operator brings space or stops all effects.
+    All,
+}
+
+impl Space {
+    /// That of a command's events.
+    pub(crate) fn of(stream: &StreamName, command: &str) -> Self {
+        match (stream.aggregate_type(), command) {
+            (MEMBERS_TYPE, _) => Self::All,
+            ("_audit" | "_outbox", _) | (SCHEDULE_TYPE, "Cancel") => Self::Reserve,
+            _ => Self::Ordinary,
+        }
+    }
+}
+
+fn check_space(term: &ShardTerm, space: Space) -> Result<(), Failure> {
+    let journal = &term.services().journal;
+    let is_spent = |it: DiskSpace| it.free_bytes < MAX_FLOOR_BYTES.min(it.reserve_bytes / 4);
+    let reason = match space {
+        Space::Ordinary if journal.is_full() => {
+            "the disk has less free space than the reserve; nothing was stored"
+        }
+        Space::Ordinary if journal.is_short(term.shard()) => {
+            "the disks of most nodes that keep this shard have less free space than the reserve; \
+             nothing was stored"
+        }
+        Space::Reserve if journal.is_full() && journal.disk_space().is_none_or(is_spent) => {
+            "most of the disk's reserve is used up; nothing was stored"
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::new(FailureKind::StorageFull, reason))
+}
+
 /// `needs_format_2` says that the record has effects or a lasting key.
 pub(crate) fn check_room(
     term: &ShardTerm,
     stream: &StreamName,
+    space: Space,
     needs_format_2: bool,
 ) -> Result<(), Failure> {
-    let journal = &term.services().journal;
-    if journal.is_full() {
-        let reason = "the disk has less free space than the reserve; nothing was stored";
-        return Err(Failure::new(FailureKind::StorageFull, reason));
-    }
-    let kind = stream.aggregate_type();
-    // The members can always be changed, to bring space.
-    let is_members = kind == MEMBERS_TYPE;
-    if !is_members && journal.is_short(term.shard()) {
-        let reason = "the disks of most nodes that keep this shard have less free space than the reserve; \
-                      nothing was stored";
-        return Err(Failure::new(FailureKind::StorageFull, reason));
-    }
+    check_space(term, space)?;
+    let (journal, kind) = (&term.services().journal, stream.aggregate_type());
     if journal.is_behind(term.shard()) {
         let reason = "the disk does not keep up with what is stored; nothing was stored";
         return Err(Failure::new(FailureKind::Overloaded, reason));
     }
-    if needs_format_2 || (kind.starts_with('_') && !is_members) {
+    if needs_format_2 || (kind.starts_with('_') && kind != MEMBERS_TYPE) {
         term.services().require_format(2, "this")?;
     }
     Ok(())

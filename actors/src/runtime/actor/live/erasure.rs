@@ -9,7 +9,7 @@ use crate::format::lasting::Refusal;
 use crate::runtime::actor::erased::tombstone_event;
 use crate::runtime::actor::message::Key;
 use crate::runtime::actor::request::{Content, Request};
-use crate::runtime::actor::room::check_room;
+use crate::runtime::actor::room::{Space, check_room};
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::Decider;
 
@@ -47,7 +47,9 @@ impl Live {
             if request.dry_run {
                 return Ok(Plan::Answer(Answer::Accepted(accepted)));
             }
-            check_room(term, stream, true)?;
+            // Retention and cascades would use up the reserve unattended.
+            let space = request.cause().map_or(Space::Reserve, |_| Space::Ordinary);
+            check_room(term, stream, space, true)?;
             let section = Section {
                 cause: request.cause().cloned(),
                 effects,
