@@ -140,7 +140,11 @@ fn advice(code: &str, rejection: &str, asked: Asked<'_>) -> String {
             "{status} shows the shard's voters, the draining nodes and each replica's lag; a \
              lagging replica catches up by itself, and `phalanx cluster undrain ID` ends a drain."
         ),
-        ("membership-refused", "id-taken" | "id-used") => format!(
+        ("membership-refused", "id-taken") => format!(
+            "{status} shows the members. If this node is connected there, it needs no further join. \
+             Give any other or emptied node a node.id that was never used, in its config file as well."
+        ),
+        ("membership-refused", "id-used") => format!(
             "give the new node a node.id that was never used, in its config file as well; {status} \
              shows the members."
         ),

@@ -81,7 +81,8 @@ enum WaitError {
     Gone { id: NodeId },
     #[error(
         "node {id} lacks a connection and gets no further replica: {reason}. The cluster keeps \
-         trying; if the node will not come up, remove it with `phalanx cluster leave --id {id}`"
+         trying. If the address is wrong, repeat the join with the right one; if the node will not \
+         come up, remove it with `phalanx cluster leave --id {id}`"
     )]
     Absent { id: NodeId, reason: String },
 }

@@ -359,3 +359,19 @@ fn copies_of_a_shard_go_to_different_zones() {
     });
     assert!(spread.is_some(), "{last}");
 }
+
+#[test]
+fn a_second_join_corrects_a_mistyped_address() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    let (id, setup) = super::newcomer_setup(&cluster, directory.path(), &[1]);
+    let [wrong, right] =
+        [harness::ports::free_address(), setup.cluster_address].map(|it| it.to_string());
+    for address in [&wrong, &right] {
+        let join = ["join", "--id", "4", "--address", address, "--no-wait"];
+        finish(&cluster, cli(&cluster, 1, &join));
+    }
+    super::start_newcomer(&mut cluster, id, setup);
+    cluster.admit(id);
+    assert_spread(&cluster, 1, &[1, 2, 3, id], 3);
+}

@@ -404,6 +404,11 @@ impl MembersState {
                 {
                     Ok(None)
                 }
+                // It has not announced itself and holds nothing, so this corrects its address.
+                MembershipStatus::Joining if self.is_silent(id) => {
+                    self.free(id, &address)?;
+                    Ok(Some(MembersEvent::NodeAdded { id, address }))
+                }
                 MembershipStatus::Joining | MembershipStatus::Member => {
                     Err(MembersRejection::IdTaken {
                         id,
