@@ -134,10 +134,10 @@ groups:
           runbook: docs/runbook.md#disks
 
       - alert: PhalanxJournalDamaged
-        expr: increase(phalanx_scrub_damage_total[1h]) > 0
+        expr: increase(phalanx_scrub_damage_total[1h]) > 0 or phalanx_damaged_replicas > 0
         labels: { severity: critical }
         annotations:
-          summary: "The scrub found damage on {{ $labels.instance }}."
+          summary: "The scrub or a read found damage on {{ $labels.instance }}."
           runbook: docs/runbook.md#damaged-storage
 
       - alert: PhalanxReplicaRepaired

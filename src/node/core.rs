@@ -421,6 +421,8 @@ fn check_without_copies(settings: &Settings, deps: &CoreDeps) -> Result<(), Node
     Ok(())
 }
 
+/// Replicas on this node that are known to be damaged.
+const DAMAGED_REPLICAS: &str = "phalanx_damaged_replicas";
 /// How often damage that a read came upon is looked for.
 const HEALTH_CHECK_INTERVAL: Duration = GRANULARITY;
 
@@ -433,11 +435,16 @@ async fn watch_health(
     shards: Vec<ShardHandle>,
     groups: Arc<RaftCalls>,
 ) {
+    metrics::describe_gauge!(DAMAGED_REPLICAS, "Replicas that are known to be damaged");
     let mut rounds = AlignedInterval::every(HEALTH_CHECK_INTERVAL);
     loop {
         rounds.next().await;
         let in_flight = services.admission.in_flight();
         services.metrics.in_flight.set(in_flight as f64);
+        let damage = shards
+            .iter()
+            .filter_map(|it| journal.known_damage(it.shard()));
+        metrics::gauge!(DAMAGED_REPLICAS).set(damage.count() as f64);
         for handle in &shards {
             let Some(error) = journal.fault(handle.shard()) else {
                 continue;

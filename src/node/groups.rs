@@ -135,6 +135,8 @@ impl NodeGroups {
                 }
                 led += usize::from(handle.serving().is_some() && !cut_off);
                 let view = group.view(handle);
+                let is_only = view.voters == [self.router.node_id()];
+                self.journal.set_only_replica(view.shard, is_only);
                 lags.add(&view.followers);
                 let committed = view.applied_index.filter(|_| view.serving);
                 let synced = self.journal.synced_index(view.shard);

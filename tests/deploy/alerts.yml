@@ -427,3 +427,12 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{ labels: '{alertname="PhalanxClockSkewed",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_damaged_replicas{job="phalanx-bad"}', values: 1x60 }
+      - { series: 'phalanx_damaged_replicas{job="phalanx-ok"}', values: 0x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxJournalDamaged",job="phalanx-bad"}', value: 1 }]

@@ -88,7 +88,7 @@ impl LoadError {
             Self::Journal(error) => {
                 tracing::error!(%stream, %error, "failed to load an aggregate");
                 let kind = match error {
-                    // The node refuses the shard from now on, and somebody else may lead it soon.
+                    // If the shard has other voters, one of them will lead it soon.
                     JournalError::Corrupt { .. } => FailureKind::NotReady,
                     JournalError::Io(_) => FailureKind::Internal,
                 };

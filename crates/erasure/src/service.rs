@@ -249,7 +249,15 @@ fn as_aggregates(erased: &ErasedStream) -> u64 {
 
 impl LeaderService for Service {
     fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
-        Box::pin(async move { self.answer(&leadership, Call::decode(&request)?).await })
+        Box::pin(async move {
+            let call = Call::decode(&request)?;
+            let stores = matches!(call, Call::Request(_) | Call::PurgeSchedules { .. });
+            let answer = Box::pin(self.answer(&leadership, call));
+            match stores {
+                true => answer.await,
+                false => phalanx_journal::peeking(answer).await,
+            }
+        })
     }
 
     fn call_member(&self, shard: ShardId, request: Bytes) -> Replying<'_> {

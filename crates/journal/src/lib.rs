@@ -66,6 +66,7 @@ pub use self::open::maintenance::{
     check_unused, forget_fingerprint, has_damaged_derived_table, is_data_dir, mark_as_copy,
     request_index_rebuild, wants_index_rebuild,
 };
+pub use self::read::damage::{count_damage, peeking};
 pub use self::read::scrub::DerivedCursor;
 
 use self::format::disk::DiskError;
@@ -335,7 +336,7 @@ impl Journal {
     /// Refuses a shard, so that it can be [discarded](Self::discard).
     pub fn refuse(&self, shard: ShardId, reason: &str) {
         if let Some(state) = self.0.shared.shard(shard) {
-            state.corrupt("the local replica", reason);
+            state.refuse(state.corrupt("the local replica", reason));
         }
     }
 
@@ -433,7 +434,7 @@ impl Journal {
     /// they weigh `max_bytes`.
     ///
     /// # Errors
-    /// When stored bytes are damaged, which refuses the shard, or the disk refused.
+    /// When stored bytes are damaged, which may refuse the shard, or the disk refused.
     pub fn read_log(
         &self,
         shard: ShardId,
@@ -447,6 +448,12 @@ impl Journal {
     /// refused, and its group ended in order.
     pub fn group_failed(&self, shard: ShardId, error: &JournalError) {
         let JournalError::Io(source) = error else {
+            // The read itself has refused any other replica.
+            if let Some(state) = self.0.shared.shard(shard)
+                && state.is_only_replica.load(Ordering::Relaxed)
+            {
+                state.refuse(error.clone());
+            }
             return;
         };
         if matches!(source.downcast_ref(), Some(DiskError::Crashed)) {

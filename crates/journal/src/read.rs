@@ -1,5 +1,6 @@
 //! The read path: logs, streams and the feed of committed events.
 
+pub(super) mod damage;
 mod effects;
 pub(super) mod erasures;
 mod feed;

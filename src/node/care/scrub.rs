@@ -15,15 +15,13 @@ use phalanx_actors::replay::ports::JournalError;
 use phalanx_base::settings::Settings;
 use phalanx_base::util::files::remove_if_present;
 use phalanx_base::util::rate_limit::pace;
-use phalanx_journal::{DerivedCursor, Journal};
+use phalanx_journal::{DerivedCursor, Journal, count_damage};
 use tokio::time::{Instant, sleep};
 
 /// Bytes of the journal that the scrub has verified.
 const BYTES: &str = "phalanx_scrub_bytes_total";
 /// Completed passes of the scrub over this node's replicas.
 const PASSES: &str = "phalanx_scrub_passes_total";
-/// Times that the scrub could not read stored data back.
-const DAMAGE: &str = "phalanx_scrub_damage_total";
 
 const FILE: &str = "scrub";
 const CHUNK_BYTES: usize = 256 << 10;
@@ -48,11 +46,8 @@ impl Scrubber {
     pub(crate) fn new(settings: &Settings, journal: Journal) -> Self {
         describe_counter!(BYTES, "Bytes of the journal that the scrub has verified");
         describe_counter!(PASSES, "Completed passes of the scrub over all replicas");
-        describe_counter!(
-            DAMAGE,
-            "Times that the scrub could not read stored data back"
-        );
-        for name in [BYTES, PASSES, DAMAGE] {
+        count_damage(0);
+        for name in [BYTES, PASSES] {
             counter!(name).increment(0);
         }
         Self {
@@ -173,6 +168,6 @@ impl Scrubber {
 type Step<C> = fn(&Journal, ShardId, &mut C, usize) -> Result<Option<usize>, JournalError>;
 
 fn report(shard: ShardId, error: &JournalError) {
-    counter!(DAMAGE).increment(1);
+    count_damage(1);
     tracing::error!(shard, %error, "the scrub found damage");
 }

@@ -115,9 +115,10 @@ impl Journal {
         let slot = Arc::clone(slots).acquire_owned().await.ok();
         self.0.pool.reads.increment(1);
         let journal = self.clone();
+        let read = super::damage::in_current_scope(move || read(&journal));
         phalanx_base::util::blocking::run(move || {
             let _slot = slot;
-            blocking::allow(|| read(&journal))
+            blocking::allow(read)
         })
         .await
     }

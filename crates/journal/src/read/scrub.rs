@@ -12,6 +12,7 @@ use phalanx_actors::replay::ports::JournalError;
 use super::log::{ReadError, read_rows};
 use crate::Journal;
 use crate::disk::derived;
+use crate::disk::rocks::is_bad_sector;
 use crate::format::disk::{DiskError, Scan};
 use crate::format::rows;
 use crate::format::types::LogEntry;
@@ -28,10 +29,18 @@ pub struct DerivedCursor {
 impl ReadError {
     /// Refuses the shard only while other replicas can stand in for it.
     pub(crate) fn report_if_replaceable(self, shard: &Shard) -> JournalError {
-        match shard.is_replaceable.load(Ordering::Relaxed) {
-            true => self.report(shard),
-            false => self.describe(shard.id),
+        if shard.is_replaceable.load(Ordering::Relaxed) {
+            return self.report(shard);
         }
+        let error = self.describe(shard.id);
+        let is_damage = match &self {
+            Self::Damage(_) | Self::Disk(DiskError::Corrupt(_)) => true,
+            Self::Disk(error) => is_bad_sector(&error.to_string()),
+        };
+        if is_damage {
+            shard.note_damage(&error);
+        }
+        error
     }
 
     /// The error, without refusing the shard.

@@ -152,7 +152,7 @@ fn refuse(shared: &Shared, shard: ShardId, error: EffectIndexError) -> Result<()
     match error {
         EffectIndexError::Codec(_) | EffectIndexError::Disk(DiskError::Corrupt(_)) => {
             if let Some(shard) = shared.shard(shard) {
-                shard.corrupt("the index of effects", error);
+                shard.refuse(shard.corrupt("the index of effects", error));
             }
             Ok(())
         }
@@ -174,7 +174,8 @@ fn follow(
         let first = applied.record.first_position;
         if first > position + 1 {
             let what = format!("log row {}.{}", applied.index, applied.slot);
-            state.corrupt(what, format!("position {first} does not follow {position}"));
+            let reason = format!("position {first} does not follow {position}");
+            state.refuse(state.corrupt(what, reason));
             return None;
         }
         let last = first + u64::from(applied.record.event_count).saturating_sub(1);

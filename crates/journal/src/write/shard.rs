@@ -48,7 +48,10 @@ pub(crate) struct Shard {
     /// Whether its Raft group may go on using the log and the vote after the shard is refused.
     pub(crate) keeps_voting: AtomicBool,
     /// See [`Shard::detached`].
-    is_detached: bool,
+    pub(crate) is_detached: bool,
+    pub(crate) is_only_replica: AtomicBool,
+    /// See [`crate::Journal::known_damage`].
+    pub(crate) damage: Mutex<Option<JournalError>>,
 }
 
 impl Shard {
@@ -67,6 +70,8 @@ impl Shard {
             is_replaceable: AtomicBool::new(false),
             keeps_voting: AtomicBool::new(false),
             is_detached: false,
+            is_only_replica: AtomicBool::new(false),
+            damage: Mutex::default(),
         }
     }
 
@@ -111,6 +116,7 @@ impl Shard {
         self.indexed.send_replace(0);
         self.committed.send_replace(0);
         self.effect_news.send_replace(EffectNews::NONE);
+        *self.damage.lock() = None;
         let mut refused = self.refused.write();
         *refused = None;
         self.is_released.store(false, Ordering::Relaxed);
@@ -181,14 +187,6 @@ impl Shard {
     pub(crate) fn writable(&self) -> Result<(), StorageFailure> {
         self.log_health().map_err(|reason| StorageFailure::Refused {
             shard: self.id,
-            reason: reason.to_string(),
-        })
-    }
-
-    pub(crate) fn corrupt(&self, what: impl Into<String>, reason: impl ToString) -> JournalError {
-        self.refuse(JournalError::Corrupt {
-            shard: self.id,
-            what: what.into(),
             reason: reason.to_string(),
         })
     }

@@ -104,7 +104,7 @@ impl Shared {
 }
 
 impl Shard {
-    /// What a failed read means: damage refuses the shard, anything else does not. A sector that the disk
+    /// What a failed read means: damage is [reported](Self::corrupt), other errors are not. A sector that the disk
     /// does not give any more is damage where the shard can do without this copy, for then it is replaced;
     /// elsewhere, what lies beside it is better served on.
     pub(crate) fn read_failed(&self, what: impl Into<String>, error: DiskError) -> JournalError {

@@ -1,0 +1,87 @@
+//! Decides what becomes of a replica in which a read has found damage, and remembers that damage.
+//!
+//! Refusing the shard hands it to another voter and starts the repair. Invariant: a read never refuses the only
+//! replica, which would turn one unreadable row into an outage, and neither does a read within [`peeking`].
+
+use std::sync::atomic::Ordering;
+
+use metrics::{counter, describe_counter};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::JournalError;
+
+use crate::Journal;
+use crate::write::shard::Shard;
+
+/// Times that the scrub could not read stored data back, or another read first found a replica damaged.
+const DAMAGE: &str = "phalanx_scrub_damage_total";
+
+tokio::task_local! {
+    static IS_PEEKING: bool;
+}
+
+/// Runs `work` so that damage fails its reads, but refuses no shard.
+#[doc(hidden)]
+pub async fn peeking<T>(work: impl Future<Output = T>) -> T {
+    IS_PEEKING.scope(true, work).await
+}
+
+fn is_peeking() -> bool {
+    IS_PEEKING.try_with(|it| *it).unwrap_or(false)
+}
+
+/// Carries [`peeking`] to the thread that runs `read`.
+pub(super) fn in_current_scope<T>(read: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let is_peeking = is_peeking();
+    move || IS_PEEKING.sync_scope(is_peeking, read)
+}
+
+#[doc(hidden)]
+pub fn count_damage(times: u64) {
+    describe_counter!(DAMAGE, "Times that stored data could not be read back");
+    counter!(DAMAGE).increment(times);
+}
+
+impl Shard {
+    /// Reports damage that a read has found. A caller that cannot go on without the row must also refuse the shard.
+    pub(crate) fn corrupt(&self, what: impl Into<String>, reason: impl ToString) -> JournalError {
+        let error = JournalError::Corrupt {
+            shard: self.id,
+            what: what.into(),
+            reason: reason.to_string(),
+        };
+        let is_new = self.note_damage(&error);
+        count_damage(u64::from(is_new));
+        if !is_peeking() && !self.is_only_replica.load(Ordering::Relaxed) {
+            return self.refuse(error);
+        }
+        if is_new {
+            phalanx_base::error!(shard = self.id, %error, "a read found damage; the replica stays in service");
+        }
+        error
+    }
+
+    /// Returns whether it is the first. Rows that are missing from a refused shard may only have been discarded.
+    pub(crate) fn note_damage(&self, error: &JournalError) -> bool {
+        if self.is_detached || self.health().is_err() {
+            return false;
+        }
+        self.damage.lock().replace(error.clone()).is_none()
+    }
+}
+
+impl Journal {
+    /// Damage that was found in the local replica since the start, whether or not the shard is refused.
+    #[doc(hidden)]
+    pub fn known_damage(&self, shard: ShardId) -> Option<JournalError> {
+        let state = self.0.shared.shard(shard)?;
+        state.fault().or_else(|| state.damage.lock().clone())
+    }
+
+    /// Notes whether this node is the shard's only voter.
+    #[doc(hidden)]
+    pub fn set_only_replica(&self, shard: ShardId, is_only: bool) {
+        if let Some(state) = self.0.shared.shard(shard) {
+            state.is_only_replica.store(is_only, Ordering::Relaxed);
+        }
+    }
+}
