@@ -203,6 +203,15 @@ pub(crate) fn in_directory(
     Ok(catalog)
 }
 
+/// As [`in_directory`], but the file alone suffices if the log cannot be read.
+pub(crate) fn in_damaged_directory(
+    data_dir: &Path,
+    journal: &Journal,
+    shards: u32,
+) -> Result<Catalog, ShapeFailure> {
+    in_directory(data_dir, journal, shards).or_else(|_| file::read(data_dir))
+}
+
 /// Makes this process read events by a catalog, for a command that runs no node.
 pub(crate) fn install(shapes: &Shapes, catalog: &Catalog) -> Result<Installed, ShapeFailure> {
     Ok(shapes.admit(catalog)?.install()?)

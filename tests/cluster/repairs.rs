@@ -12,6 +12,7 @@ mod limits;
 mod merges;
 mod quorum;
 mod recover;
+mod salvage;
 mod scrub;
 mod whole;
 

@@ -282,7 +282,7 @@ pub(crate) fn read_note(
     row.map_err(|error| damage(what, error))
 }
 
-fn read_applied(disk: &dyn Disk, id: ShardId) -> Result<Option<AppliedRow>, ReadError> {
+pub(crate) fn read_applied(disk: &dyn Disk, id: ShardId) -> Result<Option<AppliedRow>, ReadError> {
     let row = disk
         .get(Table::Index, &rows::applied_key(id))
         .map_err(ReadError::Disk)?;

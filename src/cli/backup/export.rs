@@ -1,6 +1,8 @@
 //! `phalanx export`: prints events as CloudEvents, one to a line, from a running cluster, a backup or a
 //! data directory.
 
+mod salvage;
+
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -37,7 +39,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 complete, 1 failed and the output is incomplete, 2 wrong arguments, 3 the cut of --from left events out."
+    after_help = "Exit codes: 0 complete, 1 failed and the output is incomplete, 2 wrong arguments, 3 the cut of --from, or --allow-loss, left events out."
 )]
 pub(crate) struct Arguments {
     #[command(flatten)]
@@ -53,6 +55,9 @@ pub(crate) struct Arguments {
     /// Read the data directory of a stopped node
     #[arg(long, value_name = "DIR", conflicts_with = "url")]
     data_dir: Option<PathBuf>,
+    /// With --data-dir: export every readable event despite damage, and name the aggregates that lack some
+    #[arg(long, requires = "data_dir", conflicts_with_all = ["url", "from"])]
+    allow_loss: bool,
     /// Export only this aggregate type; repeatable
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
@@ -86,11 +91,25 @@ enum Failed {
     Output(#[from] io::Error),
 }
 
+impl Failed {
+    fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Open(OpenError::Damaged { .. })
+                | Self::Journal(_)
+                | Self::Shapes(ShapeFailure::Journal(_))
+        )
+    }
+}
+
 /// What a finished export lacks.
+#[derive(Default)]
 struct Missing {
     /// `None` if a node of an earlier release did not count.
     omitted: Option<Omitted>,
     left_out: Vec<LeftOut>,
+    /// What damage has cost, a line each.
+    losses: Vec<String>,
 }
 
 impl Missing {
@@ -129,7 +148,13 @@ impl Missing {
                 "{DROPPED} the keys of {count} commands from inboxes, so redelivered webhooks apply again; {ADVICE}"
             ));
         }
-        offline::report_left_out(&self.left_out)
+        if self.losses.is_empty() {
+            return offline::report_left_out(&self.left_out);
+        }
+        let losses =
+            Vec::from_iter(self.losses.iter().map(|it| output::printable(it))).join("\n  ");
+        output::failed(&format_args!("the export is NOT COMPLETE:\n  {losses}"));
+        ExitCode::from(offline::EXIT_INCOMPLETE)
     }
 }
 
@@ -159,6 +184,9 @@ impl Arguments {
             Err(Stopped::Failed(Failed::Ask(error))) => {
                 refusal::show(&error, refusal::Asked::Node(&self.node.url), false)
             }
+            Err(Stopped::Failed(error)) if error.is_damage() && !self.allow_loss => output::failed(
+                &format_args!("{error}\n--allow-loss exports what can still be read"),
+            ),
             Err(error) => output::failed(&error),
         }
     }
@@ -181,7 +209,11 @@ impl Arguments {
         let exporter = Exporter::new(types.get(), wanted, url.as_str());
         let exporter = exporter.map_err(|error| output::unusable(&error))?;
         if let Some(data_dir) = &self.data_dir {
-            return Ok(from_directory(data_dir, shapes, &exporter, out).map_err(Stopped::Failed));
+            let export = match self.allow_loss {
+                true => salvage::export,
+                false => from_directory,
+            };
+            return Ok(export(data_dir, shapes, &exporter, out).map_err(Stopped::Failed));
         }
         let store = self.open_store()?;
         Ok(offline::run(from_backup(
@@ -220,8 +252,10 @@ fn from_node(url: &str, wanted: &str, out: &mut Output) -> Result<Missing, Faile
         let of_page = header.and_then(|value| Omitted::parse(value.to_str().ok()?));
         omitted = omitted.zip(of_page).map(|(sum, of_page)| sum + of_page);
         let Some(link) = page.link else {
-            let left_out = Vec::new();
-            return Ok(Missing { omitted, left_out });
+            return Ok(Missing {
+                omitted,
+                ..Missing::default()
+            });
         };
         let next = link
             .split_once('?')
@@ -280,6 +314,7 @@ async fn from_backup(
     Ok(Missing {
         omitted: Some(omitted.total()),
         left_out: cut.left_out(),
+        ..Missing::default()
     })
 }
 
@@ -319,7 +354,7 @@ fn from_directory(
     }
     Ok(Missing {
         omitted: Some(omitted.total()),
-        left_out: Vec::new(),
+        ..Missing::default()
     })
 }
 

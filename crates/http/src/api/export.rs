@@ -122,8 +122,7 @@ impl<'a> Exporter<'a> {
         record: &Record,
     ) -> Result<(), ExportError> {
         let (stream, kind) = (&record.stream, record.stream.aggregate_type());
-        let is_wanted = self.wanted.is_empty() || self.wanted.contains(&kind);
-        if kind.starts_with('_') || !is_wanted || erasure::is_erased(record) {
+        if !self.includes(stream) || erasure::is_erased(record) {
             return Ok(());
         }
         if self.types.get(kind).is_none() {
@@ -139,6 +138,12 @@ impl<'a> Exporter<'a> {
             out.put_u8(b'\n');
         }
         Ok(())
+    }
+
+    /// Whether the stream's type is exported.
+    pub fn includes(&self, stream: &StreamName) -> bool {
+        let kind = stream.aggregate_type();
+        !kind.starts_with('_') && (self.wanted.is_empty() || self.wanted.contains(&kind))
     }
 }
 

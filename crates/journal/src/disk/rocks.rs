@@ -127,6 +127,7 @@ impl RocksDisk {
         dir: PathBuf,
         mark: File,
         clock: &Arc<dyn Clock>,
+        skips_damage: bool,
     ) -> Result<Self, OpenError> {
         if let Some(file) = wal::damaged_manifest(&dir) {
             return Err(OpenError::Damaged {
@@ -143,6 +144,10 @@ impl RocksDisk {
             .is_some_and(|(log, _)| wal::first_damaged(&dir).is_none_or(|first| first == log))
         {
             database.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+        }
+        if skips_damage {
+            database.set_paranoid_checks(false);
+            database.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
         }
         let tables = rocks_options::tables(options, clock);
         let db = DB::open_cf_descriptors_read_only(&database, &dir, tables, false)

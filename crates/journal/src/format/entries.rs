@@ -172,7 +172,7 @@ impl Assembler {
 }
 
 /// Reads the records of a run.
-fn open_run(
+pub(crate) fn open_run(
     index: u64,
     slot: u32,
     mut run: Bytes,

@@ -41,13 +41,23 @@ impl Journal {
     /// # Errors
     /// [`OpenError`] when it is in use, is none of ours, or cannot be read.
     pub fn open_read_only(data_dir: &Path) -> Result<(Self, Identity), OpenError> {
+        Self::open_offline(data_dir, false)
+    }
+
+    /// The same, but skips damaged table files and records of the write-ahead log. Only for [`Self::salvage`].
+    #[doc(hidden)]
+    pub fn open_damaged(data_dir: &Path) -> Result<(Self, Identity), OpenError> {
+        Self::open_offline(data_dir, true)
+    }
+
+    fn open_offline(data_dir: &Path, skips_damage: bool) -> Result<(Self, Identity), OpenError> {
         let directory = Directory::open_read_only(data_dir)?;
         let identity = directory.format.identity();
         let options = JournalOptions::new(data_dir.to_owned(), identity.clone());
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let mark = directory.mark_file_read_only()?;
         let database = directory.database();
-        let disk = RocksDisk::open_read_only(&options, database, mark, &clock)?;
+        let disk = RocksDisk::open_read_only(&options, database, mark, &clock, skips_damage)?;
         let opened = Opened {
             disk: Box::new(Overlay::new(disk)),
             marks: directory.marks.clone(),
