@@ -1,5 +1,7 @@
 //! `phalanx doctor` on the cluster of the manual, and on clusters whose members have faults.
 
+mod health;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -105,8 +107,11 @@ fn the_cluster_of_the_manual_has_no_findings_until_a_member_departs_from_it() {
 
     cluster.kill(3);
     wait::until("only the dead member is unchecked", SOON, || {
-        let found = finds(1, &["unchecked"]);
-        (found.len() == 1 && found[0]["nodes"] == json!([3])).then_some(())
+        let found = finds(1, &["member-down", "unchecked"]);
+        found
+            .iter()
+            .all(|it| it["nodes"] == json!([3]))
+            .then_some(())
     });
     assert_eq!(run(3, &["doctor"]).code, Some(1));
 
@@ -157,7 +162,14 @@ fn a_member_without_a_quorum_says_what_it_could_not_check() {
     let run = || Ran::asking(cluster.address(1), &["doctor", "--json"]);
     let found = wait_findings(
         run,
-        &["no-allowed-hosts", "no-auth", "no-backup", "unchecked"],
+        &[
+            "member-down",
+            "no-allowed-hosts",
+            "no-auth",
+            "no-backup",
+            "quorum-lost",
+            "unchecked",
+        ],
     );
     for what in [
         "a member",

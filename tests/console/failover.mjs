@@ -76,6 +76,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await page.getByRole("img", { name: /on node 3: leader/ }).first().waitFor();
     process.kill(third, "SIGKILL");
     await see("Node 3 is unreachable", card("Health"));
+    await see("Node 3: could not check a member", card("Health"));
     await see("moved from node 3", card("Leader changes"));
     await see("Degraded", card("Health"));
     assert.match(await page.title(), /^(Degraded|Unavailable)/);

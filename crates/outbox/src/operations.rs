@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::calls::{Ack, Change, Request, ShardStatus};
+use super::calls::{Ack, BreakerState, Change, Request, ShardStatus};
 use super::context::{CALL_TIMEOUT, Context};
 use super::error::{OutboxError, Refusal};
 use super::model::{Definition, Parked, REGISTRY_SHARD, Start};
@@ -53,6 +53,14 @@ pub struct Subscription {
 impl Subscription {
     pub fn is_paused(&self) -> bool {
         self.paused_reason.is_some()
+    }
+
+    /// The age of the oldest message that an open breaker holds up; 0 if there is none.
+    pub fn blocked_seconds(&self) -> f64 {
+        match self.is_paused() || self.status.breaker == BreakerState::Closed {
+            true => 0.0,
+            false => self.status.lag.seconds,
+        }
     }
 
     /// Their number; `None` if a shard did not answer.

@@ -127,7 +127,7 @@ impl NodeBuilder {
             let types = model.current_types();
             Catalog::new(&types, &views, routes.clone())
         };
-        let doctor = Doctor::new(&settings, &extra, settings_warnings, catalog.clone());
+        let doctor = launch.doctor(settings_warnings, catalog.clone());
         launch.keep(access.start(&mut app.callers, catalog, launch.core.model.revisions()));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);
@@ -384,6 +384,15 @@ impl<'a> Launch<'a> {
         let data_dir = settings.node.data_dir.clone();
         let ballast = ballast::keep(data_dir, settings.journal.reserve_free_bytes);
         self.spawn("ballast", ballast);
+    }
+
+    fn doctor(
+        &self,
+        warnings: Vec<String>,
+        catalog: impl Fn() -> Catalog + Send + Sync + 'static,
+    ) -> Doctor {
+        let (journal, clock) = (self.journal.clone(), Arc::clone(&self.clock));
+        Doctor::new(self.settings, self.extra, warnings, catalog, journal, clock)
     }
 
     fn http_app(

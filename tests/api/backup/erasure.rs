@@ -211,8 +211,12 @@ fn a_restored_cluster_purges_its_own_timeline_and_names_the_other() {
     point(&mut http, "restored");
     purge(&mut http);
     wait_for_only(&mut http, &["timeline-0"]);
+    let ignored = "--ignore=no-auth,no-allowed-hosts";
+    let doctor = || Ran::asking(node.address, &["doctor", "--json", ignored]);
+    wait_findings(doctor, &["purge-waits-for-timeline"]);
     fs::remove_dir_all(site.store.join("timeline-0")).unwrap();
     wait_for_only(&mut http, &[]);
+    wait_findings(doctor, &[]);
     assert!(!holds(&site.store, "name of ada") && holds(&site.store, "name of bob"));
 }
 

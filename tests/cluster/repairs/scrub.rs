@@ -2,12 +2,15 @@
 
 use std::time::Instant;
 
+use harness::backup::{Ran, file_url, point};
 use harness::cluster::SOON;
+use harness::http::Request;
 use harness::node::NodeSetup;
 use harness::{client, temp_dir, wait};
 
 use super::{
-    ILL, cluster_of, damage_old_event, start_ready, store_old_events, wait_voters, without_views,
+    ILL, QUIET, cluster_of, damage_old_event, start_ready, store_old_events, wait_voters,
+    without_views,
 };
 
 #[test]
@@ -57,4 +60,46 @@ fn a_single_node_reports_damage_at_the_configured_rate_and_goes_on_serving() {
     damage_old_event(&setup.data_dir);
     at_least_one("phalanx_scrub_damage_total");
     client::expect_success(&mut node.client(), &client::deposit("first", 1));
+}
+
+#[test]
+fn looking_at_a_single_nodes_damage_reports_it_and_takes_nothing_out_of_service() {
+    let directory = temp_dir();
+    let setup = without_views(NodeSetup::new(directory.path()))
+        .set("CLUSTER__SHARDS", 1)
+        .set("BACKUP__URL", file_url(&directory.path().join("store")));
+    let mut node = setup.start();
+    store_old_events(&mut node.client());
+    node.stop();
+    damage_old_event(&setup.data_dir);
+
+    for (round, scrub_rate) in [("scrubbed", 1 << 20), ("unscrubbed", 0)] {
+        let mut node = (setup.clone().set("JOURNAL__SCRUB_INTERVAL_S", 1))
+            .set("JOURNAL__SCRUB_BYTES_PER_SECOND", scrub_rate)
+            .start();
+        wait::until("the scrub finds it", SOON, || {
+            (scrub_rate == 0 || node.log().contains("the scrub found damage")).then_some(())
+        });
+        let doctor = Ran::asking(node.address, &["doctor"]);
+        let dry_run = client::account_target(QUIET) + "/commands/CloseAccount?dry_run=true";
+        assert_eq!(node.send_once(&Request::post(&dry_run, "{}")).status, 503);
+
+        wait::until("the alert's gauge is set", SOON, || {
+            assert!(
+                !node.log().contains("not served any more"),
+                "{}",
+                node.log()
+            );
+            node.metric("phalanx_damaged_replicas")
+                .filter(|it| *it > 0.0)
+        });
+        assert!(node.metric("phalanx_scrub_damage_total") >= Some(1.0));
+        assert!(
+            doctor.out.contains("damaged (node 1): shard 0"),
+            "{doctor:?}"
+        );
+        client::store(&mut node.client(), &client::deposit("first", 1).key(round));
+        point(&mut node.client(), round);
+        node.stop();
+    }
 }

@@ -31,6 +31,8 @@ const ATTEMPTS: &str = "phalanx_call_attempts_total";
 const DURATION: &str = "phalanx_call_duration_seconds";
 /// 1 while the call's breaker on this node is open. Labels: `call`.
 const BREAKER_OPEN: &str = "phalanx_call_breaker_open";
+/// For how long the call's breaker had been open at the last attempt; 0 while it is closed. Labels: `call`.
+const BREAKER_OPEN_SECONDS: &str = "phalanx_call_breaker_open_seconds";
 /// Handlers that are running. Labels: `call`.
 const IN_FLIGHT: &str = "phalanx_calls_in_flight";
 /// Calls that this node has taken up, and that wait for their next attempt. Labels: `call`.
@@ -62,6 +64,7 @@ struct State {
     pending: usize,
     in_flight: usize,
     circuits: [Circuit; 2],
+    open_since: Option<Instant>,
     /// Since the last outcome.
     last_error: Option<String>,
 }
@@ -94,6 +97,7 @@ pub(super) struct Provider {
     /// The keys of the attempts under way.
     claimed: Mutex<HashSet<String>>,
     gauges: [Gauge; 3],
+    open_seconds: Gauge,
     logged: LogThrottle,
 }
 
@@ -102,6 +106,7 @@ impl Provider {
         describe_counter!(ATTEMPTS, "Runs of a call's handler, by result.");
         describe_histogram!(DURATION, Unit::Seconds, "The time of one such run.");
         describe_gauge!(BREAKER_OPEN, "1 while the call's breaker is open.");
+        describe_gauge!(BREAKER_OPEN_SECONDS, "For how long it has been open.");
         describe_gauge!(IN_FLIGHT, "Handlers that are running.");
         describe_gauge!(WAITING, "Calls that wait for their next attempt.");
         let gauge = |metric: &'static str| gauge!(metric, "call" => name.to_owned());
@@ -114,6 +119,7 @@ impl Provider {
             waiters: Default::default(),
             claimed: Mutex::default(),
             gauges: [BREAKER_OPEN, IN_FLIGHT, WAITING].map(gauge),
+            open_seconds: gauge(BREAKER_OPEN_SECONDS),
             logged: LogThrottle::default(),
         }
     }
@@ -253,6 +259,10 @@ impl Provider {
             if state.pending == 0 {
                 state.close();
             }
+            let since = state.open_since;
+            state.open_since = state.is_open().then(|| since.unwrap_or_else(Instant::now));
+            let open_for = state.open_since.map(|it| it.elapsed());
+            self.open_seconds.set(open_for.unwrap_or_default());
             let is_open = usize::from(state.is_open());
             let values = [is_open, state.in_flight, state.waiting()];
             for (gauge, value) in self.gauges.iter().zip(values) {

@@ -164,7 +164,7 @@ fn parse(node: NodeId, text: &str) -> NodeActivity {
 }
 
 /// The value that follows `start`, or an empty one.
-fn label<'a>(labels: &'a str, start: &str) -> &'a str {
+pub(super) fn label<'a>(labels: &'a str, start: &str) -> &'a str {
     let rest = labels.split_once(start).map_or("", |(_, rest)| rest);
     rest.split_once('"').map_or("", |(value, _)| value)
 }

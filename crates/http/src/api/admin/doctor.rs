@@ -4,6 +4,7 @@
 //! Invariant: a check that cannot run is a finding.
 
 mod finding;
+mod health;
 mod member;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,12 +12,14 @@ use std::time::Duration;
 
 use axum::extract::State;
 use futures_util::future::join_all;
+use http::Uri;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::FailureKind;
 use phalanx_cluster::effects::client::EffectsClient;
 use phalanx_cluster::membership::advice::too_few_shards;
 use phalanx_erasure::Leftovers;
 use phalanx_net::NodeId;
+use serde_json::json;
 use tokio::time::timeout;
 
 use self::finding::unchecked;
@@ -26,11 +29,12 @@ pub(crate) use self::member::answer_member;
 use self::member::{Digest, MemberReport};
 use crate::api::Endpoint;
 use crate::api::app::App;
-use crate::api::extract::{AppState, NoQuery};
+use crate::api::extract::AppState;
+use crate::request::query;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::Tag;
+use crate::routes::operation::{self, Tag};
 use crate::routes::{NodeRole, Permission};
 
 /// The longest time for a request. The command line and the console wait longer.
@@ -49,24 +53,48 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::OPERATION,
                 "Check whether the cluster is fit for production",
             )
+            .parameters([operation::query(
+                "health_only",
+                "Run only the quick checks, for faults that would page an operator.",
+                json!({"type": "boolean"}),
+            )])
             .reply::<DoctorReport>(200, "The findings, each with its remedy.")
             .problems(&[400, 404]),
     ]
 }
 
-async fn answer(State(app): AppState, _: NoQuery) -> Answered {
+async fn answer(State(app): AppState, uri: Uri) -> Answered {
+    let [health_only] = query::parse(uri.query(), ["health_only"])?;
+    let health_only = health_only.map_or(Ok(false), |it| query::boolean("health_only", &it))?;
     let missing = || Problem::new(Code::NotFound, "this server is not part of a node");
     let doctor = app.doctor.as_ref().ok_or_else(missing)?;
-    let within = time_limit(&app);
-    let ((members, mut findings), search, effects, subscriptions, shape) = tokio::join!(
-        Box::pin(ask_members(&app)),
+    let (findings, searching) = match health_only {
+        true => (Box::pin(health::check(&app)).await, false),
+        false => Box::pin(check_all(&app, doctor)).await,
+    };
+    let findings = Finding::merged(findings);
+    rendered(&DoctorReport {
+        findings,
+        searching,
+    })
+}
+
+/// Also returns whether a search has run out of time.
+async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
+    let within = time_limit(app);
+    let ((members, mut findings), health, search, effects, subscriptions, shape) = tokio::join!(
+        Box::pin(ask_members(app)),
+        Box::pin(health::check(app)),
         Box::pin(doctor.leftovers.resume(&app.router, within)),
-        Box::pin(of_effects(&app)),
-        timeout(within, Box::pin(of_subscriptions(&app))),
-        timeout(within, Box::pin(of_shape(&app))),
+        Box::pin(of_effects(app)),
+        timeout(within, Box::pin(of_subscriptions(app))),
+        timeout(within, Box::pin(of_shape(app))),
     );
-    findings.extend(effects);
-    if is_drill(&app) {
+    findings.extend([health, effects].concat());
+    // The search may be the first to have read it.
+    let damage = health::of_damage(app, doctor).into_iter();
+    findings.extend(damage.map(|it| it.at(app.node_id)));
+    if is_drill(app) {
         findings.push(finding::DRILL.found("this cluster is a drill, and writes no backup"));
     }
     for (what, found) in [("the subscriptions", subscriptions), ("the zones", shape)] {
@@ -101,11 +129,7 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
             });
         }
     }
-    let findings = Finding::merged(findings);
-    rendered(&DoctorReport {
-        findings,
-        searching,
-    })
+    (findings, searching)
 }
 
 /// A drill is meant to have no backup, and to stay paused.
@@ -119,10 +143,14 @@ fn time_limit(app: &App) -> Duration {
     app.limits.answer_within().min(MAX_DURATION)
 }
 
+fn member_ids(app: &App) -> BTreeSet<NodeId> {
+    let members = app.manager.member_ids().into_iter();
+    members.chain([app.node_id]).collect()
+}
+
 /// The reports of the members that answer, and the findings of all.
 async fn ask_members(app: &App) -> (Members, Vec<Finding>) {
-    let mut nodes = BTreeSet::from_iter(app.manager.member_ids());
-    nodes.insert(app.node_id);
+    let nodes = member_ids(app);
     let reports = join_all(nodes.iter().map(|node| member::ask(app, *node))).await;
     let (mut members, mut findings) = (Members::new(), Vec::new());
     for (node, report) in nodes.into_iter().zip(reports) {
@@ -130,8 +158,7 @@ async fn ask_members(app: &App) -> (Members, Vec<Finding>) {
             findings.extend(report.findings.drain(..).map(|it| it.at(node)));
             members.insert(node, report);
         } else {
-            let why = "it does not answer, or runs release 0.3.0 or earlier";
-            findings.push(unchecked("a member", why).at(node));
+            findings.push(finding::unchecked_member().at(node));
         }
     }
     (members, findings)

@@ -42,6 +42,7 @@ impl Finding {
             let key = (finding.code.clone(), finding.detail.clone());
             let all = &mut merged.entry(key).or_insert(finding).nodes;
             all.extend(nodes);
+            all.sort_unstable();
             all.dedup();
         }
         merged.into_values().collect()
@@ -64,6 +65,10 @@ impl Kind {
 
 pub(super) fn unchecked(what: impl Display, why: impl Display) -> Finding {
     UNCHECKED.found(format!("could not check {what}: {why}"))
+}
+
+pub(super) fn unchecked_member() -> Finding {
+    unchecked("a member", "it does not answer, or runs an earlier release")
 }
 
 const UNCHECKED: Kind = Kind(
@@ -168,4 +173,51 @@ pub(super) const LEADER_ZONE_UNKNOWN: Kind = Kind(
 pub(super) const TOO_FEW_SHARDS: Kind = Kind(
     "too-few-shards",
     "Restore into more shards, or remove members.",
+);
+pub(super) const QUORUM_LOST: Kind = Kind(
+    "quorum-lost",
+    "Start the members that are down, or repair the network. Only if they are gone for good, see \
+     docs/runbook/quorum.md.",
+);
+pub(super) const MEMBER_DOWN: Kind = Kind(
+    "member-down",
+    "Start it, or repair the network. If it is gone for good, join a new node, and run `phalanx cluster \
+     leave`.",
+);
+pub(super) const UNDER_REPLICATED: Kind = Kind(
+    "under-replicated",
+    "Add members with `phalanx cluster join`, or wait for the repair that `phalanx cluster status` shows.",
+);
+pub(super) const DAMAGED: Kind = Kind(
+    "damaged",
+    "Check the disk. A cluster rebuilds the replica once the other voters are up; a single node needs a \
+     restore or an export. See docs/runbook/storage.md.",
+);
+pub(super) const DISK_FULL: Kind = Kind(
+    "disk-full",
+    "Grow the file system, free space outside the data directory, or add members. See docs/runbook/storage.md.",
+);
+pub(super) const DISK_NEARLY_FULL: Kind = Kind(
+    "disk-nearly-full",
+    "Grow the file system or add members, before views and then commands stop.",
+);
+pub(super) const CLOCK_SKEW: Kind = Kind(
+    "clock-skew",
+    "Correct the clock with NTP. A single node accepts the new time an hour after the step, or at a restart.",
+);
+pub(super) const CERTIFICATE_EXPIRING: Kind = Kind(
+    "certificate-expiring",
+    "Renew it, and overwrite its files. No restart is needed.",
+);
+pub(super) const SINK_FAILING: Kind = Kind(
+    "sink-failing",
+    "`GET /v1/subscriptions` shows the last error. Delivery goes on once the receiver works.",
+);
+pub(super) const CALL_FAILING: Kind = Kind(
+    "call-failing",
+    "`phalanx effects calls` shows the last error. Calls go on once the endpoint works.",
+);
+pub(super) const PURGE_WAITS_FOR_TIMELINE: Kind = Kind(
+    "purge-waits-for-timeline",
+    "Delete that folder once no restore needs it. See docs/backup/erasure.md.",
 );

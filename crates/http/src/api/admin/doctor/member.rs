@@ -1,20 +1,23 @@
 //! What one member finds in its own settings, policy, backup and views.
 
 use std::fmt;
+use std::sync::Arc;
 
 use http::StatusCode;
 use phalanx_auth::{Catalog, policy};
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{AuthSettings, ExtraSettings, IssuerSettings, Settings};
+use phalanx_cluster::clock::ClusterClock;
 use phalanx_cluster::protocol::QueryResponse;
 use phalanx_erasure::LeftoverSearch;
+use phalanx_journal::Journal;
 use phalanx_net::NodeId;
 use phalanx_projection::{Activity, StoreRole};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::finding::{self, Finding, unchecked};
-use super::time_limit;
+use super::{health, time_limit};
 use crate::api::admin::activity;
 use crate::api::app::App;
 
@@ -33,6 +36,8 @@ pub struct Doctor {
     warnings: Vec<String>,
     catalog: Box<dyn Fn() -> Catalog + Send + Sync>,
     pub(super) leftovers: LeftoverSearch,
+    pub(super) journal: Journal,
+    pub(super) clock: Arc<ClusterClock>,
 }
 
 impl Doctor {
@@ -42,6 +47,8 @@ impl Doctor {
         extra: &ExtraSettings,
         warnings: Vec<String>,
         catalog: impl Fn() -> Catalog + Send + Sync + 'static,
+        journal: Journal,
+        clock: Arc<ClusterClock>,
     ) -> Self {
         Self {
             settings: Box::new(settings.clone()),
@@ -49,6 +56,8 @@ impl Doctor {
             warnings,
             catalog: Box::new(catalog),
             leftovers: LeftoverSearch::default(),
+            journal,
+            clock,
         }
     }
 }
@@ -79,14 +88,15 @@ pub(super) async fn ask(app: &App, node: NodeId) -> Option<MemberReport> {
 
 /// Answers another member; `None` if `target` is something else.
 pub(crate) async fn answer_member(app: &App, target: &str) -> Option<QueryResponse> {
-    if target != MEMBER_PATH {
-        return None;
-    }
-    let report = Box::pin(examine(app)).await?;
+    let body = match target {
+        MEMBER_PATH => serde_json::to_vec(&Box::pin(examine(app)).await?),
+        health::MEMBER_PATH => serde_json::to_vec(&health::examine(app)?),
+        _ => return None,
+    };
     Some(QueryResponse {
         status: StatusCode::OK.as_u16(),
         headers: Vec::new(),
-        body: serde_json::to_vec(&report).ok()?.into(),
+        body: body.ok()?.into(),
     })
 }
 

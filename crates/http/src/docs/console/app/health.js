@@ -3,7 +3,7 @@
 import { count, duration } from "../lib/format.js";
 import { monitor } from "./monitor.js";
 import { href } from "./router.js";
-import { may, session } from "./session.js";
+import { may, serves, session } from "./session.js";
 
 /** @import { Member, Shard, Tone } from "../lib/types.js" */
 /** @import { Status } from "./monitor.js" */
@@ -12,6 +12,8 @@ import { may, session } from "./session.js";
 const MAX_VIEW_LAG_S = 10;
 const MAX_DELIVERY_LAG_S = 60;
 const MAX_REPLICA_LAG_ENTRIES = 10_000;
+/** Findings of the doctor that the checks below report sooner. */
+const CHECKED_HERE = ["member-down", "quorum-lost", "disk-full", "sink-failing", "call-failing"];
 
 /** @param {Member | undefined} member */
 export function isUp(member) {
@@ -96,6 +98,15 @@ function* ofCalls({ calls }) {
   if (calls?.calls.length && !calls.complete) yield { tone: "warn", text: "Could not check the calls of every shard.", link };
 }
 
+/** @param {Status} status @returns {Generator<Reason>} */
+function* ofDoctor({ health }) {
+  for (const { code, detail, nodes } of health?.findings ?? []) {
+    if (CHECKED_HERE.includes(code)) continue;
+    const place = nodes.length ? `Node ${nodes.join(", ")}` : "Cluster";
+    yield { tone: "warn", text: `${place}: ${detail.replaceAll("`", "")}.`, link: href(["doctor"]) };
+  }
+}
+
 /** @returns {{tone: Tone, title: string, reasons: Reason[]}} */
 export function verdict() {
   const { status, errors } = monitor;
@@ -104,11 +115,12 @@ export function verdict() {
     return { tone: "bad", title: "No connection", reasons: [{ tone: "bad", text }] };
   }
   if (!status.readiness) return { tone: "quiet", title: "Checking", reasons: [] };
-  const reasons = [...ofCluster(status), ...ofViews(status), ...ofDelivery(status), ...ofCalls(status)];
+  const reasons = [...ofCluster(status), ...ofDoctor(status), ...ofViews(status), ...ofDelivery(status), ...ofCalls(status)];
   for (const [part, error] of errors) reasons.push({ tone: "warn", text: `Could not check the ${part}. ${error}` });
   if (reasons.some((reason) => reason.tone === "bad")) return { tone: "bad", title: "Unavailable", reasons };
   if (reasons.some((reason) => reason.tone === "warn")) return { tone: "warn", title: "Degraded", reasons };
-  if (may("operate")) return status.cluster ? { tone: "good", title: "Healthy", reasons } : { tone: "quiet", title: "Checking", reasons };
+  const isChecked = status.cluster && (status.health || !serves("/v1/doctor"));
+  if (may("operate")) return isChecked ? { tone: "good", title: "Healthy", reasons } : { tone: "quiet", title: "Checking", reasons };
   const text = "This covers one node. The health of the cluster needs the permission “operate”.";
   return { tone: "info", title: `Node ${session.node} is ready`, reasons: [{ tone: "info", text }] };
 }

@@ -8,6 +8,7 @@ import { rates } from "./metrics.js";
 import { may, serves } from "./session.js";
 
 /** @import { Activity, Backup, Calls, Cluster, Effects, Projections, Shard, Subscription } from "../lib/types.js" */
+/** @import { Finding } from "../views/doctor.js" */
 /** @import { Reading } from "./metrics.js" */
 
 /** For routes that ask every shard's leader. */
@@ -25,6 +26,7 @@ const MAX_MOVES = 8;
  * @property {Calls} [calls]
  * @property {{subscriptions: Subscription[]}} [subscriptions]
  * @property {Backup} [backup]
+ * @property {{findings: Finding[]}} [health]
  */
 
 /** Fires `update` after each round. */
@@ -124,6 +126,7 @@ export function startMonitor(signal) {
   if (!may("operate")) return;
   poll(signal, async () => {
     // One at a time: without a quorum each waits, and a browser has six connections.
+    if (serves("/v1/doctor")) await update("health", "/v1/doctor?health_only=true");
     if (serves("/v1/effects")) await update("effects", "/v1/effects?state=parked&limit=1");
     if (serves("/v1/calls")) await update("calls", "/v1/calls");
     if (serves("/v1/subscriptions")) await update("subscriptions", "/v1/subscriptions");

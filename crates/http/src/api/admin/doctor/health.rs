@@ -1,0 +1,193 @@
+//! The checks for faults that would page an operator. They read no log, so the console can poll them.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jiff::{SignedDuration, Timestamp};
+use phalanx_actors::replay::ports::{DiskSpace, Journal as _};
+use phalanx_cluster::clock::MAX_SKEW;
+use phalanx_erasure::Obstacle;
+use phalanx_net::NodeId;
+use phalanx_net::status::{MemberState, ShardView};
+use tokio::time::timeout;
+
+use super::finding::{self, Finding, unchecked};
+use super::{Doctor, time_limit};
+use crate::api::admin::activity;
+use crate::api::app::App;
+
+/// What a member asks for. No route has this path, so no client can.
+pub(super) const MEMBER_PATH: &str = "/members/health";
+const MAX_DURATION: Duration = Duration::from_secs(5);
+/// With fewer reserves free, views are no longer rebuilt.
+const MIN_FREE_RESERVES: u64 = 3;
+const MIN_CERTIFICATE_LIFE: SignedDuration = SignedDuration::from_hours(14 * 24);
+/// A breaker that has been open for less may only mean that the receiver restarts.
+const MAX_OUTAGE_S: f64 = 60.0;
+
+pub(super) async fn check(app: &App) -> Vec<Finding> {
+    let within = time_limit(app).min(MAX_DURATION);
+    let ask = |node| ask_member(app, node, within);
+    let (members, replicas, sinks, purges) = tokio::join!(
+        join_all(super::member_ids(app).into_iter().map(ask)),
+        Box::pin(of_replicas(app)),
+        timeout(within, Box::pin(of_sinks(app))),
+        timeout(within, Box::pin(of_purges(app, within))),
+    );
+    let mut findings = [members.concat(), replicas].concat();
+    for (what, found) in [("the subscriptions", sinks), ("the purges", purges)] {
+        findings.extend(found.unwrap_or_else(|_| vec![unchecked(what, "the time was up")]));
+    }
+    findings
+}
+
+async fn ask_member(app: &App, node: NodeId, within: Duration) -> Vec<Finding> {
+    let findings = match node == app.node_id {
+        true => examine(app),
+        false => activity::ask(app, node, MEMBER_PATH, within).await,
+    };
+    let findings = findings.unwrap_or_else(|| vec![finding::unchecked_member()]);
+    findings.into_iter().map(|it| it.at(node)).collect()
+}
+
+/// This member's own findings.
+pub(super) fn examine(app: &App) -> Option<Vec<Finding>> {
+    let doctor = app.doctor.as_ref()?;
+    let mut findings = of_gauges(&app.prometheus.render(), app.router.now());
+    findings.extend(of_damage(app, doctor));
+    findings.extend(of_disk(doctor));
+    let skew = doctor.clock.skew();
+    if skew.abs() > MAX_SKEW {
+        let side = if skew.is_positive() {
+            "ahead of"
+        } else {
+            "behind"
+        };
+        let seconds = skew.abs().as_secs_f64();
+        let detail =
+            format!("the clock is {seconds:.0} s {side} the time that events and timers use");
+        findings.push(finding::CLOCK_SKEW.found(detail));
+    }
+    Some(findings)
+}
+
+pub(super) fn of_damage(app: &App, doctor: &Doctor) -> Vec<Finding> {
+    let damage = (0..app.router.shards()).filter_map(|it| doctor.journal.known_damage(it));
+    damage.map(|it| finding::DAMAGED.found(it)).collect()
+}
+
+fn of_disk(doctor: &Doctor) -> Option<Finding> {
+    let DiskSpace {
+        free_bytes,
+        reserve_bytes,
+    } = doctor.journal.disk_space()?;
+    let (free, reserve) = (free_bytes >> 20, reserve_bytes >> 20);
+    let detail = format!("{free} MiB are free on the disk, and commands need more than {reserve}");
+    if doctor.journal.is_full() {
+        return Some(finding::DISK_FULL.found(detail));
+    }
+    (free_bytes / MIN_FREE_RESERVES < reserve_bytes)
+        .then(|| finding::DISK_NEARLY_FULL.found(detail))
+}
+
+/// Reads Prometheus' text format, which is the only form in which the recorder gives its values.
+fn of_gauges(text: &str, now: Timestamp) -> Vec<Finding> {
+    let check = |line: &str| {
+        let (series, value) = line.rsplit_once(' ')?;
+        let (name, labels) = series.split_once('{').unwrap_or((series, ""));
+        let setting = match name {
+            "phalanx_tls_certificate_expiry_timestamp_seconds" => "transport.tls",
+            "phalanx_http_certificate_expiry_timestamp_seconds" => "http.tls",
+            "phalanx_call_breaker_open_seconds" if value.parse::<f64>().ok()? > MAX_OUTAGE_S => {
+                let call = activity::label(labels, "call=\"");
+                let detail = format!("the call `{call}` has been failing for over a minute");
+                return Some(finding::CALL_FAILING.found(detail));
+            }
+            _ => return None,
+        };
+        let expiry = Timestamp::from_second(value.parse().ok()?).ok()?;
+        let detail = format!("the certificate of `[{setting}]` is valid only until {expiry}");
+        let is_near = expiry.duration_since(now) < MIN_CERTIFICATE_LIFE;
+        is_near.then(|| finding::CERTIFICATE_EXPIRING.found(detail))
+    };
+    text.lines().filter_map(check).collect()
+}
+
+async fn of_replicas(app: &App) -> Vec<Finding> {
+    if !app.router.has_peers() {
+        return Vec::new();
+    }
+    let (cluster, shards) = tokio::join!(app.manager.cluster(), app.manager.shards());
+    let (me, mut findings) = (app.node_id, Vec::new());
+    for member in cluster
+        .members
+        .iter()
+        .filter(|it| !app.manager.reaches(it.id))
+    {
+        let state = match member.state {
+            MemberState::Refused => "is refused",
+            _ => "does not answer",
+        };
+        let reason = member.reason.as_deref().unwrap_or("no connection");
+        let detail = format!("seen from node {me}, the member {state}: {reason}");
+        findings.push(finding::MEMBER_DOWN.found(detail).at(member.id));
+    }
+    let numbers = |is_affected: &dyn Fn(&ShardView) -> bool| {
+        let affected = shards
+            .iter()
+            .filter(|it| !it.voters.is_empty() && is_affected(it));
+        Some(Vec::from_iter(affected.map(|it| it.shard))).filter(|it| !it.is_empty())
+    };
+    let reached = |it: &ShardView| {
+        it.voters
+            .iter()
+            .filter(|it| app.manager.reaches(**it))
+            .count()
+    };
+    if let Some(shards) = numbers(&|it| 2 * reached(it) <= it.voters.len()) {
+        let detail =
+            format!("node {me} reaches no majority of the voters of the shards {shards:?}");
+        findings.push(finding::QUORUM_LOST.found(detail));
+    }
+    let factor = app.manager.replication_factor();
+    if let Some(shards) = numbers(&|it| it.voters.len() < factor) {
+        let detail = format!("the shards {shards:?} have fewer than {factor} replicas");
+        findings.push(finding::UNDER_REPLICATED.found(detail));
+    }
+    findings
+}
+
+async fn of_sinks(app: &App) -> Vec<Finding> {
+    let Some(outbox) = &app.outbox else {
+        return Vec::new();
+    };
+    let mut failing = match outbox.operations.list(None).await {
+        Ok(subscriptions) => subscriptions,
+        Err(error) => return vec![unchecked("the subscriptions", error)],
+    };
+    failing.retain(|it| it.blocked_seconds() > MAX_OUTAGE_S);
+    let details = failing.iter().map(|it| {
+        format!(
+            "the sink of the subscription `{}` fails, and a message has waited for over a minute",
+            it.name
+        )
+    });
+    details.map(|it| finding::SINK_FAILING.found(it)).collect()
+}
+
+async fn of_purges(app: &App, within: Duration) -> Vec<Finding> {
+    if app.backup.as_ref().is_none_or(|it| it.url().is_none()) {
+        return Vec::new();
+    }
+    let obstacles = match phalanx_erasure::progress(&app.router, within).await {
+        Ok(progress) => progress.waiting_for.into_iter(),
+        Err(failure) => return vec![unchecked("the purges", failure)],
+    };
+    let timelines = obstacles.filter(|it| matches!(it, Obstacle::Timeline(_)));
+    let details = timelines.map(|it| {
+        format!("a purge waits, because the backup's folder `{it}` may hold erased data")
+    });
+    details
+        .map(|it| finding::PURGE_WAITS_FOR_TIMELINE.found(it))
+        .collect()
+}
