@@ -1,5 +1,6 @@
 //! What is done to the cluster while clients use it.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx::cluster::NodeId;
@@ -9,6 +10,8 @@ use crate::node::DISK_US;
 use crate::plots;
 use crate::world::World;
 
+const FORTY_DAYS_S: i64 = 40 * 86_400;
+
 /// How much of it there was.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Mischief {
@@ -17,6 +20,8 @@ pub(crate) struct Mischief {
     pub(crate) pauses: u32,
     pub(crate) slow_disks: u32,
     pub(crate) full_disks: u32,
+    pub(crate) clock_steps: u32,
+    pub(crate) joins_when_full: u32,
     pub(crate) damages: u32,
     pub(crate) moves: u32,
     pub(crate) changes: u32,
@@ -37,6 +42,7 @@ pub(crate) async fn make(world: &mut World) -> Mischief {
     let mut mischief = Mischief::default();
     // Let there be leaders first.
     tokio::time::sleep(Duration::from_secs(2)).await;
+    step_clock(world, &mut mischief, &[-FORTY_DAYS_S, 0]);
     let end = Instant::now() + world.dice.millis(6_000, 16_000);
     let tempo = *world.dice.pick(&[300, 900, 2_500]);
     let plots = *world.dice.pick(&[0.0, 0.1, 1.0]);
@@ -53,6 +59,9 @@ pub(crate) async fn make(world: &mut World) -> Mischief {
         if now < next {
             continue;
         }
+        if world.dice.happens(0.3) {
+            step_clock(world, &mut mischief, &[0, 600, FORTY_DAYS_S]);
+        }
         if world.dice.happens(plots) {
             // A plot takes a cluster that is whole, and nothing comes between.
             for (_, what) in std::mem::take(&mut later) {
@@ -67,6 +76,41 @@ pub(crate) async fn make(world: &mut World) -> Mischief {
         harm(world, &mut mischief, until, &mut later);
     }
     mischief
+}
+
+/// Gives the faulty clock one of these errors.
+fn step_clock(world: &World, mischief: &mut Mischief, errors_s: &[i64]) {
+    let (node, error_us) = (world.clock.faulty, world.dice.pick(errors_s) * 1_000_000);
+    if world.clock.error_us.swap(error_us, Ordering::Relaxed) != error_us {
+        mischief.clock_steps += 1;
+        world
+            .trace
+            .note(&format!("the clock of node {node} is off by {error_us} us"));
+    }
+}
+
+/// Lets a newcomer that is still waiting join while the disks of all members are full.
+pub(crate) async fn join_when_full(world: &mut World, mischief: &mut Mischief) {
+    let Some(newcomer) = world.newcomer.filter(|_| world.changes_asked == 0) else {
+        return;
+    };
+    world.changes_asked += 1;
+    mischief.joins_when_full += 1;
+    world
+        .nodes
+        .iter()
+        .for_each(|it| it.fill_disk(it.id != newcomer));
+    tokio::time::sleep(world.dice.millis(200, 3_000)).await;
+    let core = world.nodes[0].core().unwrap();
+    let address = format!("node-{newcomer}:7080");
+    if let Err(error) = core.steward.add_node(&core.router, newcomer, address).await {
+        world
+            .trace
+            .violated(format!("no join with full disks: {error}"));
+    }
+    world.arrive().await;
+    world.mend().await;
+    world.settle().await;
 }
 
 fn harm(

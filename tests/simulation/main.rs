@@ -111,7 +111,8 @@ fn one_seed() {
     let report = simulate(seed, prints);
     println!(
         "SEED {seed} hash={:016x} steps={} acknowledged={} reads={} unknown={} crashes={} cuts={} \
-         pauses={} slow_disks={} full_disks={} damages={} refusals={} repairs={} moves={} changes={} \
+         pauses={} slow_disks={} full_disks={} clock_steps={} joins_when_full={} \
+         damages={} refusals={} repairs={} moves={} changes={} \
          plots={} effects={} receipts={} transfers={} refunds={} timers={} dropped_timers={} \
          taken_values={} transactions={} in_doubt={} rolled_back={} transaction_replays={} \
          erased={} purges={} confirmed_purges={} filtered_keys={} outage_ms={} simulated_ms={} real_ms={}",
@@ -125,6 +126,8 @@ fn one_seed() {
         report.mischief.pauses,
         report.mischief.slow_disks,
         report.mischief.full_disks,
+        report.mischief.clock_steps,
+        report.mischief.joins_when_full,
         report.mischief.damages,
         report.tally.refusals,
         report.tally.repairs,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use phalanx::cluster::NodeId;
 use phalanx::cluster::peers::Peers;
@@ -33,18 +33,26 @@ use crate::network::Network;
 use crate::watch::Terms;
 use crate::wounds::Wounds;
 
-/// Simulated time, the same on all nodes.
+/// The true time at the start of a run.
+pub(crate) const START_US: i64 = 1_700_000_000_000_000;
+
+/// The true simulated time.
 #[derive(Debug)]
 pub(crate) struct SimulatedClock {
     began: Instant,
     jumped_us: AtomicI64,
+    /// The one node whose wall clock may be wrong, and by how much.
+    pub(crate) faulty: NodeId,
+    pub(crate) error_us: AtomicI64,
 }
 
 impl SimulatedClock {
-    pub(crate) fn new() -> Arc<Self> {
+    pub(crate) fn new(faulty: NodeId) -> Arc<Self> {
         Arc::new(Self {
             began: Instant::now(),
             jumped_us: AtomicI64::new(0),
+            faulty,
+            error_us: AtomicI64::new(0),
         })
     }
 
@@ -58,11 +66,27 @@ impl Clock for SimulatedClock {
     fn now(&self) -> Timestamp {
         let since = i64::try_from(self.began.elapsed().as_micros()).unwrap();
         let jumped = self.jumped_us.load(Ordering::Relaxed);
-        Timestamp::from_microsecond(1_700_000_000_000_000 + since + jumped).unwrap()
+        Timestamp::from_microsecond(START_US + since + jumped).unwrap()
     }
 
     fn monotonic_ns(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap()
+    }
+}
+
+/// The clocks of one node.
+#[derive(Debug)]
+struct NodeClock(NodeId, Arc<SimulatedClock>);
+
+impl Clock for NodeClock {
+    fn now(&self) -> Timestamp {
+        let Self(node, clock) = self;
+        let error_us = clock.error_us.load(Ordering::Relaxed) * i64::from(*node == clock.faulty);
+        clock.now() + SignedDuration::from_micros(error_us)
+    }
+
+    fn monotonic_ns(&self) -> u64 {
+        self.1.monotonic_ns()
     }
 }
 
@@ -202,6 +226,8 @@ impl Node {
     pub(crate) async fn start(&mut self) {
         assert!(!self.is_up());
         self.trace.note(&format!("node {} starts", self.id));
+        // A node that starts and hears only one other clock believes the slower one.
+        self.clock.error_us.fetch_max(0, Ordering::Relaxed);
         let journal = self.open();
         let disk = tokio::spawn(work(
             self.disk.clone(),
@@ -221,7 +247,7 @@ impl Node {
         let ground = Ground {
             types,
             journal: journal.clone(),
-            clock: Arc::clone(&self.clock) as Arc<dyn Clock>,
+            clock: Arc::new(NodeClock(self.id, Arc::clone(&self.clock))),
             peers: lines as Arc<dyn Peers>,
             roster: Arc::clone(&self.roster),
             key_seed: self.dice.number(),
@@ -266,7 +292,7 @@ impl Node {
             }),
             ..JournalOptions::new(PathBuf::from("simulated"), identity)
         };
-        let clock = Arc::clone(&self.clock) as Arc<dyn Clock>;
+        let clock = Arc::new(NodeClock(self.id, Arc::clone(&self.clock)));
         Journal::open(&options, Storage::Memory(self.disk.clone()), clock).unwrap()
     }
 

@@ -11,7 +11,7 @@ use phalanx::cluster::NodeId;
 use phalanx::cluster::status::{MemberRole, MemberView, ShardView};
 use phalanx::settings::{Peer, ReadMode, Settings};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::ports::Journal as _;
+use phalanx_actors::ports::{Clock as _, Journal as _};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ use crate::effects::{self, checks::EffectTally};
 use crate::erasure::{self, Register, checks::ErasureTally};
 use crate::faults::{self, Mischief};
 use crate::network::{Manners, Network};
-use crate::node::{DISK_US, Node, SimulatedClock};
+use crate::node::{DISK_US, Node, START_US, SimulatedClock};
 use crate::siege;
 use crate::transactions::{self, Ledger, checks::TransactionTally};
 use crate::watch::Terms;
@@ -104,10 +104,12 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     }
     let erasures = erasure::Client::new(&world);
     world.clients.push(tokio::spawn(erasures.run()));
-    let mischief = Box::pin(faults::make(&mut world)).await;
+    let mut mischief = Box::pin(faults::make(&mut world)).await;
     Box::pin(world.make_whole()).await;
     let outage = Box::pin(siege::lay(&mut world)).await;
     Box::pin(world.make_whole()).await;
+    Box::pin(faults::join_when_full(&mut world, &mut mischief)).await;
+    world.check_times();
     // Timers are still pending here, so there are rows to compare.
     world.check_effect_rows();
     Box::pin(erasure::purge_all(&world)).await;
@@ -154,7 +156,7 @@ impl World {
         ));
         let transport = all[0].transport.clone();
         let network = Network::new(members, manners, transport, dice.fork(), Arc::clone(&trace));
-        let clock = SimulatedClock::new();
+        let clock = SimulatedClock::new(dice.between(1, count));
         let terms = Terms::new(Arc::clone(&trace));
         let wounds = Wounds::new(Arc::clone(&trace));
         let factor = usize::try_from(all[0].cluster.replication_factor).unwrap();
@@ -291,6 +293,7 @@ impl World {
     pub(crate) async fn mend(&mut self) {
         self.trace.note("all is mended");
         self.network.calm_down();
+        self.clock.error_us.store(0, Ordering::Relaxed);
         for node in &mut self.nodes {
             *node.disk_us.lock() = DISK_US;
             node.fill_disk(false);
@@ -429,7 +432,7 @@ impl World {
     }
 
     /// Waits until no change of the members is under way.
-    async fn arrive(&self) {
+    pub(crate) async fn arrive(&self) {
         let deadline = Instant::now() + RECOVERY * 2;
         loop {
             let mut views = Vec::new();
@@ -498,6 +501,21 @@ impl World {
         self.nodes
             .iter()
             .filter(move |node| voters.contains(&node.id))
+    }
+
+    /// No record is dated by a wrong clock. The checks that no timer is early rely on these times.
+    fn check_times(&self) {
+        let run_us = START_US..=self.clock.now().as_microsecond();
+        for shard in 0..self.shards {
+            for node in self.copies(shard).take(1) {
+                let log = Copy::read(node.journal().unwrap(), shard).unwrap().log;
+                for record in checks::records(&log).filter(|it| !run_us.contains(&it.time_us)) {
+                    let (stream, time_us) = (&record.stream, record.time_us);
+                    self.trace
+                        .violated(format!("{stream} is dated {time_us}, outside {run_us:?}"));
+                }
+            }
+        }
     }
 
     /// All replicas of a shard have the same effect rows.
