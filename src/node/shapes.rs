@@ -209,7 +209,7 @@ pub(crate) fn in_damaged_directory(
     journal: &Journal,
     shards: u32,
 ) -> Result<Catalog, ShapeFailure> {
-    in_directory(data_dir, journal, shards).or_else(|_| file::read(data_dir))
+    in_directory(data_dir, journal, shards).or_else(|_| Ok(file::read(data_dir)?))
 }
 
 /// Makes this process read events by a catalog, for a command that runs no node.

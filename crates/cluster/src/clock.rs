@@ -149,12 +149,14 @@ impl ClusterClock {
         let (min_us, max_us) = median_bounds(peers.values().chain([&own]));
         if self.is_synchronized() {
             self.set_origin(self.origin_us().clamp(min_us, max_us));
-        } else if max_us - min_us <= TOLERANCE_US {
-            self.set_origin(own.min_us.clamp(min_us, max_us));
+            return;
+        }
+        let has_majority = max_us - min_us <= TOLERANCE_US;
+        let is_right = has_majority && (min_us..=max_us).contains(&own.min_us);
+        // In doubt the earlier time, which delays timers rather than firing them.
+        self.set_origin(if is_right { own.min_us } else { min_us });
+        if has_majority {
             self.accept_estimate();
-        } else {
-            // Without a majority, the earlier time delays timers rather than firing them.
-            self.set_origin(min_us);
         }
     }
 

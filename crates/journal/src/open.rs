@@ -13,6 +13,7 @@ pub(super) mod format_version;
 pub(super) mod maintenance;
 pub(super) mod quarantine;
 mod read_only;
+mod salvage;
 mod start_over;
 
 use std::sync::Arc;
@@ -282,7 +283,7 @@ pub(crate) fn read_note(
     row.map_err(|error| damage(what, error))
 }
 
-pub(crate) fn read_applied(disk: &dyn Disk, id: ShardId) -> Result<Option<AppliedRow>, ReadError> {
+fn read_applied(disk: &dyn Disk, id: ShardId) -> Result<Option<AppliedRow>, ReadError> {
     let row = disk
         .get(Table::Index, &rows::applied_key(id))
         .map_err(ReadError::Disk)?;

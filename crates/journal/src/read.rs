@@ -10,7 +10,6 @@ pub(super) mod log;
 pub(super) mod pool;
 mod port;
 mod requests;
-mod salvage;
 pub(super) mod scrub;
 mod selection;
 mod snapshots;

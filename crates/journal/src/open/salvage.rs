@@ -9,12 +9,12 @@ use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 
+use super::read_applied;
 use crate::Journal;
 use crate::format::disk::{Disk, Scan, Table};
 use crate::format::entries::open_run;
 use crate::format::erasure_rows::erasure_key;
 use crate::format::rows::{self, StreamRow};
-use crate::open::read_applied;
 
 /// The mark may lag behind the log. Beyond it, so many unreadable entries in a row end the search.
 const MAX_UNREADABLE_TAIL: u64 = 4096;
