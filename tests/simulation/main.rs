@@ -331,6 +331,7 @@ fn no_seed_breaks_a_promise() {
         "erased",
         "purges",
         "filtered_keys",
+        "clock_steps",
     ] {
         assert!(sum(name) >= count / 4, "too few {name} to say anything");
     }

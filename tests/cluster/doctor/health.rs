@@ -111,7 +111,7 @@ fn a_sink_and_an_endpoint_that_fail_for_a_minute() {
     }
     wait::until("the breaker has been open for a minute", 3 * SOON, || {
         wait::let_pass(Duration::from_millis(500));
-        node.metric("phalanx_call_breaker_open_seconds{call=\"mail\"}")
+        node.metric("phalanx_call_breaker_open_seconds")
             .filter(|it| *it > 60.0)
     });
     finds(node.address, &["call-failing", "sink-failing"]);

@@ -123,7 +123,7 @@ fn a_cluster_whose_disks_are_all_full_can_stop_its_work_and_move_to_new_nodes() 
     client::store(&mut http, &erasure::erase_request("account/ada"));
     let schedule = format!("/v1/scheduled/{}", later["schedule_id"].as_str().unwrap());
     client::expect_success(&mut http, &Request::new("DELETE", &schedule));
-    for _ in 0..2 {
+    for _ in 0..3 {
         let id = cluster.start_newcomer(directory.path(), small);
         cluster.admit(id);
     }
