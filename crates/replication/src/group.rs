@@ -52,12 +52,12 @@ use super::storage::responder::ProposalResponder;
 use super::storage::state_machine::ShardIndex;
 use super::storage::types::{CommandBatch, Committed, TypeConfig};
 
-/// How long an answer of a follower may take, in leases. A disk that stalls is no reason to send
-/// everything again; a connection that is dead is found by its keepalive.
+/// The append timeout, in lease durations. A stalled disk is no reason to resend everything, and the keepalive detects
+/// dead connections.
 const APPEND_TIMEOUT_FACTOR: u32 = 5;
-/// How long a leader waits for the answer of a follower that takes no entries, before it sends them again.
+/// How long a follower with a full disk delays its refusal, to slow the leader's retries.
 const FULL_DISK_BACKOFF: Duration = Duration::from_millis(500);
-/// Between two tries of one check at the read gate.
+/// The pause between attempts to confirm leadership.
 const READ_GATE_BACKOFF: Duration = Duration::from_millis(1);
 
 type ShardRaft = Raft<TypeConfig, ShardIndex>;
@@ -69,41 +69,41 @@ pub struct GroupOptions {
     pub node_id: NodeId,
     /// The voters of an empty group.
     pub voters: BTreeSet<NodeId>,
-    /// Which of them should lead when it can.
+    /// The preferred leader.
     pub preferred: NodeId,
     /// Names the cluster in openraft's logs.
     pub cluster_name: String,
-    /// Silence after which the quickest follower stands for election.
+    /// The minimum election timeout.
     pub election_timeout_min_ms: u64,
-    /// Silence after which the slowest does.
+    /// The maximum election timeout, and the lease duration.
     pub election_timeout_max_ms: u64,
-    /// How reads make sure of leadership.
+    /// How reads confirm leadership.
     pub reads: ReadMode,
-    /// Which follower may wait for its entries; shared by the groups of a node.
+    /// Decides which follower's appends are batched; shared by a node's groups.
     pub pace: Arc<FollowerBatching>,
-    /// Says when an empty log may be initialized. Only founders with a copy of the shard have it, who have to
-    /// agree on the voters; any other node waits for a leader to send it something.
+    /// Signals when an empty log may be initialized. Set only on founders with a replica of the shard, which must agree
+    /// on the voters; other nodes wait for a leader's entries.
     pub bootstrap: Option<watch::Receiver<bool>>,
 }
 
 /// Why a group could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
-    /// The storage refused.
+    /// A storage error.
     #[error("shard {shard}: {source}")]
     Storage {
         /// The shard.
         shard: ShardId,
-        /// What it said.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// Raft refused.
+    /// A Raft error.
     #[error("shard {shard}: {reason}")]
     Raft {
         /// The shard.
         shard: ShardId,
-        /// What it said.
+        /// The cause.
         reason: String,
     },
 }
@@ -115,31 +115,27 @@ pub struct Group {
     raft: ShardRaft,
     journal: Journal,
     peers: Arc<dyn Peers>,
-    /// What the followers have promised this node.
     leader_lease: Arc<LeaderLease>,
     /// Until when a lease granted before the restart may still be valid; see [`Group::vote`].
     promised_until: Instant,
-    /// Whether it stands for elections.
     candidacy: Candidacy,
-    /// Whom it may vote for and follow, if its data directory is a copy.
+    /// Restricts votes and accepted leaders if the data directory was copied.
     vote_floor: VoteFloor,
-    /// Whether an election is still at work on the disk.
     vote_guard: Arc<VoteGuard>,
-    /// Who goes first when several stand at once.
     tie_break: Arc<TieBreak>,
     /// Whether a task waits for this node's turn in an early election.
     awaits_turn: AtomicBool,
     /// Held while the voters are being changed.
     reshaping: tokio::sync::Mutex<()>,
-    /// Entries that leaders have said to be committed.
+    /// The highest committed entry count reported by a leader.
     told: AtomicU64,
-    /// The same when the first of them spoke: all that this node may have missed.
+    /// The first value of `told`; covers everything this node may have missed.
     told_first: OnceLock<u64>,
-    /// Whether a leader whom this node follows has spoken since the last beat.
+    /// Whether an accepted leader has sent an append since the last heartbeat round.
     heard: AtomicBool,
-    /// The same since [`Group::take_news`].
+    /// As `heard`, but since [`Group::take_news`].
     has_news: AtomicBool,
-    /// The newest term in which this node was seen to lead without an answer, and when first.
+    /// The newest term led without a quorum acknowledgement, and when that was first observed.
     elected: Mutex<(u64, Instant)>,
 }
 
@@ -250,7 +246,7 @@ impl Group {
         self.shard
     }
 
-    /// Sees to it that there will be an election.
+    /// Bootstraps the group if needed, and enables elections.
     async fn begin(self: &Arc<Self>, initialized: bool, lease: Duration) -> Result<(), GroupError> {
         let failed = |reason: String| GroupError::Raft {
             shard: self.shard,
@@ -318,15 +314,14 @@ impl Group {
         }
     }
 
-    /// Waits for the other founders, and leaves the preferred leader the first move, so that leaders are
-    /// spread from the start.
+    /// Waits for the other founders, and lets the preferred leader go first, so that leaders are spread from the start.
     async fn initialize_later(
         self: Arc<Self>,
         mut consent: watch::Receiver<bool>,
         grace: Duration,
     ) {
         if consent.wait_for(|given| *given).await.is_err() {
-            // The shard is not this node's to found after all, or the node has ended.
+            // This node no longer bootstraps the shard, or has stopped.
             return;
         }
         tokio::time::sleep(grace).await;
@@ -340,7 +335,7 @@ impl Group {
     /// Tells the shard about leadership until the group is shut down.
     pub async fn watch(self: Arc<Self>, shard: ShardHandle) {
         let mut metrics = self.raft.server_metrics();
-        // Shown from the start, also where none is ever won.
+        // Exports the counter before any election is won.
         metrics::elections_won().increment(0);
         let mut served = None;
         loop {
@@ -387,7 +382,7 @@ impl Group {
             let metrics = self.raft.server_metrics();
             let now = metrics.borrow_watched();
             if now.state != ServerState::Leader {
-                // Whoever leads next is told in the usual way.
+                // `watch` handles the leadership change.
                 return;
             }
             now.vote.leader_id.term
@@ -414,7 +409,7 @@ impl Group {
             }
         };
         if **log_end.committed_leader_id() != term {
-            // Whoever leads now is told in the usual way.
+            // `watch` handles the leadership change.
             return None;
         }
         let applied = self
@@ -447,7 +442,7 @@ impl Group {
         }
     }
 
-    /// Takes entries or a heartbeat from a leader. Its first step hands them to the group.
+    /// Handles a leader's entries or heartbeat. The first poll hands them to openraft.
     pub(crate) async fn append(&self, request: Bytes) -> Result<Bytes, RaftCallError> {
         let request = wire::append_from_bytes(request)?;
         if let Some(vote) = self.vote_floor.newer_than(&request.vote)? {
@@ -459,7 +454,7 @@ impl Group {
             tokio::time::sleep(FULL_DISK_BACKOFF).await;
             return Err(RaftCallError::DiskFull);
         }
-        // Until a new leader has committed something of its own, it does not know how much there is.
+        // A new leader knows the commit index only after committing an entry of its own term.
         let term = request.vote.leader_id.term;
         let known = request.leader_commit;
         if let Some(last) = known.filter(|last| **last.committed_leader_id() == term) {
@@ -580,8 +575,8 @@ fn text(error: impl fmt::Display) -> String {
 fn config(shard: ShardId, options: &GroupOptions) -> Config {
     Config {
         cluster_name: format!("{}/{shard}", options.cluster_name),
-        // Heartbeats are sent by `heartbeat::send_heartbeats`. openraft looks at its clocks 64 times in 13 of
-        // these intervals; more often than needed for elections would only wake up the processor.
+        // Heartbeats are sent by `heartbeat::send_heartbeats`. openraft ticks 64 times in 13 of these intervals;
+        // ticking faster than elections need would only wake the processor.
         enable_heartbeat: false,
         heartbeat_interval: options.election_timeout_min_ms.saturating_sub(1).max(1),
         election_timeout_min: options.election_timeout_min_ms,
@@ -589,9 +584,9 @@ fn config(shard: ShardId, options: &GroupOptions) -> Config {
         // The log is the event log and stays whole.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A restart begins a new term, so that a term belongs to one life of one process.
+        // A restart begins a new term, so that no term spans two processes.
         enable_leader_restore: Some(false),
-        // A node that was cut off asks whether it would win before it disturbs anybody.
+        // Keeps a partitioned node from disrupting the leader.
         enable_pre_vote: Some(true),
         // Until any lease granted before the restart has expired; see `Group::begin`.
         enable_elect: false,

@@ -44,12 +44,12 @@ use super::election::vote_guard::VoteGuard;
 use super::storage::log_store::ShardLog;
 use super::storage::types::{RaftVote, TypeConfig};
 
-/// Between attempts at a peer that cannot be reached. An attempt costs no message then.
+/// The pause between retries to an unreachable peer. Such retries send nothing.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 pub(super) type RpcError = RPCError<TypeConfig>;
 
-/// Makes the ways of one shard's group.
+/// Creates the clients of one shard's group.
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
     shard: ShardId,
@@ -59,12 +59,12 @@ pub(crate) struct Network {
     pace: Arc<FollowerBatching>,
     patience: Duration,
     tie_break: Arc<TieBreak>,
-    /// That of each follower's newest heartbeat client.
+    /// Shared with each follower's newest heartbeat client.
     reversions: BTreeMap<NodeId, Arc<LogReversion>>,
 }
 
 impl Network {
-    /// `patience` is how long an answer of a follower may take; `promises` learns of them.
+    /// `patience` is the response timeout; `leader_lease` records the followers' grants.
     pub(crate) fn new(
         shard: ShardId,
         log: ShardLog,
@@ -119,7 +119,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// What openraft calls one node through.
+/// openraft's client for one peer.
 #[derive(Debug)]
 pub(crate) struct Client {
     way: Way,
@@ -155,7 +155,7 @@ impl Client {
     }
 }
 
-/// The way of one shard's group to one node.
+/// One group's link to one peer.
 #[derive(Debug, Clone)]
 pub(crate) struct Way {
     pub(crate) shard: ShardId,
@@ -188,7 +188,7 @@ impl Way {
         }
     }
 
-    /// One request by itself.
+    /// Sends one unpipelined request.
     pub(super) async fn append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -226,7 +226,7 @@ fn without_later_commit(
     request
 }
 
-/// A failed call in openraft's terms: what says that the peer is not there makes openraft pause.
+/// Converts a call error for openraft, which backs off on `Unreachable`.
 pub(crate) fn failed(error: CallError) -> RpcError {
     match error {
         CallError::NotSent { .. } | CallError::Busy { .. } | CallError::Refused(_) => {
@@ -265,7 +265,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let input = input.map(without_later_commit);
         let reversion = Arc::clone(&self.reversion);
         let answers = if self.is_for_heartbeats {
-            // The next one waits for this one, and has to arrive within the lease.
+            // The next heartbeat waits for this one, and must arrive within the lease.
             self.way.patience = option.hard_ttl();
             let answers = self.answers(input).flatten_stream();
             answers.map(move |answer| reversion.divert(answer)).boxed()
@@ -309,7 +309,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         wire::vote_answer_from_bytes(&answer).map_err(unreadable)
     }
 
-    /// Never needed: the log is whole, so a follower that lacks something gets the log.
+    /// Never needed: the log is never purged, so lagging followers receive entries.
     async fn full_snapshot(
         &mut self,
         _vote: RaftVote,
@@ -340,7 +340,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             .await?;
         match wire::take_over_answer_from_bytes(&answer).map_err(unreadable)? {
             None => Ok(Ok(())),
-            // The words serve people; openraft only logs the failure and goes on.
+            // Text suffices: openraft only logs the failure and continues.
             Some(reason) => Err(RPCError::Network(NetworkError::new(&AnyError::error(
                 reason,
             )))),

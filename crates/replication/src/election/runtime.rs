@@ -24,29 +24,28 @@ use phalanx_actors::runtime::tasks::Tasks;
 
 type Instant = <TokioRuntime as AsyncRuntime>::Instant;
 
-/// The distance of two lines. With the default settings openraft looks every 81 ms, and an election
-/// that is a fiftieth of a second late is within its random part.
+/// The grid spacing. By default openraft ticks every 81 ms, and a 20 ms delay is within an election's jitter.
 const TIMER_GRANULARITY: Duration = Duration::from_millis(20);
 
-/// What is shorter is not put off.
+/// Shorter sleeps are not rounded up.
 const MIN_COALESCED_SLEEP: Duration = Duration::from_micros(100);
-/// Looks at the clock that take more than a microsecond. The runtime's shortest wait is a thousand of those.
+/// Enough clock reads to spin for over a microsecond. Tokio's shortest sleep is a millisecond.
 const CLOCK_READS: usize = 100;
 
-/// By how much openraft's limits are stretched. The one on a vote is then longer than the patience with a follower,
-/// unless the longest election timeout is more than three times the shortest.
-const STRETCH: u32 = 16;
+/// Multiplies openraft's timeouts. Its vote timeout then exceeds the append timeout, unless the maximum election
+/// timeout is more than three times the minimum.
+const TIMEOUT_FACTOR: u32 = 16;
 
-/// The first line.
+/// The first grid point.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// openraft's Tokio runtime with timers aligned to a shared grid.
 #[derive(Debug)]
 pub struct CoalescingRuntime(TokioRuntime);
 
-/// The first line of the grid that is not before `moment`; the origin, which has passed, where there is
-/// nothing to wait for; the moment itself where it is about to come.
-fn line_behind(origin: Instant, now: impl Fn() -> Instant, moment: Instant) -> Instant {
+/// Rounds `moment` up to the grid. Returns `origin`, which is in the past, if `moment` has passed, and `moment` itself
+/// if it is imminent.
+fn round_up_to_grid(origin: Instant, now: impl Fn() -> Instant, moment: Instant) -> Instant {
     if moment.saturating_duration_since(now()) < MIN_COALESCED_SLEEP {
         let has_come = (0..CLOCK_READS).any(|_| now() >= moment);
         return if has_come { origin } else { moment };
@@ -87,14 +86,14 @@ impl AsyncRuntime for CoalescingRuntime {
     }
 
     fn sleep_until(deadline: Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(line_behind(*ORIGIN, Instant::now, deadline))
+        TokioRuntime::sleep_until(round_up_to_grid(*ORIGIN, Instant::now, deadline))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.saturating_mul(STRETCH), future)
+        TokioRuntime::timeout(duration.saturating_mul(TIMEOUT_FACTOR), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
@@ -133,7 +132,7 @@ mod tests {
         let origin = Instant::now();
         for micros in [100, 999, 19_999, 20_000, 20_001, 81_000, 99_999, 1_000_003] {
             let moment = origin + Duration::from_micros(micros);
-            let line = line_behind(origin, || origin, moment);
+            let line = round_up_to_grid(origin, || origin, moment);
             let since = line.saturating_duration_since(origin);
             assert!(
                 line >= moment && line < moment + TIMER_GRANULARITY,
@@ -152,7 +151,7 @@ mod tests {
         let origin = Instant::now();
         let now = origin + Duration::from_secs(5);
         for behind in [Duration::ZERO, Duration::from_secs(4)] {
-            assert_eq!(line_behind(origin, || now, origin + behind), origin);
+            assert_eq!(round_up_to_grid(origin, || now, origin + behind), origin);
         }
     }
 
@@ -162,7 +161,7 @@ mod tests {
         let origin = Instant::now();
         for nanos in [1, 1_000, 99_999] {
             let moment = origin + Duration::from_nanos(nanos);
-            assert_eq!(line_behind(origin, || origin, moment), moment);
+            assert_eq!(round_up_to_grid(origin, || origin, moment), moment);
         }
     }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use phalanx_net::NodeId;
 use tokio::time::Instant;
 
-/// The moment is the shortest election timeout divided by this: several round trips, and little beside an election.
+/// The window is the minimum election timeout divided by this: several round trips, but far shorter than an election.
 const TIE_WINDOW_DIVISOR: u32 = 8;
 
 /// Delays pre-votes that compete with the pre-candidate this node supports. One per group.
@@ -23,7 +23,7 @@ const TIE_WINDOW_DIVISOR: u32 = 8;
 pub(crate) struct TieBreak {
     me: NodeId,
     moment: Duration,
-    /// Who is backed, and until when.
+    /// The supported pre-candidate, and its window's end.
     backed: Mutex<Option<(NodeId, Instant)>>,
 }
 
@@ -46,7 +46,7 @@ impl TieBreak {
         self.back(self.me, |backed| backed != self.me).await;
     }
 
-    /// Waits until a pre-vote may be granted. Whether that took a while, in which the reasons for it may have ended.
+    /// Waits until a pre-vote may be granted. Returns whether it waited, in which case the caller must recheck.
     pub(crate) async fn grant(&self, asker: NodeId) -> bool {
         self.back(asker, |backed| backed < asker).await
     }

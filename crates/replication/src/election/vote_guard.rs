@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long an election stays open at most once the vote is stored: a disk that stood still may be quick again.
+/// Caps the suppression after a vote is stored, because a stalled disk may have recovered.
 const MAX_OPEN_DURATION: Duration = Duration::from_secs(2);
 
 /// Tracks the vote being persisted. One per group, which persists one vote at a time.
@@ -42,7 +42,7 @@ impl VoteGuard {
     /// Whether another election may begin.
     ///
     /// # Errors
-    /// In words, while it may not.
+    /// While pre-votes are suppressed.
     pub(crate) fn allows_another(&self) -> Result<(), &'static str> {
         match *self.0.lock() {
             Stage::None => Ok(()),

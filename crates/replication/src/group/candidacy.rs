@@ -14,7 +14,7 @@ use crate::storage::types::RaftLogId;
 struct Reasons {
     /// A lease granted before the restart may still be valid.
     promised: bool,
-    /// The node hands over what it leads and takes no further leadership.
+    /// The node is draining.
     aside: bool,
     /// The leader reports that this node is not in the group. Holds the newest membership known here at that
     /// time.
@@ -75,7 +75,7 @@ impl Candidacy {
         self.change(raft, |reasons| reasons.restored = restored);
     }
 
-    /// Whether that was news. `membership` is the newest one that is known here.
+    /// Returns whether the replica is newly retired. `membership` is the newest known here.
     pub(super) fn retire(&self, raft: &ShardRaft, membership: Option<RaftLogId>) -> bool {
         self.change(raft, |reasons| {
             let news = reasons.retired.is_none();
@@ -84,7 +84,7 @@ impl Candidacy {
         })
     }
 
-    /// Whether that was news.
+    /// Returns whether the replica was retired.
     pub(super) fn unretire(&self, raft: &ShardRaft) -> bool {
         self.change(raft, |reasons| reasons.retired.take().is_some())
     }

@@ -20,7 +20,7 @@ pub struct GroupHandle {
 }
 
 impl GroupHandle {
-    /// The place of a shard's group among those of this node.
+    /// A handle to the group of `shard`.
     #[must_use]
     pub fn new(groups: Arc<RaftCalls>, shard: ShardId) -> Self {
         Self { groups, shard }

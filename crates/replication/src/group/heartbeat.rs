@@ -16,7 +16,7 @@ use phalanx_net::NodeId;
 use super::Group;
 use super::service::RaftCalls;
 
-/// Sends heartbeats until it is dropped. `reaches` says whether a node is there, this one included.
+/// Sends heartbeats until dropped. `reaches` says whether a node, including this one, is reachable.
 pub async fn send_heartbeats(
     groups: Arc<RaftCalls>,
     interval: Duration,
@@ -34,8 +34,8 @@ pub async fn send_heartbeats(
 impl Group {
     /// Tells the followers that this node still leads, if it does and `reaches` enough of them.
     ///
-    /// The group's clock serves elections alone, so it stands still while there is a leader. It runs again at most
-    /// two beats after the leader's last word, which is before any election is due.
+    /// Ticks only drive elections, so they pause while there is a leader. They resume at most two heartbeat intervals
+    /// after the leader's last message, before any election is due.
     pub(crate) async fn heartbeat(self: &Arc<Self>, reaches: impl Fn(NodeId) -> bool) {
         let leads = {
             let metrics = self.raft.server_metrics();

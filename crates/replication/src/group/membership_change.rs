@@ -19,16 +19,16 @@ use phalanx_net::status::{MAX_LAG, MembershipChangeOutcome};
 use super::{Group, text};
 use crate::storage::types::RaftLogId;
 
-/// Changes of the membership in one call; the longest way takes six.
+/// Membership changes per call; the longest sequence needs six.
 const MAX_CHANGES: usize = 8;
 /// How long one call waits for a learner to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a voter that goes may take to hear of it.
+/// How long a removed voter may take to learn of its removal.
 const REMOVAL_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a change may take to be committed, applied and seen.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The membership as it is now, and how far everybody is.
+/// The current membership and each replica's progress.
 struct Shape {
     configs: Vec<BTreeSet<NodeId>>,
     learners: BTreeSet<NodeId>,
@@ -52,8 +52,8 @@ impl Shape {
 }
 
 impl Group {
-    /// Goes on towards these voters, and no learners. `reachable` says who can be expected to
-    /// answer.
+    /// Advances the membership towards the voters in `goal`, without learners. `reachable` holds the nodes expected to
+    /// respond.
     ///
     /// # Errors
     /// When this node does not lead or raft refuses for now.
@@ -103,7 +103,7 @@ impl Group {
             return Ok(None);
         }
         if goal == voters {
-            return self.say_farewell(&shape, reachable).await;
+            return self.remove_learners(&shape, reachable).await;
         }
         if let Some(waiting) = self.wait_until_caught_up(&new).await? {
             return Ok(Some(waiting));
@@ -123,7 +123,7 @@ impl Group {
         }
         let to: Vec<NodeId> = goal.intersection(voters).copied().collect();
         if to.is_empty() {
-            // Nobody could take over yet.
+            // No node in `goal` can lead yet.
             let both = voters.union(goal).copied().collect();
             self.change(from, ChangeMembers::ReplaceAllVoters(both))
                 .await?;
@@ -134,7 +134,7 @@ impl Group {
     }
 
     /// Removes the learners, after former voters among them have learned that they no longer vote.
-    async fn say_farewell(
+    async fn remove_learners(
         &self,
         shape: &Shape,
         reachable: &BTreeSet<NodeId>,

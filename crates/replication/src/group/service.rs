@@ -58,12 +58,12 @@ pub struct RaftCalls {
 }
 
 impl RaftCalls {
-    /// Answers for a group from now on.
+    /// Registers a group.
     pub fn add(&self, group: Arc<Group>) {
         self.groups.write().insert(group.shard(), group);
     }
 
-    /// Answers for no group of the shard any more. It should have ended before.
+    /// Unregisters a shard's group, which should already have stopped.
     pub fn remove(&self, shard: ShardId) {
         self.groups.write().remove(&shard);
     }
@@ -74,7 +74,7 @@ impl RaftCalls {
         self.groups.read().get(&shard).cloned()
     }
 
-    /// All groups of now, in the order of their shards.
+    /// All current groups, in shard order.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<Group>> {
         self.groups.read().values().cloned().collect()

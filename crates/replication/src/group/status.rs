@@ -17,7 +17,7 @@ use super::Group;
 use crate::storage::types::{RaftLogId, RaftStoredMembership};
 
 impl Group {
-    /// Tells the board who leads, whenever that changes, until the group is shut down.
+    /// Reports leader changes to the cache until the group is shut down.
     pub async fn report(self: Arc<Self>, leaders: Arc<LeaderCache>) {
         let mut metrics = self.raft.server_metrics();
         loop {
@@ -29,9 +29,8 @@ impl Group {
                 };
                 self.candidacy
                     .see(&self.raft, *now.membership_config.log_id());
-                // Before the group is initialized nobody votes in it, and a node that has no copy any
-                // more hears of no changes.
-                // Whoever leads has a copy, whatever somebody who was behind said.
+                // An uninitialized group has no voters, and a removed replica learns of no changes. A leader always has
+                // a replica, whatever a lagging peer reported.
                 if self.is_in(&now.membership_config) || now.state == ServerState::Leader {
                     self.retire(None);
                     let voters = now.membership_config.membership().get_joint_config();
@@ -45,7 +44,7 @@ impl Group {
         }
     }
 
-    /// How the group stands.
+    /// The group's status.
     #[must_use]
     pub fn view(&self, handle: &ShardHandle) -> ShardView {
         let metrics = self.raft.metrics();
@@ -86,7 +85,7 @@ impl Group {
         }
     }
 
-    /// Whether this node has a copy that somebody may send entries to.
+    /// Whether this node is a current voter or learner.
     #[must_use]
     pub fn has_replica(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -94,8 +93,8 @@ impl Group {
         self.is_in(&now.membership_config)
     }
 
-    /// Whether the copy here, if there is one, has all that was committed when a leader was heard first, and
-    /// nearly all since. A few entries may be many megabytes.
+    /// Whether the local replica, if any, has everything committed at first contact with a leader, and nearly
+    /// everything since. A few entries may be many megabytes.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -124,13 +123,13 @@ impl Group {
             && voters.len() > 1
     }
 
-    /// How many entries are committed, if a leader has spoken since this was asked last.
+    /// The committed entry count, if a leader has sent an append since the previous call.
     pub fn take_news(&self) -> Option<u64> {
         let has_news = self.has_news.swap(false, Ordering::Relaxed);
         has_news.then(|| self.told.load(Ordering::Relaxed))
     }
 
-    /// Whether this node counts in a membership, and that membership is not one of the past.
+    /// Whether the membership includes this node and is not obsolete.
     fn is_in(&self, stored: &RaftStoredMembership) -> bool {
         let counts = stored.membership().get_node(&self.options.node_id);
         counts.is_some() && !self.candidacy.is_over(*stored.log_id())
@@ -148,7 +147,7 @@ impl Group {
         if let Some(at) = now.last_quorum_acked {
             return Some((*at).elapsed());
         }
-        // Its votes were the last answers, and openraft does not count them.
+        // The votes were the last acknowledgements, and openraft does not count them.
         let mut elected = self.elected.lock();
         if elected.0 != now.current_term {
             *elected = (now.current_term, Instant::now());
@@ -156,11 +155,11 @@ impl Group {
         Some(elected.1.elapsed())
     }
 
-    /// Whether this leader keeps its heartbeats back, because it reaches no majority (Ongaro, "Consensus:
-    /// Bridging Theory and Practice", 6.2). A follower that hears them votes for nobody, and the others may need
-    /// its vote. Of three voters, such a follower is a majority with the leader unless its answers come too late, which a
-    /// busy machine is given another lease to get over. openraft's
-    /// `quorum_loss_probe_interval` goes by silence alone, and would turn disks that stall into elections.
+    /// Whether this leader withholds heartbeats because it reaches no quorum (Ongaro, "Consensus: Bridging Theory and
+    /// Practice", 6.2). A follower that receives them grants no vote, which the others may need. With three voters,
+    /// that follower and the leader form a quorum unless its responses are late, so a busy machine gets another lease
+    /// duration to recover. openraft's `quorum_loss_probe_interval` considers only silence, and would turn disk stalls
+    /// into elections.
     pub(super) fn makes_way(&self, reaches: impl Fn(NodeId) -> bool) -> bool {
         let lease = Duration::from_millis(self.options.election_timeout_max_ms);
         let Some(silence) = self.quorum_silence().filter(|silence| *silence > lease) else {
@@ -210,7 +209,7 @@ impl Group {
         }
     }
 
-    /// Stands for no election from now on, or does again.
+    /// Suspends or resumes campaigning.
     pub fn stand_aside(&self, aside: bool) {
         self.candidacy.stand_aside(&self.raft, aside);
     }

@@ -34,7 +34,7 @@ enum Stage {
     Unknown,
     /// The highest vote and the longest log among the other voters.
     Known(Option<RaftVote>, Option<RaftLogId>),
-    /// The replica is no copy, or has caught up.
+    /// The directory was not copied, or the replica has caught up.
     Lifted,
 }
 
@@ -101,7 +101,7 @@ impl Group {
         let index = |id: Option<RaftLogId>| id.map(|id| id.index());
         let is_synced = self.journal.synced_index(self.shard) >= index(floor).min(index(applied));
         let has_caught_up = last >= floor && applied >= floor && is_synced;
-        // Nobody counts on a node that is no voter, and it becomes one only by catching up as a learner.
+        // A non-voter is in no quorum, and is promoted only after catching up as a learner.
         if !has_caught_up && voters.contains(&self.options.node_id) {
             return false;
         }

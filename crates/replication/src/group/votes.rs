@@ -23,7 +23,7 @@ impl Group {
         self.vote_floor.admit_candidate(request.last_log_id)?;
         // A leader that hands over has given its lease up.
         if !request.leadership_transfer {
-            self.keep_promises()?;
+            self.check_restart_lease()?;
         }
         self.leader_lease.revoke_before(request.vote.leader_id.term);
         let mut voted = pin!(self.raft.vote(request));
@@ -45,11 +45,11 @@ impl Group {
         )?)
     }
 
-    /// Says whether it would vote.
+    /// Handles a pre-vote request.
     pub(crate) async fn pre_vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
         let request = wire::vote_ask_from_bytes(request)?;
         self.knows_removal(request.last_log_id)?;
-        self.keep_promises()?;
+        self.check_restart_lease()?;
         let asker = request.vote.leader_id.voted_for;
         let mut answer = self
             .raft
@@ -82,14 +82,14 @@ impl Group {
         Ok(())
     }
 
-    fn keep_promises(&self) -> Result<(), RaftCallError> {
+    fn check_restart_lease(&self) -> Result<(), RaftCallError> {
         if Instant::now() < self.promised_until {
             return Err(RaftCallError::LeaseMayHold(self.shard));
         }
         Ok(())
     }
 
-    /// Stands for election because the leader wants it to.
+    /// Starts an election for a leadership transfer.
     pub(crate) async fn take_over(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
         let request = wire::take_over_from_bytes(request)?;
         self.vote_floor

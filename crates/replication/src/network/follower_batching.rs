@@ -17,8 +17,8 @@ use phalanx_net::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Intervals of rest after which a follower races the others for one. Whoever rests is overtaken for that very
-/// reason, and would go on resting when it has become the quicker one.
+/// After this many rests, a follower races the others for one interval. A resting follower is always overtaken, so it
+/// would otherwise keep resting after becoming the faster one.
 const RACE_EVERY_INTERVALS: u32 = 32;
 
 /// Decides which follower rests. Shared by all groups of a node.
@@ -26,7 +26,7 @@ const RACE_EVERY_INTERVALS: u32 = 32;
 pub struct FollowerBatching {
     interval: Duration,
     last: Mutex<Option<Turn>>,
-    /// Until when nobody rests.
+    /// Rests are suspended until then.
     roused: watch::Sender<Option<Instant>>,
 }
 
@@ -35,12 +35,12 @@ pub struct FollowerBatching {
 struct Turn {
     follower: NodeId,
     until: Instant,
-    /// Rests of this follower before it; at [`RACE_EVERY_INTERVALS`] this turn is a race.
+    /// This follower's consecutive earlier rests; at [`RACE_EVERY_INTERVALS`] this turn is a race.
     rests: u32,
 }
 
 impl FollowerBatching {
-    /// With rests of this length; zero for none.
+    /// Rests last `interval`; zero disables batching.
     #[must_use]
     pub fn new(interval: Duration) -> Self {
         Self {
@@ -50,7 +50,7 @@ impl FollowerBatching {
         }
     }
 
-    /// Until when a follower rests that a commit has overtaken; `None` when it must keep up.
+    /// When the rest of an overtaken follower ends; `None` if it must keep up.
     pub(crate) fn rest(&self, follower: NodeId, now: Instant) -> Option<Instant> {
         if self.interval.is_zero() || Some(now) < *self.roused.borrow() {
             return None;
@@ -73,7 +73,7 @@ impl FollowerBatching {
         (turn.rests < RACE_EVERY_INTERVALS).then_some(turn.until)
     }
 
-    /// Ends the rest, and allows none for an interval: whoever rests is about to be needed.
+    /// Ends the rest and allows none for an interval, because the resting follower is needed soon.
     pub(crate) fn rouse(&self) {
         self.roused
             .send_replace(Some(Instant::now() + self.interval));

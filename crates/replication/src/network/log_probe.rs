@@ -17,7 +17,7 @@ use super::{RpcError, Way};
 use crate::storage::log_store::ShardLog;
 use crate::storage::types::{RaftLogId, RaftVote, TypeConfig};
 
-/// How far before the last entry those lie that are asked for. Who lacks more has more to wait for than probes.
+/// Probe distances from the last entry. For a follower further back, catching up costs more than probing.
 const DISTANCES: [u64; 6] = [1, 4, 16, 64, 256, 1024];
 
 /// How far one follower's log is known to match, in one term.
@@ -38,7 +38,7 @@ impl LogProbe {
         }
     }
 
-    /// The last entry of a request that need not be sent, for the follower has all of it.
+    /// The request's last entry, if the follower already has it and sending is unnecessary.
     pub(crate) async fn covers(
         &mut self,
         way: &Way,
@@ -53,7 +53,7 @@ impl LogProbe {
         Ok(last.filter(|_| last <= self.found))
     }
 
-    /// Notes that the follower lacks an entry. If it had it once, its disk was put back to an earlier state.
+    /// Records that the follower lacks an entry. If it had it before, its disk was rolled back.
     pub(crate) fn lacks(&mut self, entry: RaftLogId) {
         self.found.take_if(|found| *found >= entry);
     }

@@ -28,24 +28,24 @@ use tokio::time::Instant;
 use super::{Way, failed, unreadable, wire};
 use crate::storage::types::{RaftLogId, TypeConfig};
 
-/// Requests on their way to one follower of one shard.
+/// Requests in flight per follower and shard.
 const MAX_IN_FLIGHT: usize = 16;
-/// Their bytes, together; one more request may go beyond.
+/// Their total bytes; one request may overshoot.
 const DEPTH_BYTES: usize = 2 << 20;
-/// What may be on its way to a node on the raft lane, of all shards together: a tenth of a second at 10 Mbit/s.
-/// Entries beyond it take the bulk lane: beside the heartbeats, not before them.
+/// Bytes in flight to a node on the Raft lane, across all shards: 100 ms at 10 Mbit/s. Further entries take the bulk
+/// lane, so that they do not delay heartbeats.
 const RAFT_LANE_BYTES: usize = 128 * 1024;
-/// A message with entries that were committed this many entries ago catches up as well: nobody waits
-/// for it, and behind it come thousands like it.
+/// Entries this far below the commit index also take the bulk lane: no commit waits for them, and thousands more
+/// follow.
 const OLD_ENTRIES: u64 = 256;
-/// How long after the news before it the news of a commit waits for entries to go with. Followers apply that
-/// much later; nobody waits for them.
+/// How long after the previous commit notice the next waits for entries to carry it. This delays only the followers'
+/// apply, which nothing waits for.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(20);
-/// How often entries bring news of commits along.
+/// How often entries carry a new commit index.
 const COMMIT_NOTICE_INTERVAL: Duration = Duration::from_millis(10);
 /// A message of this size is worth its cost: no rest follows it.
 const FULL_BYTES: usize = 64 * 1024;
-/// What catching up may take, in multiples of the patience with new entries.
+/// Multiplies the append timeout on the bulk lane.
 const BULK_TIMEOUT_FACTOR: u32 = 10;
 
 type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -82,7 +82,7 @@ pub(crate) struct Pipeline<S> {
     way: Way,
     input: Option<S>,
     news: Option<News>,
-    /// The commit that the follower was told of last, and when.
+    /// The last commit sent to the follower, and when.
     told: Option<(Option<RaftLogId>, Instant)>,
     /// The last entry that the follower has confirmed.
     confirmed: Option<RaftLogId>,
@@ -141,7 +141,7 @@ where
                 && self.sent_bytes < DEPTH_BYTES;
             let reading = room && self.input.is_some();
             let due = self.news.as_ref().filter(|_| room).map(|news| {
-                // Nothing more comes that could carry it.
+                // Once the input ends, no entries can carry the notice.
                 if self.input.is_some() {
                     Some(news.due)
                 } else {
@@ -151,8 +151,7 @@ where
             if !reading && due.is_none() && self.sent.is_empty() {
                 return None;
             }
-            // Every side of the choice may be dropped half-way: the input keeps its state, and so
-            // does the answer.
+            // Every branch is cancel-safe: the input and the pending response keep their state.
             let oldest = self.sent.front_mut();
             let outcome = tokio::select! {
                 biased;
@@ -179,13 +178,13 @@ where
         }
     }
 
-    /// Takes the next request: news wait, entries take them along.
+    /// Accepts a request. Commit notices wait for entries to carry them.
     fn take_in(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<(), RPCError<TypeConfig>> {
         let committed = request.leader_commit;
-        // The first request is always wanted at once.
+        // The first request is never delayed.
         if let Some((_, told_at)) = self.told
             && request.entries.is_empty()
         {
@@ -196,7 +195,7 @@ where
         }
         self.news = None;
         let ready = self.encode(request)?;
-        // Whoever catches up has no time to lose.
+        // A follower catching up never rests.
         if ready.last >= committed && ready.bytes.len() < FULL_BYTES {
             self.rest_if_overtaken(committed);
         }
@@ -212,7 +211,7 @@ where
         }
     }
 
-    /// Lets the news go by themselves.
+    /// Sends the commit notice without entries.
     fn send_news(&mut self) -> Result<(), RPCError<TypeConfig>> {
         if let Some(news) = self.news.take() {
             self.held = Some(self.encode(news.request)?);
@@ -229,8 +228,7 @@ where
         let committed = request.leader_commit.map_or(0, |log_id| log_id.index());
         let now = Instant::now();
         match self.told {
-            // What is kept back comes with later entries, with the news that these ones are committed, or with
-            // the next heartbeat.
+            // The withheld commit index goes with later entries, these entries' commit notice, or the next heartbeat.
             Some((commit, at)) if last.is_some() && now < at + COMMIT_NOTICE_INTERVAL => {
                 request.leader_commit = commit;
             }
@@ -311,13 +309,13 @@ where
             }
         };
         self.way.note(sent.term, sent.at, &answer);
-        // A conflict without a predecessor cannot be: everything follows upon nothing.
+        // An append without a previous entry cannot conflict.
         if answer.is_conflict() && sent.prev.is_none() {
             let text = "a conflict was reported for an append without a previous entry";
             let item = self.end(failed(CallError::Refused(text.to_owned())));
             return self.items.push_back(item);
         }
-        // Heartbeats and news follow upon what was confirmed.
+        // In heartbeats and commit notices, `prev` was already acknowledged.
         if answer.is_conflict() && sent.prev == sent.last {
             phalanx_base::error!(
                 shard = self.way.shard,
@@ -357,7 +355,7 @@ where
     }
 }
 
-/// Waits until the moment that is given, if any; `Some(None)` is now.
+/// Waits until the deadline; `Some(None)` is now, `None` never.
 async fn until(due: Option<Option<Instant>>) {
     match due {
         Some(Some(due)) => tokio::time::sleep_until(due).await,

@@ -108,7 +108,7 @@ pub(crate) fn append_to_bytes(
     Ok(out.freeze())
 }
 
-/// About: payloads without commands are rare and small.
+/// An estimate: payloads without commands are rare and small.
 fn entry_len(entry: &RaftEntry) -> usize {
     let records = match &entry.payload {
         EntryPayload::Normal(batch) => batch.records.iter().map(|r| 4 + r.bytes.len()).sum(),
@@ -146,7 +146,7 @@ fn length(len: usize) -> Result<u32, CodecError> {
     })
 }
 
-/// Reads an append from behind its shard. Records share the message's memory.
+/// Decodes an append after its shard id. Records share the message's memory.
 pub(crate) fn append_from_bytes(
     mut message: Bytes,
 ) -> Result<AppendEntriesRequest<TypeConfig>, CodecError> {
@@ -277,7 +277,7 @@ pub(crate) fn take_over_from_bytes(
     Ok(TransferLeaderRequest::new(ask.from.into(), ask.to, last))
 }
 
-/// The answer to a take-over: empty, or why not in words.
+/// Decodes a leadership transfer's response: the refusal reason, if any.
 pub(crate) fn take_over_answer_from_bytes(bytes: &[u8]) -> Result<Option<String>, CodecError> {
     codec::from_bytes(bytes)
 }

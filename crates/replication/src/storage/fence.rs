@@ -20,7 +20,7 @@ use super::types::{self, RaftVote};
 /// for `node`, the leader of `term`.
 ///
 /// # Errors
-/// When it cannot be represented.
+/// When encoding fails.
 pub fn vote_to_keep(stored: Option<&[u8]>, node: NodeId, term: u64) -> Result<Bytes, CodecError> {
     let stored = stored.and_then(|bytes| types::vote_from_bytes(bytes).ok());
     let newer = stored.filter(|vote| vote.leader_id.term > term);
@@ -32,15 +32,15 @@ pub fn vote_to_keep(stored: Option<&[u8]>, node: NodeId, term: u64) -> Result<By
 /// without this node.
 ///
 /// # Errors
-/// When it cannot be represented.
+/// When encoding fails.
 pub fn note_to_keep(end: LogEnd) -> Result<Bytes, CodecError> {
     Ok(codec::to_bytes(&(end.term, end.index))?.into())
 }
 
-/// Reads such a note.
+/// Decodes a [`note_to_keep`].
 ///
 /// # Errors
-/// When it is none.
+/// When it is malformed.
 pub(crate) fn open_note(bytes: &[u8]) -> Result<LogEnd, CodecError> {
     let (term, index) = codec::from_bytes(bytes)?;
     Ok(LogEnd { term, index })

@@ -27,7 +27,7 @@ use crate::election::vote_guard::VoteGuard;
 const READ_BYTES: usize = 1 << 20;
 /// How long replication to a follower pauses when it needs an entry that is damaged here.
 const DAMAGE_BACKOFF: Duration = Duration::from_millis(200);
-/// How many such pauses for one follower a leader has to hand the shard over, about five seconds.
+/// Pauses per follower within which the leader must transfer leadership: about five seconds.
 const MAX_DAMAGE_BACKOFFS: u32 = 24;
 
 /// One shard's Raft log and vote. Cheap to clone; clones read the same log.
@@ -55,7 +55,7 @@ impl ShardLog {
         }
     }
 
-    /// The id of the entry so many before the last one, if there is one and it can be read.
+    /// The id of the entry `distance` before the last, if it exists and is readable.
     pub(crate) async fn id_before_last(&self, distance: u64) -> Option<RaftLogId> {
         let last = self.journal.log_bounds(self.shard).ok()??.last_index;
         let index = last.checked_sub(distance)?;
@@ -74,7 +74,7 @@ impl ShardLog {
         self.read_stored(start, end, max_bytes)
             .await
             .map_err(|error| {
-                // openraft ends the group for good, and nothing would tell.
+                // Otherwise openraft would stop the group permanently, unreported.
                 self.journal.group_failed(self.shard, &error);
                 journal_error(error)
             })?
@@ -151,7 +151,7 @@ fn completion() -> (Done, impl Future<Output = io::Result<()>>) {
     (done, written)
 }
 
-/// From which entry on, and before which.
+/// The inclusive start and exclusive end.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
@@ -175,7 +175,7 @@ impl RaftLogReader<TypeConfig> for ShardLog {
         self.read(start, end, usize::MAX).await
     }
 
-    /// What is applied: after a crash it may be much.
+    /// Streams entries to apply; a crash may leave many.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -196,8 +196,8 @@ impl RaftLogReader<TypeConfig> for ShardLog {
         pieces.try_flatten()
     }
 
-    /// What goes to a follower. A read that does not go on from the one before is for a probe, or for another
-    /// attempt at a follower that is away: mostly in vain, so it gets one entry.
+    /// Reads entries for a follower. A non-sequential read is a probe or a retry to an unreachable follower. It is
+    /// usually wasted, so it gets one entry.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,

@@ -62,7 +62,7 @@ fn follow(membership: &mut RaftStoredMembership, entry: &LogEntry) -> Result<(),
 }
 
 /// Summarizes a replica; `None` if its log is empty. With `reads_all`, the whole log is read and so verified,
-/// and the applied mark is not used. `progress` hears of the share that is done.
+/// and the applied mark is not used. `progress` receives the completed fraction.
 pub fn inspect(
     journal: &Journal,
     shard: ShardId,

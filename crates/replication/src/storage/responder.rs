@@ -44,7 +44,7 @@ impl<T> ProposalResponder<T> {
         if let Some(done) = self.done.take() {
             done(outcome);
         }
-        // Signalled after the outcome, so that no batch is proposed behind a refused one.
+        // Signalled after the outcome, so that no batch is proposed after a refused one.
         if let Some(entered) = self.entered.take() {
             entered.signal();
         }

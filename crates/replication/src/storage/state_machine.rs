@@ -20,8 +20,8 @@ use phalanx_journal::{Applied, AppliedRecord, Journal};
 use super::log_store::{codec_error, journal_error};
 use super::types::{self, CommandBatch, RaftLogId, RaftStoredMembership, TypeConfig};
 
-/// Bytes of records that are applied before the index rows of as many before them are waited for. After a crash
-/// a shard may have as much to apply as tables in memory hold, and all of it would wait in memory.
+/// Record bytes applied before waiting for the previous chunk's index rows. After a crash a shard may have as much to
+/// apply as the memtables hold, and all of it would otherwise queue in memory.
 const APPLIED_BYTES: usize = 4 << 20;
 
 /// One shard's index, as openraft's state machine.
@@ -120,7 +120,7 @@ impl RaftStateMachine<TypeConfig> for ShardIndex {
                 let last: Option<&AppliedRecord> = records.last();
                 let position = last.map_or(0, |applied| applied.record.last_position());
                 self.save(std::mem::take(&mut records))?;
-                // Not for its own rows: they are written while the next piece is read.
+                // Waits for the previous chunk; this one is indexed while the next is read.
                 let before = std::mem::replace(&mut saved, position);
                 let indexed = self.journal.wait_indexed(self.shard, before).await;
                 // A damaged replica that only votes indexes nothing.
@@ -137,8 +137,8 @@ impl RaftStateMachine<TypeConfig> for ShardIndex {
         ShardSnapshot(Some(self.snapshot()))
     }
 
-    /// Takes over where another node's log stands. It carries no events: those come with the log,
-    /// which no node ever purges, so openraft has no reason to send one.
+    /// Adopts another node's applied state. A snapshot carries no events: those come with the log, which no node
+    /// purges, so openraft has no reason to send one.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<TypeConfig>,

@@ -60,7 +60,7 @@ pub(crate) type RaftVote = openraft::Vote<LeaderId<u64, NodeId>>;
 #[derive(Debug, Clone)]
 pub struct CommandBatch {
     pub(crate) records: Arc<[Record]>,
-    /// Of a batch that this node proposes.
+    /// Set if this node proposes the batch.
     pub(crate) entered: Option<Arc<Entered>>,
 }
 
@@ -100,8 +100,8 @@ impl fmt::Display for CommandBatch {
 }
 
 /// Tells a proposer that its batch is in the leader's log, or never will be. Until then it must not
-/// propose the next one: raft refuses a batch for reasons that may be gone a moment later (a lease
-/// that ran out, a transfer that failed), and a batch behind a refused one would leave a hole.
+/// propose the next one: Raft refuses a batch for transient reasons (an expired lease, a failed transfer), and a batch
+/// after a refused one would leave a gap.
 #[derive(Debug, Default)]
 pub(crate) struct Entered(Notify);
 
@@ -137,7 +137,7 @@ impl From<StoredLogId> for RaftLogId {
     }
 }
 
-/// A vote as stored and as it travels.
+/// A vote as stored and sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredVote {
     term: u64,
