@@ -130,17 +130,17 @@ pub struct ProjectionOptions {
     pub cluster: String,
     /// Names this node there.
     pub node: String,
-    /// How often such a database is asked how far it is, while a query waits for that.
+    /// How often a shared database's offsets are polled while a query waits.
     pub follow_interval: Duration,
     /// Number of shards.
     pub shards: u32,
-    /// How many shards' events can be had from nowhere at the moment.
+    /// The number of shards whose events are currently unavailable.
     pub missing_shards: Arc<AtomicUsize>,
     /// Bytes of events that a projector takes in at once.
     pub batch_bytes: usize,
-    /// The least time between two commits while nobody waits for a view.
+    /// The minimum time between commits while no query waits.
     pub commit_interval: Duration,
-    /// The same while nobody reads any view; not used where nodes share a database.
+    /// The commit interval while views have no readers; unused with a shared database.
     pub unread_interval: Duration,
     /// Rows of each projection that are kept in memory.
     pub cache_rows: usize,
@@ -157,7 +157,7 @@ pub struct ProjectionOptions {
 pub struct NodeOptions {
     /// The name of the store.
     pub store: String,
-    /// A shared database of another one is refused.
+    /// A shared database of another timeline is refused.
     pub timeline: Timeline,
     /// How long views wait for the check at start.
     pub check_wait: Duration,
@@ -187,17 +187,17 @@ impl Default for NodeOptions {
     }
 }
 
-/// What the read side stands on.
+/// The read side's dependencies.
 #[derive(Debug, Clone)]
 #[doc(hidden)]
 pub struct ProjectionDeps {
     /// Committed events in order.
     pub feed: Arc<dyn Feed>,
-    /// Whether there is space on the disk.
+    /// Reports free disk space.
     pub journal: Arc<dyn Journal>,
-    /// Streams, for what was set aside.
+    /// Reads single streams, as for dead-letter retries.
     pub streams: Arc<dyn Streams>,
-    /// What time it is.
+    /// The wall clock.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -207,8 +207,7 @@ pub struct ProjectionDeps {
 pub struct Projections {
     views: Views,
     writer: WriterHandle,
-    /// Looks after the store, a file's [`CorruptionRecovery`] or a server's [`WriterElection`], and begins
-    /// builds, so it ends first.
+    /// Runs a file's [`CorruptionRecovery`] or a server's [`WriterElection`]. It starts builds, so it is stopped first.
     caretaker: Option<JoinHandle<()>>,
     tasks: [JoinHandle<()>; 2],
     /// Carries the connections to PostgreSQL, where they need it.
@@ -335,7 +334,7 @@ impl Projections {
         if let Some(alarm) = alarm {
             let checks = options.check_at_start && was_there;
             let recovery = corruption_recovery(shared, alarm, &options, checks, node.check_wait);
-            // Nobody has asked anything yet.
+            // No query has run yet.
             caretaker = Some(tasks.spawn("view-scrub", recovery.begin()));
         }
         shared.fill_all(planned);
@@ -357,7 +356,7 @@ impl Projections {
         })
     }
 
-    /// The way to the views.
+    /// The query handle.
     #[must_use]
     pub fn views(&self) -> &Views {
         &self.views
@@ -386,14 +385,14 @@ impl Projections {
     }
 }
 
-/// What the read side begins with.
+/// A newly opened store.
 struct Opened {
     store: Store,
     readers: Readers,
     list_slots: Option<ListSlots>,
     standing: StoreStatusCell,
     entries: Entries,
-    /// What is to be filled at once.
+    /// The builds to fill immediately.
     planned: Vec<Planned>,
     /// How to reach a database that nodes share.
     server: Option<Connector>,
@@ -412,7 +411,7 @@ async fn open_file(
         source,
     };
     let opened = match Box::pin(try_file(registry, options)).await {
-        // What the file says of itself cannot be read: it is built again.
+        // The file's metadata is corrupt: rebuild it.
         Err(error) if is_damage(&error) => {
             phalanx_base::error!(%error, "failed to read the stored state of the read models");
             file::condemn(&options.path);
@@ -504,7 +503,6 @@ fn open_server(
     })
 }
 
-/// Who looks after a database that nodes share.
 fn writer_election(
     shared: &Arc<Shared>,
     server: Connector,
@@ -516,7 +514,6 @@ fn writer_election(
     WriterElection::new(Arc::clone(shared), server, interval, node, owner, journal)
 }
 
-/// Who looks after a file.
 fn corruption_recovery(
     shared: &Arc<Shared>,
     alarm: CorruptionAlarm,

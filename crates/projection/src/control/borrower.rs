@@ -20,7 +20,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Borrower {
     journal: Arc<dyn Journal>,
-    /// The one that made the last offer.
+    /// The session that made the last offer.
     session: Option<SessionId>,
     next_offer: Instant,
     filled: Vec<Filled>,
@@ -43,7 +43,7 @@ impl Borrower {
         }
     }
 
-    /// Renews the offer if that is due, and this node hears of all events.
+    /// Renews the offer if it is due and this node receives all shards' events.
     pub(super) async fn offer(&mut self, shared: &Shared, node: &str) {
         let is_informed =
             shared.missing.load(Ordering::Relaxed) == 0 && shared.feed.isolated_for().is_zero();
@@ -69,7 +69,7 @@ impl Borrower {
 
     /// Starts and stops projectors as the loans say.
     pub(super) async fn follow(&mut self, shared: &Shared, seen: &Seen) {
-        // Queries wait for the next look, so that does not wait for a deployment.
+        // Queries wait for the next poll, so a deployment must not block it.
         let Ok(_alone) = shared.planning.try_lock() else {
             return;
         };

@@ -13,7 +13,7 @@ use crate::state::error::OperationError;
 
 /// A call begins no further attempt after this time.
 const TIME_BUDGET: Duration = Duration::from_secs(10);
-/// Letters that are read at once.
+/// Dead letters per read.
 const PAGE_LETTERS: u32 = 256;
 
 /// The ids that a pass has yet to attempt.
@@ -47,7 +47,7 @@ pub struct RetriedAll {
     pub failed: u64,
     /// Events that were handled.
     pub handled: u64,
-    /// Of the first failure.
+    /// The reason for the first failure.
     pub reason: Option<String>,
     /// `None` when the pass is complete.
     pub next: Option<RetryCursor>,
@@ -76,7 +76,7 @@ impl Views {
         match is_complete {
             Ok(true) => {}
             Err(error) if all.attempted == 0 => return Err(error),
-            // The caller needs the cursor. An error that lasts meets the next call.
+            // The caller needs the cursor. A persistent error recurs on the next call.
             Ok(false) | Err(_) => all.next = Some(cursor),
         }
         Ok(all)

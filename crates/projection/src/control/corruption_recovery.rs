@@ -31,14 +31,13 @@ use crate::store::sqlite::alarm::CorruptionAlarm;
 use crate::store::sqlite::check::check;
 use crate::store::sqlite::file::is_damage;
 
-/// The pause before a file is built again soon after the last time, at first and at most: what damages
-/// it may not be over.
+/// Backoff between rebuilds in quick succession: the cause of the corruption may persist.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
-/// How often it is looked whether the file is still where it was opened.
+/// How often to check that the file is still at its path.
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After this long without damage, the next one is the first again.
+/// The backoff resets after this long without corruption.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(3600);
 
 /// Checks the read-model file and rebuilds it after corruption.
@@ -55,7 +54,7 @@ pub(crate) struct CorruptionRecovery {
 }
 
 impl CorruptionRecovery {
-    /// What queries are told from the start on.
+    /// Why views are withheld at startup, if they are.
     fn withholds(&self) -> Option<Withheld> {
         match (self.alarm.was_found_at_start(), self.checks) {
             (true, _) => Some(Withheld::Rebuilt),
@@ -111,7 +110,7 @@ impl CorruptionRecovery {
                         %error,
                         "failed to rebuild the read models; retrying"
                     );
-                    // Half of it may be done.
+                    // The rebuild may be half done.
                     self.alarm.ring(&error);
                 }
             }
@@ -134,7 +133,7 @@ impl CorruptionRecovery {
         let checked = tokio::select! {
             checked = checking => checked,
             never = releasing => match never {},
-            // Somebody was quicker.
+            // Another task detected corruption first.
             () = self.alarm.rung() => return,
         };
         let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -158,14 +157,14 @@ impl CorruptionRecovery {
         }
     }
 
-    /// Looks whether the file is where it was, until it is not.
+    /// Polls until the file is no longer at its path.
     async fn look(&self) {
         while !self.alarm.look() {
             tokio::time::sleep(FILE_POLL_INTERVAL).await;
         }
     }
 
-    /// Checks the file now and then while it is used, until damage is found.
+    /// Scrubs the file periodically until corruption is found.
     async fn scrub(&self) {
         if self.interval.is_zero() {
             return std::future::pending().await;
@@ -245,7 +244,7 @@ impl CorruptionRecovery {
         Ok(())
     }
 
-    /// Lets each view answer when its rows show what was committed until now.
+    /// Releases each view once it reaches the current commit positions.
     fn release_in_time(&self) {
         for entry in self.shared.entries.all() {
             let (alarm, feed) = (self.alarm.clone(), Arc::clone(&self.shared.feed));

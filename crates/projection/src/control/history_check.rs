@@ -17,14 +17,14 @@ use crate::store::postgres::server::ahead;
 /// By then a node has heard of an event that its own cluster has committed, or knows that it is cut off.
 const RECHECK_DELAY: Duration = Duration::from_secs(3);
 
-/// What this node has found of the rows' sources in its own history.
+/// Tracks which of the rows' sources match this node's history.
 #[derive(Debug, Default)]
 pub(super) struct HistoryCheck {
     /// The shards whose rows may be served.
     confirmed: BTreeSet<ShardId>,
-    /// What is to be looked up again, and when.
+    /// The sources to recheck, and when.
     pending: Option<(Sources, Instant)>,
-    /// What was last found in full, so that an idle node reads nothing.
+    /// The last fully confirmed sources, so that an idle node reads nothing.
     rechecked: Sources,
 }
 
@@ -55,7 +55,7 @@ impl HistoryCheck {
         self.pending = None;
     }
 
-    /// Has every shard confirmed again before it is served.
+    /// Requires every shard to be reconfirmed before it is served.
     pub(super) fn distrust(&mut self) {
         self.confirmed.clear();
     }

@@ -37,11 +37,11 @@ pub(super) struct Lender {
     shared: Arc<Shared>,
     node: String,
     stalls: Stalls,
-    /// By view and node, until when.
+    /// When each exclusion ends, by view and node.
     excluded: HashMap<(&'static str, String), Instant>,
 }
 
-/// For the offset of each lent shard that is behind, the rounds that it has stood there under each holder.
+/// Rounds without progress, by lagging lent shard and its offset, then by holder.
 type Stalls = HashMap<(BuildId, ShardId, u64), HashMap<String, u32>>;
 
 impl Lender {
@@ -80,7 +80,7 @@ impl Lender {
         else {
             return;
         };
-        // A name that comes twice may be of a copy of this cluster, whose events must stay out of the rows.
+        // A duplicate node name may belong to a clone of this cluster, whose events must stay out of the rows.
         let mut names = BTreeSet::from([&self.node]);
         if !offers.values().all(|offer| names.insert(&offer.node)) {
             offers.clear();
@@ -190,7 +190,7 @@ fn assign(shards: u32, replicas: &[&BTreeSet<ShardId>]) -> Vec<BTreeSet<ShardId>
     shares
 }
 
-/// Has the writer take reports whenever some are to be expected.
+/// Makes the writer collect reports whenever some are expected.
 async fn collect(shared: &Shared, interval: Duration) {
     let lent = || {
         let builds = shared

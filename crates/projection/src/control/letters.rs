@@ -27,7 +27,7 @@ pub struct DeadLetter {
     pub sequence_number: u64,
     /// Its place in the shard.
     pub position: String,
-    /// Its name; nothing when it could not be read.
+    /// The event type; `None` if the event is unreadable.
     pub event_type: Option<String>,
     /// When it was decided.
     pub time: Timestamp,
@@ -64,7 +64,7 @@ impl From<StoredDeadLetter> for DeadLetter {
 }
 
 impl Views {
-    /// Dead letters of the build that answers, with numbers beyond `after`.
+    /// The live build's dead letters with ids greater than `after`.
     ///
     /// # Errors
     /// See [`OperationError`].
@@ -80,7 +80,7 @@ impl Views {
         Ok(letters.into_iter().map(DeadLetter::from).collect())
     }
 
-    /// The highest number among them, or 0.
+    /// The highest dead-letter id, or 0.
     pub(super) async fn last_letter(&self, name: &str) -> Result<i64, OperationError> {
         let build = self.readable(name)?;
         let last = async {
@@ -99,8 +99,8 @@ impl Views {
         })
     }
 
-    /// Attempts a dead letter and what waits behind it; with `skip`, without the event that failed. What that
-    /// achieves holds for all nodes, and in later rebuilds.
+    /// Retries a dead letter and its aggregate's later events; `skip` omits the failed event. The outcome applies to
+    /// all nodes and to later rebuilds.
     ///
     /// # Errors
     /// See [`OperationError`].

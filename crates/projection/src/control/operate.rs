@@ -20,10 +20,10 @@ use crate::state::entry::{Entry, Rebuild};
 use crate::state::error::{OperationError, StoreError};
 use crate::state::store_status::{StoreRole, StoreStatus};
 
-/// How long nodes that share a database may go on asking a build that answers no more.
+/// How long nodes that share a database may still query a replaced build.
 const OLD_BUILD_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// The pause after rows that were built could not take their place, at first and at most.
+/// Backoff after a failed promotion of a rebuild.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// How often a rebuild checks whether it has reached the rows of a paused projection.
@@ -34,7 +34,7 @@ impl Views {
         self.0.entries.get(name).ok_or(OperationError::Unknown)
     }
 
-    /// The same for an operation that changes the store, which may be another cluster's while it is refused.
+    /// Looks up a projection to modify. Fails while the store is refused, since it may be another cluster's.
     fn changed(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
         let entry = self.operated(name)?;
         match self.standing() {
@@ -47,7 +47,7 @@ impl Views {
         }
     }
 
-    /// Stops or goes on taking events in. It stays so over restarts.
+    /// Pauses or resumes a projection. The setting survives restarts.
     ///
     /// # Errors
     /// See [`OperationError`].
@@ -63,15 +63,15 @@ impl Views {
         stored.map_err(|error| self.operation_error(error))?;
         entry.paused.send_replace(paused);
         if paused && entry.live().sharing.loan().is_some() {
-            // Holders would notice only at their next look.
+            // Holders would notice only at their next poll.
             let _alone = self.0.planning.lock().await;
             self.0.lend(entry.live().id, None).await;
         }
         Ok(())
     }
 
-    /// Builds the read model again beside the one that answers, and swaps them when it has caught up.
-    /// Returns when it has begun.
+    /// Rebuilds the read model alongside the live build, and swaps them once it has caught up. Returns when the rebuild
+    /// has started.
     ///
     /// # Errors
     /// See [`OperationError`].
@@ -79,7 +79,7 @@ impl Views {
         self.replace(&self.changed(name)?, false).await
     }
 
-    /// Begins a build that is to answer next: an empty one, or a copy of the live one.
+    /// Starts the next build, either empty or as a copy of the live one.
     pub(super) async fn replace(
         &self,
         entry: &Arc<Entry>,
@@ -104,19 +104,19 @@ impl Views {
         let made = made.await.unwrap_or(Err(StoreError::Stopping));
         let build = Arc::new(made.map_err(|error| self.operation_error(error))?);
         if !self.0.standing.is(StoreRole::Writing) {
-            // Whoever writes finds it in the database.
+            // The writing node finds it in the database.
             Shared::note_rebuild(entry, build);
             return Ok(());
         }
         if !self.0.raise(entry, Arc::clone(&build)) {
-            // Somebody was quicker.
+            // Another rebuild started first.
             self.0.writer.drop_build(build).await;
             return Err(OperationError::Rebuilding);
         }
         Ok(())
     }
 
-    /// The build that answers, if its store may be read.
+    /// The live build, if its store is readable.
     pub(super) fn readable(&self, name: &str) -> Result<Arc<Build>, OperationError> {
         let entry = self.operated(name)?;
         self.require_store()?;
@@ -133,7 +133,7 @@ impl Views {
         Ok(())
     }
 
-    /// What a failed operation means to whoever asked for it.
+    /// Converts a store error into the caller's error.
     pub(super) fn operation_error(&self, error: StoreError) -> OperationError {
         if self.is_shared() {
             return OperationError::Away {
@@ -155,7 +155,7 @@ async fn reach_paused_rows(entry: &Entry, build: &Build) {
 }
 
 impl Shared {
-    /// Has all builds filled that are to answer now or next.
+    /// Starts projectors for all planned live and next builds.
     pub(crate) fn fill_all(self: &Arc<Self>, planned: Vec<Planned>) {
         for planned in planned {
             if let Some(entry) = self.entries.get(planned.definition.name) {
@@ -167,7 +167,7 @@ impl Shared {
         }
     }
 
-    /// Has a build filled until it can answer; `false` when there is one already.
+    /// Starts a rebuild into `build`; `false` if another is running.
     pub(crate) fn raise(self: &Arc<Self>, entry: &Arc<Entry>, build: Arc<Build>) -> bool {
         if let Some(other) = Self::reserve(entry, &build) {
             return other == build.id;
@@ -176,7 +176,7 @@ impl Shared {
         true
     }
 
-    /// Makes a build the one that is to answer next; gives the number of the one that is already.
+    /// Reserves the rebuild slot for `build`, or returns the id of its current occupant.
     pub(crate) fn reserve(entry: &Entry, build: &Arc<Build>) -> Option<BuildId> {
         let mut slot = entry.rebuild.lock();
         if let Some(other) = &*slot {
@@ -191,14 +191,14 @@ impl Shared {
         None
     }
 
-    /// Has a build filled that is to answer next, until it can.
+    /// Fills the next build and promotes it once it has caught up.
     pub(crate) fn lift(self: &Arc<Self>, entry: &Arc<Entry>, build: Arc<Build>) {
         phalanx_base::info!(
             projection = build.name,
             version = build.version,
             "rebuilding"
         );
-        // Rows of an older version may stand still, and then nobody else goes on.
+        // A live build of an older version may have no projectors.
         let is_beside = entry.live().definition.is_some();
         build.beside.store(is_beside, Ordering::Relaxed);
         build.rebuild.store(true, Ordering::Relaxed);
@@ -209,7 +209,7 @@ impl Shared {
         let task = self.tasks.spawn("view-rebuild", async move {
             let mut backoff = BACKOFF;
             loop {
-                // First it is let run on its own, up to where the journal was; then it need not go far.
+                // Catch up first, so that little is left to do during promotion.
                 let caught_up = async {
                     for _ in 0..3 {
                         build.catch_up(&*feed).await;
@@ -262,8 +262,8 @@ impl Shared {
         told.is_ok() && left.await.is_ok()
     }
 
-    /// Puts a build that has caught up in the place of the one that answers. The old one stands
-    /// still for a moment, so that the new one reaches it. `false` when it has to be tried again.
+    /// Replaces the live build with one that has caught up. The old build stops briefly so that the new one can reach
+    /// it. `false` if the promotion must be retried.
     async fn promote(self: &Arc<Self>, entry: &Arc<Entry>, new: &Arc<Build>) -> bool {
         let old = entry.live();
         // From now on the view waits for it.
@@ -292,7 +292,7 @@ impl Shared {
             }
             // The node stops.
             None => true,
-            // Whoever writes next goes on with it.
+            // The next writer continues the rebuild.
             Some(Err(_)) if !self.standing.is(StoreRole::Writing) => true,
             Some(failed) => {
                 phalanx_base::error!(
@@ -309,7 +309,7 @@ impl Shared {
     /// Removes a build once no query uses it any more.
     async fn discard(&self, old: Arc<Build>) {
         if self.wanted.is_some() {
-            // Other nodes find out in a moment that another build answers.
+            // Other nodes need a moment to notice the swap.
             tokio::time::sleep(OLD_BUILD_GRACE_PERIOD).await;
         }
         let mut rounds = tokio::time::interval(Duration::from_millis(100));

@@ -51,7 +51,7 @@ const UNUSED_GRACE_PERIOD: Duration = Duration::from_secs(30);
 const SCAN_TIME: Duration = Duration::from_millis(200);
 const SCAN_BYTES: usize = 256 << 10;
 
-/// How long one step waits for a projector, which may be busy. What it was asked is done anyway.
+/// How long one step waits for a projector, which may be busy. The request still completes after a timeout.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
@@ -89,7 +89,7 @@ pub(crate) struct Purger {
 #[derive(Debug)]
 struct Gathering {
     since: Instant,
-    /// What was committed then. A store that catches up meets many old purges, which share one round.
+    /// The commit positions at `since`. A store that catches up meets many old purges, which share one round.
     ends: Positions,
     noted: Positions,
     changed: Instant,
@@ -131,7 +131,7 @@ impl Purger {
         }
     }
 
-    /// Does what can be done now. It waits for no rebuild.
+    /// Advances the purge without waiting for rebuilds.
     pub(super) async fn step(&mut self, shared: &Arc<Shared>) {
         if let Err(error) = self.scan(shared).await {
             phalanx_base::debug!(%error, "failed to search the feed for purge records");
@@ -258,7 +258,7 @@ impl Round {
         Ok(true)
     }
 
-    /// Has each build that the purges concern replaced or dropped. Returns whether none is left.
+    /// Replaces or drops each build that the purges affect. Returns whether none is left.
     async fn replace_builds(
         &mut self,
         shared: &Arc<Shared>,
@@ -287,7 +287,7 @@ impl Round {
             is_clean = false;
             match &entry {
                 Some(entry) if entry.uses(build.id) => {
-                    // One at a time, for the sake of the disk and of commands.
+                    // One rebuild at a time, to spare the disk and commands.
                     if !std::mem::replace(&mut is_rebuilding, true) {
                         rebuild(shared, entry, is_scoped).await?;
                     }
@@ -381,8 +381,8 @@ async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bo
     Ok(build.horizon().covers(through))
 }
 
-/// Has a view rebuilt or copied, unless it is already. A rebuild that began too early ends first, and another
-/// follows it.
+/// Starts a rebuild or copy unless one is running. A rebuild that began too early finishes first, and another follows
+/// it.
 async fn rebuild(
     shared: &Arc<Shared>,
     entry: &Arc<Entry>,

@@ -35,8 +35,8 @@ impl Definitions {
     }
 }
 
-/// Whether the builds of a view go on under this definition.
-fn goes_on(entry: &Entry, next: &ProjectionDefinition) -> bool {
+/// Whether a view keeps its builds under this definition.
+fn keeps_builds(entry: &Entry, next: &ProjectionDefinition) -> bool {
     let current = entry.definition();
     let is_same = current.version == next.version && current.tables == next.tables;
     is_same && !next.is_on_demand() && !entry.is_withdrawn.load(Ordering::Relaxed)
@@ -61,7 +61,7 @@ impl Views {
             shared
                 .entries
                 .get(it.name)
-                .is_some_and(|entry| goes_on(&entry, it))
+                .is_some_and(|entry| keeps_builds(&entry, it))
         };
         let (kept, changed): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_kept);
         let mut planned = shared.plan(stopped, changed.clone()).await?;
@@ -97,7 +97,10 @@ impl Shared {
     async fn withdraw(&self, next: &ProjectionRegistry) -> Vec<Arc<Build>> {
         let mut stopped = Vec::new();
         for entry in self.entries.all() {
-            if next.get(entry.name).is_none_or(|it| !goes_on(&entry, it)) {
+            if next
+                .get(entry.name)
+                .is_none_or(|it| !keeps_builds(&entry, it))
+            {
                 entry.is_withdrawn.store(true, Ordering::Relaxed);
                 stopped.extend(entry.builds());
                 entry.abandon_rebuild();
@@ -109,7 +112,7 @@ impl Shared {
         stopped
     }
 
-    /// Nothing where another node writes, or is to.
+    /// Plans nothing unless this node is the writer.
     async fn plan(
         &self,
         stopped: Vec<Arc<Build>>,
@@ -148,7 +151,7 @@ impl Shared {
         };
         let entry = known.clone().unwrap_or_else(new);
         let next = planned.as_ref().and_then(|planned| planned.next.clone());
-        // First, so that rows which stand still never pass for current ones.
+        // First, so that frozen rows are never mistaken for current ones.
         if let Some(next) = &next {
             Self::reserve(&entry, next);
         }

@@ -31,7 +31,7 @@ const HEAD_BYTES: usize = 64 << 10;
 /// A digest counts as different only if so many further runs repeat it. The order of a `HashSet` does not.
 const CONFIRMATIONS: usize = 24;
 
-/// What is searched for picks in each shard, where a release without samples has filled the build.
+/// Bytes of each shard searched for picks, if a release without samples filled the build.
 const SEED_BYTES: usize = 256 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ impl Shared {
                 .is_some_and(|it| it.sample.as_deref().is_none_or(is_due))
     }
 
-    /// Takes a build's sample anew, after comparing that of another program.
+    /// Resamples a build, after comparing any sample from another program.
     pub(super) async fn sample(
         &self,
         build: &Build,
@@ -117,7 +117,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Has a rebuild of another program repeated, although its own sample may miss the difference.
+    /// Marks another program's rebuild for repetition, since its own sample may miss the difference.
     async fn distrust_rebuild(&self, differing: &Build) -> Result<(), ProjectorError> {
         let builds = self.entries.get(&differing.name).map(|it| it.builds());
         for next in builds.unwrap_or_default() {
@@ -159,7 +159,7 @@ impl Sampler<'_> {
         }
     }
 
-    /// Whether one of the digests is reproducibly another one now.
+    /// Whether any digest reproducibly differs from `former`.
     async fn contradicts(&self, records: &Records, former: Digests) -> Result<bool, SampleError> {
         let first = self.run(records).await?;
         let mut differing: Vec<_> = (0..first.len())
@@ -257,7 +257,7 @@ impl Sampler<'_> {
         }
         let mut records = self.heads[stream].clone();
         records.retain(|(_, it)| it.first_sequence <= *sequence);
-        let Some(next) = records.last().map(|(_, it)| behind(it)) else {
+        let Some(next) = records.last().map(|(_, it)| next_sequence(it)) else {
             return Ok(None);
         };
         if next <= *sequence {
@@ -288,12 +288,12 @@ impl Sampler<'_> {
         loop {
             let page = self.shared.streams.read(shard, stream, from, until).await;
             let mut page = page.map_err(|reason| SampleError::Unreadable { reason })?;
-            page.retain(|it| behind(it) > from);
+            page.retain(|it| next_sequence(it) > from);
             if page.is_empty() {
                 return Ok(records);
             }
             for record in page {
-                (from, bytes) = (behind(&record), bytes + record.bytes.len());
+                (from, bytes) = (next_sequence(&record), bytes + record.bytes.len());
                 records.push((shard, record));
                 if records.len() == most || bytes >= HEAD_BYTES {
                     return Ok(records);
@@ -315,6 +315,6 @@ impl Sampler<'_> {
     }
 }
 
-fn behind(record: &Record) -> u64 {
+fn next_sequence(record: &Record) -> u64 {
     record.first_sequence + u64::from(record.event_count)
 }

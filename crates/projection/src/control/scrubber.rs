@@ -21,18 +21,18 @@ use crate::store::list;
 use crate::store::sqlite::check::{check_build, check_trees};
 use crate::store::sqlite::file::{check_header, connect_options, log_length, log_of};
 
-/// How long the file's log may be. It keeps its length, so one that is longer already may be used.
+/// The WAL size limit. A WAL file keeps its length, so an already longer one may be reused.
 pub(crate) const LOG_BYTES: u64 = 256 << 20;
 
-/// Steps of SQLite between two looks at the log: some milliseconds.
+/// SQLite VM steps between WAL size checks: a few milliseconds.
 const STEPS: i32 = 50_000;
 
-/// Whether to go on, as the thread that reads sees it.
+/// Abort conditions, checked by the reading thread.
 #[derive(Debug)]
 struct Limits {
     log: PathBuf,
     log_bytes: u64,
-    /// Nobody waits for the outcome any more.
+    /// The scrub was cancelled.
     left: AtomicBool,
     /// The log has grown too long.
     outgrown: AtomicBool,
@@ -58,7 +58,7 @@ impl Limits {
     }
 }
 
-/// Ends what is under way when it is dropped.
+/// Cancels the scrub when dropped.
 struct Scrubbing(Arc<Limits>);
 
 impl Drop for Scrubbing {
@@ -67,11 +67,10 @@ impl Drop for Scrubbing {
     }
 }
 
-/// Looks through a file that is in use; gives the number of rows that it has, or `None` when rows change
-/// too fast.
+/// Scrubs a file that is in use. Returns its row count, or `None` if rows change too fast.
 ///
 /// # Errors
-/// What is wrong with it, or why it cannot be read.
+/// If the file is corrupt or unreadable.
 pub(crate) async fn scrub(path: &Path) -> Result<Option<u64>, StoreError> {
     scrub_within(path, LOG_BYTES, STEPS).await
 }
@@ -83,7 +82,7 @@ pub(crate) async fn scrub_within(
 ) -> Result<Option<u64>, StoreError> {
     check_header(path)?;
     let limits = Arc::new(Limits::of(path, log_bytes));
-    let patrolling = Scrubbing(Arc::clone(&limits));
+    let scrubbing = Scrubbing(Arc::clone(&limits));
     let options = connect_options(path).pragma("query_only", "ON");
     let mut connection = options.connect().await?;
     let mut handle = connection.lock_handle().await?;
@@ -94,7 +93,7 @@ pub(crate) async fn scrub_within(
     if let Err(error) = database.close().await {
         phalanx_base::debug!(%error, "failed to close a connection");
     }
-    if checked.is_err() && patrolling.0.outgrown.load(Ordering::Relaxed) {
+    if checked.is_err() && scrubbing.0.outgrown.load(Ordering::Relaxed) {
         return Ok(None);
     }
     checked.map(Some)
@@ -104,7 +103,7 @@ async fn check_parts(connection: &mut Connection<'_>) -> Result<u64, StoreError>
     let mut rows = 0;
     for build in list(connection.again()).await? {
         connection.execute("BEGIN", &[]).await?;
-        // It may be gone by now, or going.
+        // The build may have been dropped meanwhile.
         let mut builds = list(connection.again()).await?.into_iter();
         let build = builds.find(|now| now.id == build.id && now.state != BuildState::Dropped);
         if let Some(build) = build {
@@ -126,7 +125,7 @@ async fn check_parts(connection: &mut Connection<'_>) -> Result<u64, StoreError>
     Ok(rows)
 }
 
-/// Where SQLite notes which tables there are.
+/// SQLite's schema table.
 const SCHEMA: &str = "sqlite_schema";
 
 async fn is_there(connection: &mut Connection<'_>, table: &str) -> Result<bool, StoreError> {

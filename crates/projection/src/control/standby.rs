@@ -28,10 +28,10 @@ use crate::store::postgres::loans::loan_of;
 use crate::store::postgres::server::{ShardEnd, another_history, first_of, foreign};
 use crate::store::{list, notes_of};
 
-/// What was seen at one moment.
+/// The result of one poll.
 #[derive(Debug)]
 pub(crate) struct Seen {
-    /// When somebody began to look.
+    /// When the poll began.
     began: Instant,
     builds: Vec<StoredBuild>,
     offsets: BTreeMap<(BuildId, ShardId), u64>,
@@ -46,7 +46,7 @@ pub(crate) struct Seen {
     pub(crate) is_in_recovery: bool,
 }
 
-/// Looks at the database.
+/// Polls the database's metadata.
 pub(crate) async fn look(connection: &mut PgConnection) -> Result<Seen, StoreError> {
     let began = Instant::now();
     // The builds come first: a build that is not among them yet is seen the next time, and the
@@ -101,7 +101,7 @@ pub(crate) async fn look(connection: &mut PgConnection) -> Result<Seen, StoreErr
 }
 
 impl Seen {
-    /// An error when it is not of this cluster and this history: then nothing of it is shown.
+    /// Fails if the database belongs to another cluster or history; its rows are then not served.
     pub(crate) fn check(&self, owner: &str, ends: &[ShardEnd]) -> Result<(), StoreError> {
         if let Some(found) = self.owner.as_ref().filter(|found| *found != owner) {
             return Err(foreign(found, owner));
@@ -153,7 +153,7 @@ impl Seen {
             state: stored.state,
             tables: stored.tables.clone(),
         };
-        // Changes are told by the writer, and not by this one.
+        // Only the writing node publishes changes.
         Build::stored(copy, definition, self.offsets_of(stored.id), 0)
     }
 
@@ -170,7 +170,7 @@ impl Seen {
         (whole && fits).then_some(build)
     }
 
-    /// Lets queries see it.
+    /// Publishes the polled state to queries.
     pub(crate) async fn show(&self, shared: &Shared) {
         for entry in &shared.entries.all() {
             let definition = &entry.definition();
@@ -179,11 +179,11 @@ impl Seen {
                 entry.paused.send_replace(paused);
             }
             self.show_live(shared, entry).await;
-            // Afterwards: a build that takes over must not be missed by whoever looks just now.
+            // After the live build, so that a concurrent reader cannot miss a promoted build.
             if let Some(next) = self.building(definition, shared.shards) {
                 Shared::note_rebuild(entry, Arc::new(next));
             } else {
-                // One that was begun after this look is not in it.
+                // Keep a rebuild that started after this poll.
                 let mut rebuild = entry.rebuild.lock();
                 rebuild.take_if(|rebuild| rebuild.since < self.began);
             }
@@ -209,7 +209,7 @@ impl Seen {
                 .zip(reached)
                 .any(|(now, before)| *now < before)
         };
-        // First, for whoever waits for a position looks whether its event is among them.
+        // Before the offsets: a query that awaits a position then checks for dead letters.
         let letters = self.letters.iter().find(|(build, _)| *build == stored.id);
         let letters = letters.map_or(0, |(_, letters)| *letters);
         if live.id != stored.id || went_back() {
@@ -227,7 +227,7 @@ impl Seen {
             progress.set_failure(None);
             let committed = shared.feed.committed_position(shard);
             if committed > *position {
-                // Somebody has to say since when the next event waits.
+                // Record the next event's time, for the lag.
                 let mut cursor = FeedCursor::after(shard, *position);
                 let next = shared.feed.fetch_committed(&mut cursor, 1).await;
                 let next = next.ok().and_then(|next| Some(next.first()?.time_us));

@@ -10,13 +10,13 @@ use crate::state::entry::{Entry, Rebuild, Withheld};
 use crate::state::lag::{Lag, Reached};
 use crate::store::sqlite::alarm::CorruptionAlarm;
 
-/// What a projection is at.
+/// A projection's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Activity {
-    /// It takes events in as they come.
+    /// It applies events as they commit.
     Running,
-    /// It was told not to.
+    /// An operator has paused it.
     Paused,
     /// Some of its projectors fail and are started again.
     Failing,
@@ -37,9 +37,9 @@ pub struct ProjectionStatus {
     pub description: &'static str,
     /// The version of the rows that answer queries.
     pub version: u32,
-    /// The number of those rows, which grows with each rebuild.
+    /// The live build's id, which grows with each rebuild.
     pub build: i64,
-    /// What it is at.
+    /// Its state.
     pub state: Activity,
     /// The aggregate types whose events it takes in.
     pub aggregate_types: Vec<&'static str>,
@@ -49,15 +49,15 @@ pub struct ProjectionStatus {
     pub events_handled: u64,
     /// Events that it has handled each second lately, those of a rebuild included.
     pub events_per_second: f64,
-    /// Aggregates of which something was set aside.
+    /// The number of aggregates with a dead letter.
     pub dead_letters: u64,
     /// The rebuild that is going on.
     pub rebuild: Option<RebuildStatus>,
-    /// How far each shard is.
+    /// The progress of each shard.
     pub shards: Vec<ShardStatus>,
 }
 
-/// How far a rebuild is.
+/// The progress of a rebuild.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct RebuildStatus {
     /// The version that is being built.
@@ -68,14 +68,14 @@ pub struct RebuildStatus {
     pub events_left: u64,
     /// How fast it reads, on average.
     pub events_per_second: f64,
-    /// How long it will take at that rate; nothing before there is one.
+    /// The estimated time left; `None` until there is a rate.
     pub seconds_left: Option<f64>,
-    /// Why it does not get on, if it does not in some shard.
+    /// Why it is stalled in some shard, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
 
-/// How far a shard is.
+/// The progress of a shard.
 #[derive(Debug, Clone, Serialize)]
 pub struct ShardStatus {
     /// Its number.
@@ -84,13 +84,13 @@ pub struct ShardStatus {
     pub reached: u64,
     /// Position number of the last event that is committed.
     pub committed: u64,
-    /// Why its projector failed, if it did last.
+    /// Its projector's error, if the last attempt failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
 
 impl Views {
-    /// Notes that somebody looks how the views are doing: it should be as for those who read them.
+    /// Counts a status request as reader activity, so that it reports what readers would see.
     pub fn look(&self) {
         self.0.reader_activity.look();
     }
@@ -132,7 +132,7 @@ impl Views {
     }
 
     fn status_of(&self, entry: &Entry) -> ProjectionStatus {
-        // First: a build that takes over is seen as one that runs or as the one that answers.
+        // Read first, so that a build being promoted appears as either the rebuild or the live build.
         let rebuild = entry.rebuild.lock().clone();
         let live = entry.live();
         let reached = Reached::now(&live);

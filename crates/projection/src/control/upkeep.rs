@@ -24,7 +24,7 @@ use crate::state::error::OperationError;
 use crate::state::notes::{BuildNotes, Note};
 use crate::state::store_status::StoreRole;
 
-/// Letters that are read at once.
+/// Dead letters per read.
 const PAGE_LETTERS: u32 = 256;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
@@ -105,7 +105,7 @@ impl Shared {
         Some((build, need))
     }
 
-    /// A projector stores them, because a deployment stops that before it drops the build.
+    /// Stores notes through a projector, which a deployment stops before it drops the build.
     pub(super) async fn store_notes(
         &self,
         build: &Build,

@@ -11,19 +11,19 @@ use crate::pipeline::work::Control;
 use crate::query::views::Shared;
 use crate::store::sqlite::file::{log_length, log_of};
 
-/// How often it is looked how long the log is.
+/// How often the WAL size is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long new readers wait for those who read already, at most.
+/// The longest that new readers wait for active ones.
 const READER_HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause after that was in vain.
+/// The pause after a failed truncation.
 const RETRY_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Where the disk is short of space, the log may have this part of its usual length.
+/// Divides the WAL size limit while disk space is low.
 const LOW_SPACE_DIVISOR: u64 = 8;
 
-/// Has the log begin anew whenever it is longer than `log_bytes`, until it is dropped.
+/// Truncates the WAL whenever it exceeds `log_bytes`, until the future is dropped.
 pub(crate) async fn keep_short(shared: &Shared, path: &Path, log_bytes: u64) {
     let log = log_of(path);
     loop {
@@ -44,7 +44,7 @@ pub(crate) async fn keep_short(shared: &Shared, path: &Path, log_bytes: u64) {
     }
 }
 
-/// Has the log begin anew; `false` when somebody reads from it all the time.
+/// Truncates the WAL; `false` if that fails, as under a long read.
 pub(super) async fn begin_anew(shared: &Shared) -> bool {
     let checkpoint = |anew| {
         let asked = shared
@@ -52,11 +52,11 @@ pub(super) async fn begin_anew(shared: &Shared) -> bool {
             .ask(move |reply| Control::Checkpoint { anew, reply });
         async { asked.await == Some(true) }
     };
-    // Most of the work is done before anybody has to wait.
+    // Do most of the work before blocking readers.
     checkpoint(false).await;
-    // Where nobody writes any more, those who read on do not need the log, and are not in the way.
+    // Continue after a timeout: without new writes, the remaining readers do not need the WAL.
     let _held = shared.readers.hold(READER_HOLD_TIMEOUT).await;
-    // The writer may have other things to do first, for which no reader is to wait.
+    // The writer may have other work queued, which must not block readers.
     let done = tokio::time::timeout(READER_HOLD_TIMEOUT, checkpoint(true)).await;
     done.unwrap_or(false)
 }

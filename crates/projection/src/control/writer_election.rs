@@ -41,35 +41,34 @@ use crate::state::store_status::StoreRole;
 use crate::store::postgres::server::{Owner, ShardEnd, WriterLock, is_unmade};
 use crate::store::postgres::session::{Connector, narrow_encoding};
 
-/// How often a node that writes looks what others have asked for.
+/// How often the writer polls for other nodes' requests.
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a node that follows looks while nobody waits, and tries to take the writer lock.
+/// How often an idle standby polls and tries to take the writer lock.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a node leaves the writer lock to who has asked for it.
+/// How long a node leaves the writer lock to its requester.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 
 /// How long the writer lock must have been free until a node with older projections takes it.
 const OLDER_VERSION_DELAY: Duration = Duration::from_secs(30);
 
-/// How long somebody waits for the writer lock.
+/// How long an operation waits for the writer lock.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The pause after the first failure, and the longest one.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
-/// After this long without one, the next failure is the first again.
+/// The backoff resets after this long without a failure.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10);
 
-/// How often the same trouble is logged.
+/// How often the same failure is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Competes for the writer lock and switches this node between writer and standby.
 pub(crate) struct WriterElection {
     shared: Arc<Shared>,
     connector: Connector,
-    /// How often to look while a query waits.
+    /// The poll interval while a query waits.
     interval: Duration,
     /// What this node is called in the database.
     node: String,
@@ -83,7 +82,7 @@ pub(crate) struct WriterElection {
     connection: Option<PgConnection>,
     /// The database's encoding, if it cannot store every text.
     narrow_encoding: Option<String>,
-    trouble: Trouble,
+    streak: FailureStreak,
     /// Until when the writer lock is left to others.
     rest_until: Instant,
     next_reach: Instant,
@@ -93,17 +92,17 @@ pub(crate) struct WriterElection {
     free_since: Option<Instant>,
 }
 
-/// Failures in a row, and what was told of them.
+/// Consecutive failures, and when they were last logged.
 #[derive(Debug, Default)]
-struct Trouble {
+struct FailureStreak {
     failures: u32,
     last: Option<Instant>,
     told: Option<Instant>,
     unsolved: bool,
 }
 
-impl Trouble {
-    /// Notes a failure; gives the pause until the next attempt.
+impl FailureStreak {
+    /// Records a failure and returns the backoff.
     fn failed(&mut self, reason: &str) -> Duration {
         let now = Instant::now();
         if self
@@ -126,8 +125,8 @@ impl Trouble {
         BACKOFF.after(self.failures)
     }
 
-    /// Tells that it is over, once it has been for a while.
-    fn went_well(&mut self) {
+    /// Logs the recovery once failures have stopped for a while.
+    fn succeeded(&mut self) {
         if self.unsolved
             && self
                 .last
@@ -162,7 +161,7 @@ impl WriterElection {
             borrower: Borrower::new(journal),
             connection: None,
             narrow_encoding: None,
-            trouble: Trouble::default(),
+            streak: FailureStreak::default(),
             rest_until: now,
             next_reach: now,
             fills: false,
@@ -180,16 +179,16 @@ impl WriterElection {
         loop {
             let writes = self.shared.standing.is(StoreRole::Writing);
             if self.fills && !writes {
-                // The writer lock was lost in a moment when nobody looked.
+                // The writer lock was lost between rounds.
                 self.step_down().await;
             }
             let done = if writes {
-                self.tend().await
+                self.writer_round().await
             } else {
                 self.follow().await
             };
             match done {
-                Ok(()) => self.trouble.went_well(),
+                Ok(()) => self.streak.succeeded(),
                 Err(error) => {
                     self.connection = None;
                     self.step_down().await;
@@ -198,7 +197,7 @@ impl WriterElection {
                         _ => self.shared.standing.now().state,
                     };
                     self.shared.standing.hindered(state, error.to_string());
-                    let pause = self.trouble.failed(&error.to_string());
+                    let pause = self.streak.failed(&error.to_string());
                     tokio::time::sleep(pause).await;
                 }
             }
@@ -224,7 +223,7 @@ impl WriterElection {
             None => self.connect().await?,
         };
         let seen = look(&mut connection).await;
-        // One that failed is not used again, and after one to a standby the next may find the primary.
+        // Reconnect after a failure, or from a PostgreSQL standby: the next connection may reach the primary.
         let is_reusable = match &seen {
             Ok(seen) => !seen.is_in_recovery,
             Err(error) => is_unmade(error),
@@ -239,10 +238,10 @@ impl WriterElection {
         }
     }
 
-    /// Looks at the database, and gives a shard whose rows are not yet known to be from this node's history.
+    /// Polls the database, and returns a shard whose rows are not yet known to be from this node's history.
     async fn look_and_compare(&mut self) -> Result<(Seen, Option<ShardId>), StoreError> {
         let ends = self.ends().await;
-        // What comes after an error may be another database.
+        // After an error, this may be another database.
         let mut history = std::mem::take(&mut self.history);
         if self.shared.standing.is(StoreRole::Away) {
             history.distrust();
@@ -254,11 +253,11 @@ impl WriterElection {
         Ok((seen, unconfirmed?))
     }
 
-    /// One round of a node that writes.
-    async fn tend(&mut self) -> Result<(), StoreError> {
+    /// One round as the writer.
+    async fn writer_round(&mut self) -> Result<(), StoreError> {
         let mut changes = self.shared.standing.subscribe();
         let lost = changes.wait_for(|stand| stand.state != StoreRole::Writing);
-        // Without an answer in time it still writes.
+        // A timeout means that this node still writes.
         let lost = tokio::time::timeout(REQUEST_POLL_INTERVAL, lost)
             .await
             .is_ok();
@@ -287,7 +286,7 @@ impl WriterElection {
             return Err(StoreError::Away(reason.to_owned()));
         }
         self.history.trust(&seen.sources());
-        self.obey(&seen).await;
+        self.apply_requests(&seen).await;
         let wished = seen.wish.as_ref().is_some_and(|wish| *wish != self.node);
         let incomplete = self.shared.missing.load(Ordering::Relaxed) > 0;
         if wished || incomplete {
@@ -300,8 +299,8 @@ impl WriterElection {
         Ok(())
     }
 
-    /// What others have asked of whoever writes.
-    async fn obey(&self, seen: &Seen) {
+    /// Applies the pauses and rebuilds that other nodes requested.
+    async fn apply_requests(&self, seen: &Seen) {
         let _alone = self.shared.planning.lock().await;
         for entry in &self.shared.entries.all() {
             let name = entry.name;
@@ -320,7 +319,7 @@ impl WriterElection {
         }
     }
 
-    /// One round of a node that reads.
+    /// One round as a standby.
     async fn follow(&mut self) -> Result<(), StoreError> {
         match self.look_and_compare().await {
             Ok((_, Some(shard))) => {
@@ -435,8 +434,8 @@ impl WriterElection {
         Ok(())
     }
 
-    /// Begins to write. Whoever sees that this node does must see the builds that it has from then on;
-    /// and a projector that fails is started again only by a node that writes.
+    /// Becomes the writer. The builds must be published before the role, and the role before projectors start, since
+    /// only a writing node restarts failed ones.
     fn write(&mut self, planned: Vec<Planned>) {
         self.fills = true;
         self.purger = Purger::new();
@@ -463,7 +462,7 @@ impl WriterElection {
         }
     }
 
-    /// Stops to write, whether this node still holds the writer lock or not.
+    /// Stops writing, whether this node still holds the writer lock or not.
     async fn step_down(&mut self) {
         self.fills = false;
         let _alone = self.shared.planning.lock().await;
@@ -496,7 +495,7 @@ impl WriterElection {
     }
 }
 
-/// Tells a history from others: when its first record was decided, and the sum of its bytes.
+/// Fingerprints a shard's history by the time and checksum of its first record.
 async fn first_record(feed: &dyn Feed, shard: ShardId) -> Option<String> {
     let mut cursor = FeedCursor::after(shard, 0);
     let first = feed.fetch_committed(&mut cursor, 1).await.ok()?;
