@@ -51,9 +51,9 @@ pub(super) struct Inputs {
     awaits_replicas: bool,
     /// An event of a shard that was left out is late if it is older than this.
     passed_us: Option<i64>,
-    /// What is to be stored with the next offsets.
+    /// Notes to store with the next offsets.
     notes: Vec<Note>,
-    /// The same for the purge records that a borrowed build has read.
+    /// Purge records that a borrowed build has read, stored likewise.
     pub(super) purges: Purges,
 }
 
@@ -79,7 +79,7 @@ struct Outage {
 }
 
 impl Inputs {
-    /// Of these shards. `offsets` has those of all.
+    /// Reads `shards`; `offsets` covers all shards.
     pub(super) fn new(
         context: ProjectorContext,
         build: Arc<Build>,
@@ -105,7 +105,7 @@ impl Inputs {
             types: definition.aggregate_types().chain([RETRIES_TYPE]).collect(),
             inputs: shards.clone().zip(&stored).map(input).collect(),
             outages: shards.clone().map(|_| Outage::default()).collect(),
-            // Which ones were is not stored.
+            // Which shards were left out is not stored.
             was_left_out: vec![passed_us.is_some(); count],
             context,
             build,
@@ -138,7 +138,7 @@ impl Inputs {
         self.turn = None;
     }
 
-    /// Whether the disk is too full for more rows, which each shard that is behind then says.
+    /// Whether a full disk blocks progress. Sets that failure on each lagging shard.
     pub(super) fn lacks_room(&self) -> bool {
         let Self { context, build, .. } = self;
         let Some(reason) = (!context.is_shared)
@@ -360,7 +360,7 @@ impl Inputs {
         is_held_up
     }
 
-    /// How the offsets move past what is taken.
+    /// The offset moves for the records taken.
     pub(super) fn moves(&self) -> Vec<OffsetMove> {
         let moved = |(input, stored): (&Input, &u64)| OffsetMove {
             build: self.build.id,
@@ -373,13 +373,13 @@ impl Inputs {
         moves.filter(|moved| moved.to > moved.from).collect()
     }
 
-    /// Gives what is to be stored with [`Self::moves`], and counts those as stored.
+    /// Returns the notes to store with [`Self::moves`], and counts those as stored.
     pub(super) fn storing(&mut self) -> Vec<Note> {
         self.stored = self.inputs.iter().map(Input::taken).collect();
         std::mem::take(&mut self.notes)
     }
 
-    /// Tells the build's readers what is taken, once the events among it are stored.
+    /// Publishes progress to the build's readers. The taken events must be stored already.
     pub(super) fn publish(&self) {
         let progresses = self.build.shards.iter().skip(self.shards.start as usize);
         for ((input, outage), progress) in self.inputs.iter().zip(&self.outages).zip(progresses) {

@@ -19,11 +19,11 @@ pub(super) struct Input {
     pub(super) reader: ShardReader,
     /// The wanted records of the last read that are not taken yet.
     records: VecDeque<Record>,
-    /// How they are divided.
+    /// The grouping of `records`.
     units: VecDeque<Unit>,
     /// The merge ends at this position. Later records may have causes that other shards do not show yet.
     pub(super) goal: u64,
-    /// Records behind this position are taken only where they are older than one that is due in another shard.
+    /// Records after this position are taken only where they are older than one that is due in another shard.
     pub(super) due: u64,
     /// The newest record that was read, wanted or not.
     pub(super) last: Option<RecordMark>,
@@ -32,7 +32,7 @@ pub(super) struct Input {
 /// What is taken at once: a record, or the wanted records of a group.
 #[derive(Debug)]
 struct Unit {
-    /// Of a group, that of its header. A reader that began behind the header would not know the group.
+    /// For a group, its header's position. A reader that started after the header would not recognize the group.
     first_position: u64,
     time_us: i64,
     /// At least one.
@@ -75,7 +75,7 @@ impl Input {
         }
     }
 
-    /// Takes the next record or group unseen.
+    /// Skips the next record or group.
     pub(super) fn pass(&mut self) {
         let count = self.units.pop_front().map_or(0, |next| next.records);
         self.records.drain(..count);
@@ -99,7 +99,7 @@ impl Input {
         }
     }
 
-    /// There is more to take once the feed has something behind this position.
+    /// There is more to take once the feed has records after this position.
     pub(super) fn awaited(&self) -> u64 {
         if self.units.is_empty() {
             self.reader.fetched()

@@ -11,11 +11,11 @@ use crate::state::error::StoreError;
 use crate::state::stored::{BuildState, StoredBuild};
 use crate::store::Store;
 
-/// What there is of one projection.
+/// The planned builds of one projection.
 #[derive(Debug)]
 pub(crate) struct Planned {
     pub(crate) definition: Arc<ProjectionDefinition>,
-    /// The build that answers.
+    /// The build that serves queries.
     pub(crate) live: Arc<Build>,
     /// The build that is to take its place.
     pub(crate) next: Option<Arc<Build>>,
@@ -31,8 +31,8 @@ pub(crate) async fn plan<'d>(
     plan_builds(store, stored, definitions).await
 }
 
-/// The same for some views, while queries may be using any build of the others. `served` names those among them that
-/// have answered until now.
+/// Plans only some views, while queries may be using any build of the others. `served` names those that were served
+/// until now.
 pub(crate) async fn plan_some(
     store: &mut Store,
     definitions: &[Arc<ProjectionDefinition>],
@@ -40,7 +40,7 @@ pub(crate) async fn plan_some(
 ) -> Result<Vec<Planned>, StoreError> {
     store.may_write()?;
     for name in served {
-        // SQL tools must not take rows that stand still for current ones.
+        // SQL tools must not mistake frozen rows for current ones.
         if !definitions.iter().any(|it| it.name == name.as_str()) {
             store.hide(name).await?;
         }
@@ -51,7 +51,7 @@ pub(crate) async fn plan_some(
         .iter()
         .filter(|it| !served.iter().any(|name| name == it.name))
     {
-        // The rows of a view that was removed are of that moment, and cannot be continued in another version.
+        // A removed view's rows are frozen, and cannot be continued in another version.
         let is_own = |build: &StoredBuild| build.name == definition.name;
         if !stored
             .iter()
@@ -90,7 +90,7 @@ async fn plan_builds<'d>(
             Some(build) => store.load(build, definition).await?,
             None => store.create(definition, BuildState::Live).await?,
         };
-        // The last writer may have put that off, or the view has come back.
+        // The last writer may have deferred this, or the view was added again.
         store.ensure_shown(&live).await?;
         // One that only lacks a search or a link is still filled, until the next one takes over.
         let outdated = live.is_outdated() || live.tables != definition.tables;
@@ -139,7 +139,7 @@ async fn can_resume(
     Ok(is_sampled || notes.code == definition.code() || definition.compiled_sources().is_empty())
 }
 
-/// Takes the items out that are wanted.
+/// Removes and returns the matching items.
 fn extract<T>(items: &mut Vec<T>, wanted: impl Fn(&T) -> bool) -> Vec<T> {
     let (taken, kept) = std::mem::take(items)
         .into_iter()

@@ -38,11 +38,11 @@ use crate::state::sample::Picks;
 use crate::state::store_status::StoreStatusCell;
 use crate::store::sqlite::disk_quota::DiskQuota;
 
-/// Events that are not wanted may go by until the offset is stored. They are read again after a crash;
-/// when the node is stopped, the writer stores it at last.
+/// How many irrelevant events may pass before the offset is stored. They are reread after a crash; a clean shutdown
+/// stores the offset.
 const UNSTORED: u64 = 2_000;
 
-/// How often it is looked whether there is room again.
+/// How often to recheck for free disk space.
 const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A batch takes no further events after this time, or after one read of each of so many shards.
@@ -53,12 +53,12 @@ const MAX_BATCH_READS: usize = 32;
 const FIRST_CHUNK_EVENTS: usize = 16;
 const MAX_CHUNK_EVENTS: usize = 1024;
 
-/// What a projector hears.
+/// A projector's messages.
 #[derive(Debug)]
 pub(crate) enum ProjectorMessage {
     /// There may be something to do.
     Wake,
-    /// Attempts the letter of this number, which an aggregate has; `None` if it is gone.
+    /// Retries an aggregate's dead letter by id; `None` if it is gone.
     Retry {
         stream: StreamName,
         letter: i64,
@@ -73,7 +73,7 @@ pub(crate) enum ProjectorMessage {
     },
     /// Stores notes of the build.
     Note { notes: Vec<Note>, reply: Reply<()> },
-    /// Answers once the batch that it is at is stored.
+    /// Replies once the current batch is stored.
     Flush { reply: Reply<()> },
 }
 
@@ -86,10 +86,10 @@ pub(crate) enum ProjectorError {
     Store(#[from] Arc<StoreError>),
     #[error("the view's code cannot be run now: {0}")]
     Unavailable(String),
-    /// The events behind a dead letter cannot be read, after so many were handled.
+    /// The events after a dead letter are unreadable; `handled` were applied first.
     #[error("{reason}; nothing more was changed")]
     Unreachable { reason: String, handled: u64 },
-    #[error("failed to record it for the cluster: {0}")]
+    #[error("failed to record the retry cluster-wide: {0}")]
     Unrecorded(Failure),
     #[error("its projector is not running; `phalanx projections list` says why")]
     NotRunning,
@@ -109,16 +109,16 @@ pub(crate) struct ProjectorContext {
     pub(crate) batch_bytes: usize,
     /// Rows of each build that are kept in memory.
     pub(crate) cache_rows: usize,
-    /// Shards whose events can be had from nowhere at the moment.
+    /// The number of shards whose events are currently unavailable.
     pub(crate) missing_shards: Arc<AtomicUsize>,
     pub(crate) standing: StoreStatusCell,
     /// Whether the rows lie on a server, which other nodes read as well.
     pub(crate) is_shared: bool,
-    /// The least time between two turns while nobody waits for the view.
+    /// The minimum time between turns while no query waits.
     pub(crate) interval: Duration,
-    /// The same while nobody reads any view.
+    /// The interval while views have no readers.
     pub(crate) unread_interval: Duration,
-    /// Whether somebody does.
+    /// Whether views have readers.
     pub(crate) reader_activity: ReaderActivity,
     pub(crate) tasks: Tasks,
 }
@@ -133,7 +133,7 @@ pub(crate) struct ProjectorState {
     paused: watch::Receiver<bool>,
     inputs: Inputs,
     set: WorkingSet,
-    /// Among the records of the current batch.
+    /// Sample candidates from the current batch.
     picks: Picks,
     chunk_events: usize,
     waker: Option<JoinHandle<()>>,
@@ -331,7 +331,7 @@ impl ProjectorState {
         Ok(())
     }
 
-    /// Does what the retry at this position has done, if this build has its letter.
+    /// Replays the retry logged at this position, if this build has its dead letter.
     async fn repeat(
         &mut self,
         retry: Retry,
@@ -340,7 +340,7 @@ impl ProjectorState {
         let stream = retry.stream;
         if (self.set.parked_among(std::iter::once(&stream)).await?).contains(&stream) {
             self.commit(true).await?;
-            // One without attempts is what a crash has left of this very retry.
+            // A letter without attempts remains from a crash during this same retry.
             let letter = self.set.letter_of(&stream).await?;
             if let Some(letter) =
                 letter.filter(|it| it.sequence_number == retry.sequence || it.attempts == 0)
@@ -401,7 +401,7 @@ impl ProjectorState {
         }
     }
 
-    /// Has the actor woken when it can go on.
+    /// Schedules the actor's next wake-up.
     fn wake_for(&mut self, next: Next, myself: ActorRef<ProjectorMessage>) {
         let (context, build) = (self.set.context.clone(), Arc::clone(&self.set.build));
         let (mut paused, shard, readable) =
@@ -458,7 +458,7 @@ fn decode(
 }
 
 impl ProjectorContext {
-    /// Lets more events come together after a turn that began then, unless somebody waits for one of the shards.
+    /// Lets events accumulate after the turn that started at `began`, unless a query awaits one of the shards.
     async fn gather(&self, shards: Vec<&Progress>, began: Instant) {
         let mut returned = self.reader_activity.returned();
         let is_gone = self.reader_activity.is_gone();

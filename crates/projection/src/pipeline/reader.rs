@@ -44,7 +44,7 @@ impl ShardReader {
         }
     }
 
-    /// The position behind which the feed must have more before the next read gives anything.
+    /// The next read returns nothing until the feed has records after this position.
     pub(super) fn fetched(&self) -> u64 {
         self.cursor.position()
     }

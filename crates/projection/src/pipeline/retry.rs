@@ -22,10 +22,10 @@ use super::working_set::WorkingSet;
 use crate::state::notes::Note;
 use crate::store::dead_letters::StoredDeadLetter;
 
-/// Records that are handled in one transaction, at most.
+/// The maximum number of records per transaction.
 const MAX_BATCH_RECORDS: usize = 512;
 
-/// Bytes of them from which on no more are taken.
+/// A page ends once it reaches this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
 const CANNOT_SKIP: &str = "a view of a state cannot leave an event out; the letter goes when the state gives a \
@@ -34,11 +34,11 @@ const CANNOT_SKIP: &str = "a view of a state cannot leave an event out; the lett
 /// How an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Retried {
-    /// Whether the aggregate goes on with everybody else; otherwise the letter is still there.
+    /// Whether the dead letter is gone and the aggregate is projected normally again.
     pub resolved: bool,
     /// Events that were handled.
     pub handled: u64,
-    /// Why the attempt ended, if not well.
+    /// Why the attempt failed, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -53,9 +53,9 @@ pub trait RetryRecorder: Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct StreamPage {
     pub(crate) records: Vec<Record>,
-    /// The sequence number behind them.
+    /// The sequence number after them.
     pub(crate) behind: u64,
-    /// Whether there is none behind them.
+    /// Whether no records follow.
     pub(crate) is_last: bool,
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Attempt<'a> {
     letter: StoredDeadLetter,
     /// The position up to which the aggregate's events were passed over.
     until: u64,
-    /// Whether the log has it; `None` until that is tried.
+    /// Whether the retry is in the log; `None` until recording is tried.
     is_recorded: Option<bool>,
     /// The next event.
     sequence: u64,
@@ -113,7 +113,7 @@ impl<'a> Attempt<'a> {
         skip: bool,
         until: u64,
     ) -> Self {
-        // One that nobody has attempted yet is no reason to leave it out.
+        // Never skip an event that has not been attempted.
         let is_skip = skip && letter.attempts > 0;
         Self {
             retry: Retry::new(
@@ -131,7 +131,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// The same attempt for a retry that was read in the log.
+    /// Marks the retry as already in the log.
     pub(super) fn recorded(mut self) -> Self {
         self.is_recorded = Some(true);
         self
@@ -159,7 +159,7 @@ impl<'a> Attempt<'a> {
             if refused.is_some() || page.is_last {
                 return self.conclude(done, refused).await;
             }
-            // Should the attempt end here, this is what the letter is about.
+            // If the attempt ends here, the letter points at the next event.
             let mut letter = StoredDeadLetter {
                 sequence_number: page.behind,
                 position: (page.records.last())
@@ -168,7 +168,7 @@ impl<'a> Attempt<'a> {
                 event_type: None,
                 ..self.letter.clone()
             };
-            // That reason has the attempt continued without an operator.
+            // Keep a "too new" reason: it triggers an automatic retry.
             if !self.letter.is_too_new() {
                 "an attempt ended before this event".clone_into(&mut letter.reason);
             }
@@ -226,7 +226,7 @@ impl<'a> Attempt<'a> {
         Ok(reason)
     }
 
-    /// Stores the changes of so many events, and what is left of the letter.
+    /// Stores the changes of `done` events, and what is left of the letter.
     async fn commit(
         &mut self,
         done: usize,

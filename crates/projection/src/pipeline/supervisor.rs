@@ -33,7 +33,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
 /// How long a build is not lent after it was recalled for a message: more are likely to follow.
 const LEND_DELAY: Duration = Duration::from_secs(3);
 
-/// What the supervisor hears.
+/// The supervisor's messages.
 #[derive(Debug)]
 pub(crate) enum SupervisorMessage {
     /// Fill a build.
@@ -55,16 +55,16 @@ pub(crate) enum SupervisorMessage {
     },
     /// Start the projector of a shard again.
     Again { job: Job, failures: u32 },
-    /// Fill a build no more; the reply says that no projector of it runs.
+    /// Stop filling a build; replies once its projectors have stopped.
     Leave {
         build: BuildId,
         reply: oneshot::Sender<()>,
     },
-    /// Fill nothing any more; the reply says that no projector runs.
+    /// Stop filling all builds; replies once all projectors have stopped.
     LeaveAll { reply: oneshot::Sender<()> },
 }
 
-/// What a projector is for.
+/// A projector's assignment.
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     pub(super) build: Arc<Build>,
@@ -103,7 +103,7 @@ struct Running {
     job: Job,
     actor: ActorRef<ProjectorMessage>,
     failures: u32,
-    /// How far it was when it started: what it managed since ends a row of failures.
+    /// Its progress at start. Any advance resets the failure count.
     started_at: u64,
 }
 
@@ -169,7 +169,7 @@ impl SupervisorState {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             SupervisorMessage::Fill { build, paused } => {
-                // Without one, its code is gone.
+                // The build's code is gone.
                 let Some(definition) = build.definition.clone() else {
                     return Ok(());
                 };
@@ -229,7 +229,7 @@ impl SupervisorState {
                 if let Some(left) = left {
                     self.recall(&left.job.build).await;
                 }
-                // Whoever asked may be gone.
+                // The caller may be gone.
                 let _gone = reply.send(());
             }
             SupervisorMessage::LeaveAll { reply } => {
@@ -252,8 +252,8 @@ impl SupervisorState {
                 None => self.context.standing.is(StoreRole::Writing),
             };
             if !may_fill {
-                // Another one writes, or nobody can. Whoever begins to write fills everything anew.
-                phalanx_base::debug!(projection = job.build.name, shard = job.shard, %error, "ended");
+                // This node no longer writes. The next writer restarts all projectors.
+                phalanx_base::debug!(projection = job.build.name, shard = job.shard, %error, "projector exited");
                 return;
             }
             let moved = job.reached() > ended.started_at;
@@ -419,7 +419,7 @@ impl SupervisorState {
             }
         };
         set_stopping(true);
-        // Each stores or gives up the batch that it is at. An error means that it has ended already.
+        // Each stores or abandons its current batch. An error means that it has ended already.
         let _ended = join_all(
             left.iter()
                 .map(|(_, it)| it.actor.stop_and_wait(None, None)),

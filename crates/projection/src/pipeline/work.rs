@@ -39,7 +39,7 @@ pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
 pub(crate) struct Update {
     /// For each shard of its events, the stored offset that they begin at and the one that they lead to.
     pub(crate) moves: Vec<OffsetMove>,
-    /// With the changed rows. The reply gives it back.
+    /// Holds the changed rows. The reply returns it.
     pub(crate) workspace: Option<Box<Workspace>>,
     /// The dead letters of these aggregates are stored or deleted, in this order.
     pub(crate) letters: Vec<(StreamName, Option<StoredDeadLetter>)>,
@@ -58,7 +58,7 @@ pub(crate) struct Update {
 /// All requests of a failed transaction share its error.
 pub(crate) type Outcome<T> = Result<T, Arc<StoreError>>;
 
-/// An update on its way.
+/// A queued update.
 pub(crate) struct Batch {
     pub(crate) build: Arc<Build>,
     pub(crate) update: Update,
@@ -96,13 +96,13 @@ pub(crate) enum Read {
 
 /// What else the writer does, each in a transaction of its own.
 pub(crate) enum Control {
-    /// Makes a build that is to answer next: an empty one, or in PostgreSQL a copy.
+    /// Creates the next build: empty, or in PostgreSQL a copy.
     Create {
         definition: Arc<ProjectionDefinition>,
         original: Option<Arc<Build>>,
         reply: oneshot::Sender<Result<Build, StoreError>>,
     },
-    /// Puts a build in the place of another unless it is behind it; says whether it did.
+    /// Replaces `old` with `new` unless `new` is behind; replies whether it did.
     Swap {
         new: Arc<Build>,
         old: Arc<Build>,
@@ -111,7 +111,7 @@ pub(crate) enum Control {
     Drop {
         build: Arc<Build>,
     },
-    /// How far each shard of a build is, as it is stored. Also loads its horizon and notes.
+    /// Reads a build's stored offsets. Also loads its horizon and notes.
     Offsets {
         build: Arc<Build>,
         reply: oneshot::Sender<Result<Vec<u64>, StoreError>>,
@@ -127,17 +127,17 @@ pub(crate) enum Control {
         definitions: Vec<Arc<ProjectionDefinition>>,
         reply: oneshot::Sender<Result<Vec<Planned>, StoreError>>,
     },
-    /// Puts the file's write-ahead log into the file; with `anew`, says whether it is empty afterwards.
+    /// Checkpoints the WAL; with `anew`, replies whether it is empty afterwards.
     Checkpoint {
         anew: bool,
         reply: oneshot::Sender<bool>,
     },
-    /// Throws the file away and begins a new one, in which nothing has been taken in.
+    /// Replaces the file with an empty one.
     StartOver {
         definitions: Vec<Arc<ProjectionDefinition>>,
         reply: oneshot::Sender<Result<Vec<Planned>, StoreError>>,
     },
-    /// Tries to take the writer lock of a database that nodes share; with it comes what is to be filled.
+    /// Tries to take a shared database's writer lock, and on success plans the builds.
     AcquireLock {
         feed: Arc<dyn Feed>,
         ends: Vec<ShardEnd>,
@@ -145,22 +145,22 @@ pub(crate) enum Control {
         patient: bool,
         reply: oneshot::Sender<Result<(WriterLock, Vec<Planned>), StoreError>>,
     },
-    /// Lays it down.
+    /// Releases the writer lock.
     LayPenDown {
         reply: oneshot::Sender<()>,
     },
-    /// Asks whoever has it to release it.
+    /// Asks the lock's holder to release it.
     RequestLock {
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// Looks whether the connection is good, and notes how histories begin.
+    /// Checks the connection, and stores each shard's history fingerprint.
     Ping {
         ends: Vec<ShardEnd>,
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
     Purge(PurgeWork),
     Loans(LoanWork),
-    /// The last of all: `builds` will not be filled any further.
+    /// The final request: `builds` will not be filled any further.
     Close {
         builds: Vec<Arc<Build>>,
         reply: oneshot::Sender<()>,
@@ -216,14 +216,14 @@ pub(crate) enum LoanWork {
     Collect { reply: oneshot::Sender<bool> },
 }
 
-/// A piece of work.
+/// A request to the writer.
 pub(crate) enum Work {
     Batch(Batch),
     Read(Arc<Build>, Read),
     Control(Control),
 }
 
-/// The way to the writer. Cheap to clone.
+/// A handle to the writer. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct WriterHandle {
     sender: mpsc::Sender<Work>,
@@ -234,8 +234,7 @@ pub(crate) struct WriterHandle {
 }
 
 impl WriterHandle {
-    /// The way to a writer, and what it gets: at most so many pieces of work that wait, and how many
-    /// queries wait for a view.
+    /// Returns the handle, a work queue bounded by `capacity`, and the count of waiting queries.
     pub(crate) fn new(capacity: usize) -> (Self, mpsc::Receiver<Work>, watch::Receiver<usize>) {
         let (sender, receiver) = mpsc::channel(capacity);
         let (waiting, waiting_seen) = watch::channel(0);
@@ -286,7 +285,7 @@ impl WriterHandle {
         answer.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Hands over something else and waits for the answer; `None` when the writer is gone.
+    /// Sends a control request and awaits the reply; `None` if the writer is gone.
     pub(crate) async fn ask<T>(
         &self,
         control: impl FnOnce(oneshot::Sender<T>) -> Control,
@@ -335,7 +334,7 @@ impl WriterHandle {
         self.purge_notice.swap(false, Ordering::AcqRel)
     }
 
-    /// Has a build removed some time.
+    /// Queues a build for removal.
     pub(crate) async fn drop_build(&self, build: Arc<Build>) {
         // A writer that is gone leaves it to the next start.
         let _gone = self
@@ -348,14 +347,14 @@ impl WriterHandle {
         self.sender.is_closed()
     }
 
-    /// Returns when somebody waits for a view.
+    /// Returns when a query waits for a view.
     pub(crate) async fn hurried(&self) {
         let mut waiting = self.waiting.subscribe();
         // The sender lives as long as `self`: waiting cannot fail.
         let _waits = waiting.wait_for(|waiting| *waiting > 0).await;
     }
 
-    /// Has commits follow each other without a pause for as long as the guard lives.
+    /// Disables the pause between commits while the guard lives.
     pub(crate) fn hurry(&self) -> Waiting<'_> {
         Waiting::new(&self.waiting)
     }

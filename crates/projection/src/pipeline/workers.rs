@@ -20,7 +20,7 @@ const TURN_TIME: Duration = Duration::from_millis(10);
 pub(crate) struct Workers {
     all: Arc<Semaphore>,
     rebuilds: Arc<Semaphore>,
-    /// The most that one build takes.
+    /// The maximum workers per build.
     share: usize,
 }
 
@@ -34,7 +34,7 @@ impl Workers {
         }
     }
 
-    /// What the projectors of one build queue at first.
+    /// A new per-build semaphore, which projectors acquire first.
     pub(crate) fn share(&self) -> Arc<Semaphore> {
         Arc::new(Semaphore::new(self.share))
     }
@@ -46,7 +46,7 @@ impl Workers {
             .into_iter()
             .flatten()
         {
-            // None is ever closed.
+            // The semaphores are never closed.
             permits.extend(Arc::clone(queue).acquire_owned().await);
         }
         Turn {

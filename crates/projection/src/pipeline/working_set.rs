@@ -24,7 +24,7 @@ use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::as_stored;
 use crate::store::postgres::indexes::MAX_BYTES;
 
-/// So few events are handled on the spot, for this long, which is how live views go first.
+/// Chunks within these limits run inline, which gives live views priority.
 const QUICK_EVENTS: usize = 64;
 const QUICK_TIME: Duration = Duration::from_millis(1);
 
@@ -86,7 +86,7 @@ impl WorkingSet {
         Job::new(workspace, events)
     }
 
-    /// Handles events. One that is refused becomes a dead letter, behind which its aggregate's later ones wait.
+    /// Handles events. A refused event becomes a dead letter, which blocks its aggregate's later events.
     pub(super) async fn take_in(
         &mut self,
         events: Vec<DecodedEvent>,
@@ -138,7 +138,7 @@ impl WorkingSet {
         Ok(())
     }
 
-    /// Handles events whatever letters there are, up to one that is refused. Gives how many came before it.
+    /// Handles events, ignoring dead letters, until one is refused. Returns how many preceded it.
     pub(super) async fn attempt(
         &mut self,
         events: Vec<DecodedEvent>,

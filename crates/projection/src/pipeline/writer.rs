@@ -34,15 +34,15 @@ use crate::state::stored::OffsetMove;
 use crate::store::Store;
 use crate::store::sqlite::commit_digest;
 
-/// Pieces of work that are taken between two commits, at most.
+/// The maximum number of requests received between two commits.
 const MAX_GROUP: usize = 256;
 /// Rows of a small batch, at most.
 const SMALL_ROWS: usize = 256;
 
-/// How long projectors that have woken at the same moment may take to bring their events, at most.
+/// The longest wait for batches from projectors that woke together.
 const BATCH_WINDOW: Duration = Duration::from_millis(50);
 
-/// While nobody waits or follows changes, commits to SQLite take one part in so many of the time ...
+/// Without waiting queries or subscribers, SQLite commits are spaced by this multiple of their duration ...
 const TIME_PER_COMMIT_TIME: u32 = 16;
 /// ... but are at most so many intervals apart, and no further than this unless the interval is.
 const MAX_INTERVALS: u32 = 4;
@@ -51,9 +51,9 @@ const MAX_SPACING: Duration = Duration::from_millis(60);
 /// How the writer works.
 #[derive(Debug, Clone)]
 pub(crate) struct WriterOptions {
-    /// The least time between two commits while nobody waits.
+    /// The minimum time between commits while no query waits.
     pub(crate) interval: Duration,
-    /// Whether anybody reads.
+    /// Whether views have readers.
     pub(crate) reader_activity: ReaderActivity,
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct Writer {
     receiver: mpsc::Receiver<Work>,
     /// The oldest first.
     pending: Vec<Batch>,
-    /// When they are committed, if there are any.
+    /// When the pending batches are to be committed.
     due: Option<Instant>,
     last: Option<Commit>,
     waiting: watch::Receiver<usize>,
@@ -117,7 +117,7 @@ impl Writer {
         (writer, handle)
     }
 
-    /// Works until it is told to close or nobody can reach it any more.
+    /// Runs until it is closed or all handles are dropped.
     pub(crate) async fn run(mut self) {
         let mut arrived = Vec::new();
         loop {
@@ -125,7 +125,7 @@ impl Writer {
             let is_due = async {
                 match self.due {
                     Some(due) if due <= Instant::now() => {}
-                    // The time, somebody who waits, or the end of all handles.
+                    // Ends at the deadline, when a query waits, or when all handles are dropped.
                     Some(due) => drop(tokio::time::timeout_at(due, is_hurried).await),
                     None => std::future::pending().await,
                 }
@@ -163,11 +163,11 @@ impl Writer {
         );
         let due = match self.last.filter(|_| !batch.update.is_urgent) {
             None => now,
-            // All projectors have woken at the same moment; the last ones may take as long as that.
+            // All projectors woke together; wait for the slowest.
             Some(last) if self.options.reader_activity.is_gone() && now - last.ended > together => {
                 now + together
             }
-            // Neither queries at other nodes nor followers of changes can hurry it.
+            // Neither queries at other nodes nor change subscribers can hurry it.
             Some(last) if self.store.is_shared() || self.options.reader_activity.is_followed() => {
                 last.began + self.options.interval
             }
@@ -224,8 +224,8 @@ impl Writer {
         self.due = (!self.pending.is_empty()).then_some(ended);
     }
 
-    /// Stores what is pending, and how far builds have come past events that they do not want, so that their next
-    /// projectors need not read those again.
+    /// Commits pending batches and advances the stored offsets past irrelevant events, so that later projectors need
+    /// not reread them.
     async fn note_passed(&mut self, builds: Vec<Arc<Build>>) {
         while !self.pending.is_empty() {
             self.commit_next().await;
@@ -338,14 +338,14 @@ impl Writer {
         }
     }
 
-    /// Ends a failed transaction: what is in memory of these builds is forgotten.
+    /// Rolls back a failed transaction and discards these builds' ledgers.
     async fn give_up(&mut self, builds: &[BuildId], error: &StoreError) {
         self.store.roll_back().await;
         self.ledgers.retain(|build, _| !builds.contains(build));
         self.store.failed(error);
     }
 
-    /// What is known of a build, read from the store if it is not in memory.
+    /// A build's ledger, loaded from the store unless cached.
     async fn ledger(&mut self, build: &Build) -> Result<(&mut Ledger, &mut Store), StoreError> {
         let borrowed = build.sharing.borrowed;
         if borrowed.is_none() {

@@ -15,7 +15,7 @@ use crate::store::postgres::server::{ShardEnd, WriterLock};
 
 impl Writer {
     pub(super) async fn control(&mut self, control: Control) {
-        // Whoever asked may be gone; what was done stays done.
+        // The caller may be gone; the operation still takes effect.
         match control {
             Control::Create {
                 definition,
@@ -97,7 +97,7 @@ impl Writer {
             | Control::Ping { .. }) => Box::pin(self.handle_lock(lock)).await,
             Control::Purge(work) => Box::pin(self.handle_purge(work)).await,
             Control::Loans(work) => Box::pin(self.handle_loans(work)).await,
-            // The loop sees to it.
+            // Handled in `run`.
             Control::Close { .. } => {}
         }
     }
@@ -120,7 +120,7 @@ impl Writer {
         Box::pin(plan(&mut self.store, definitions)).await
     }
 
-    /// What concerns the writer lock. Rows in memory are good only while it is held.
+    /// Handles writer-lock requests. Cached state is valid only while the lock is held.
     pub(super) async fn handle_lock(&mut self, work: Control) {
         match work {
             Control::AcquireLock {
@@ -190,7 +190,7 @@ impl Writer {
         self.store.commit().await
     }
 
-    /// A view must not go back: the new build has to be where the old one is, in every shard.
+    /// A view must not regress: the new build must have reached the old one in every shard.
     async fn swap(&mut self, new: &Build, old: &Build) -> Result<bool, StoreError> {
         self.store.may_write()?;
         let behind = |(new, old): (&Progress, &Progress)| new.reached() < old.reached();

@@ -20,7 +20,7 @@ use crate::store::sqlite::checksums::TableDigest;
 use crate::store::sqlite::commit_digest::CommitDigest;
 use crate::store::terms::Terms;
 
-/// Scanned rows after which the scans of later events are left until those events are reached.
+/// Prefetching for later events stops after this many scanned rows.
 const MAX_PREFETCHED_ROWS: usize = 10_000;
 
 /// What the writer knows of a build.
@@ -31,13 +31,13 @@ pub(super) struct Ledger {
     pub(super) offsets: Vec<u64>,
     pub(super) horizon: Positions,
     pub(super) notes: BuildNotes,
-    /// Under which it was loaded.
+    /// The loan under which it was loaded.
     pub(super) borrowed: Option<Borrowed>,
     /// When its last batch was stored.
     pub(super) committed: Option<Instant>,
-    /// In a file, the rows that are stored.
+    /// In a file, the digest of the stored rows.
     tally: TableDigest,
-    /// In a file, the sum of what the build is.
+    /// In a file, the checksum of the build's metadata.
     what: u64,
 }
 
@@ -67,7 +67,7 @@ impl Ledger {
         })
     }
 
-    /// What is to be sealed in a file.
+    /// The digest that a SQLite commit stores.
     pub(super) fn sealed(&self) -> CommitDigest {
         CommitDigest {
             rows: self.tally,
@@ -126,7 +126,7 @@ impl Ledger {
         build: &Build,
         batches: &mut [Batch],
     ) -> Result<(), StoreError> {
-        // Checksums and terms are taken out as the old rows had them.
+        // Removing old checksums and terms requires the old rows.
         let needs_old_rows =
             !store.is_shared() || !self.terms.is_empty() || build.changes.is_tracking();
         let (mut notes, mut out_of_turn) = (self.notes.clone(), 0);

@@ -58,7 +58,7 @@ impl Writer {
     }
 
     async fn lend(&mut self, build: Arc<Build>, loan: Loan) -> Result<(), StoreError> {
-        // Reports count on from the ledger as it is before the loan.
+        // Load the ledger before the loan: reports are deltas against it.
         self.ledger(&build).await?;
         self.store.lend(build.id, &loan).await?;
         build.sharing.set_loan(Some(loan));
@@ -74,7 +74,7 @@ impl Writer {
         self.store.recall(Some(build.id)).await?;
         while self.collect().await? {}
         self.lent.remove(&build.id);
-        // It does not know which aggregates got a dead letter from a holder.
+        // The ledger does not know which aggregates got a dead letter from a holder.
         self.ledgers.remove(&build.id);
         build.sharing.set_loan(None);
         Ok(())
