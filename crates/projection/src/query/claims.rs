@@ -1,7 +1,7 @@
 //! Reads the values that a view gives some principals for a claim.
 //!
-//! Invariant: rows and dead letters come from one snapshot, and a row whose aggregate has a letter gives nothing,
-//! because its removal may be waiting behind that letter.
+//! Invariant: rows and dead letters come from one snapshot, and a row whose aggregate has a letter grants nothing,
+//! because that letter may be blocking its removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub const MAX_CLAIM_ROWS: u32 = 4096;
 /// By principal; `None` for one with too many values or rows.
 pub type ClaimValues = BTreeMap<String, Option<BTreeSet<String>>>;
 
-/// What a row gives to whom.
+/// The values that a row grants to principals.
 struct Membership {
     owner: Option<StreamName>,
     principals: Vec<String>,

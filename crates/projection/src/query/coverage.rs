@@ -1,4 +1,4 @@
-//! What queries make of a view that is not whole: they wait for it briefly, and are then refused with the cause.
+//! Queries wait briefly for a view that is not whole, and are then refused with the cause.
 
 use std::sync::atomic::Ordering;
 

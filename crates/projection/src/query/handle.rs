@@ -1,4 +1,4 @@
-//! The way to a node's views: which store answers for each, and whether that store is on this node.
+//! Routes to a node's views: which store answers for each, and whether that store is on this node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

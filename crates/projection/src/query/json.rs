@@ -61,6 +61,6 @@ pub(crate) fn append_value(out: &mut Vec<u8>, value: &Value) {
 }
 
 fn append_text(out: &mut Vec<u8>, text: &str) {
-    // Text can always be written as JSON, and memory takes it.
+    // Serializing a string into memory cannot fail.
     let _written = serde_json::to_writer(out, text);
 }

@@ -19,15 +19,15 @@ use crate::state::error::ViewError;
 use crate::state::lag::Lag;
 use crate::store::sql::TableSql;
 
-/// Rows that share a question, at most.
+/// The maximum number of lookups per store query.
 const MAX_BATCH_ROWS: usize = 128;
 
-/// What each of them hears.
+/// The result of one lookup.
 pub(crate) type Answer = Result<LookedUp, ViewError>;
 
 #[derive(Debug)]
 pub(crate) struct LookedUp {
-    /// Those of the row's JSON object, if the reader has such a row.
+    /// The members of the row's JSON object, if the reader has such a row.
     pub(super) members: Option<Vec<u8>>,
     pub(super) lag: Lag,
     /// Empty unless they were wanted.
@@ -43,7 +43,7 @@ pub(crate) struct LookupOptions {
     pub(super) wants_offsets: bool,
 }
 
-/// A row that somebody waits for.
+/// A pending lookup.
 #[derive(Debug)]
 pub(crate) struct Asked {
     pub(super) key: String,
@@ -55,14 +55,14 @@ pub(crate) struct Asked {
 #[derive(Debug, Default)]
 pub(crate) struct LookupBatcher {
     queue: Mutex<Queue>,
-    /// Of whoever serves, for the next one to use.
+    /// Statements cached between serving tasks.
     known: tokio::sync::Mutex<Known>,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     waiting: Vec<Asked>,
-    /// Whether somebody asks the store until nobody waits.
+    /// Whether a task is draining the queue.
     is_served: bool,
 }
 
@@ -70,7 +70,7 @@ struct Queue {
 pub(crate) type Known = Option<(BuildId, TableSql)>;
 
 impl LookupBatcher {
-    /// The row of a key, read from now on.
+    /// Looks up a key. The read starts after this call.
     pub(crate) async fn row(
         &self,
         views: &Views,
@@ -90,17 +90,17 @@ impl LookupBatcher {
             std::mem::replace(&mut queue.is_served, true)
         };
         if !was_served {
-            // A task of its own: whoever asked may leave, the others still wait.
+            // A separate task, so that cancelling this caller does not strand the others.
             tokio::spawn(serve(views.clone(), Arc::clone(entry)));
         }
         let lost = |_| Err(ViewError::Store("the row lookup was aborted".to_owned()));
         answer.await.unwrap_or_else(lost)
     }
 
-    /// The next to be asked for together; none when nobody waits, and then nobody serves.
+    /// Takes the next batch. An empty one marks the queue as unserved.
     fn next(&self) -> Vec<Asked> {
         let mut queue = self.queue.lock();
-        // Whoever is gone would only make the others wait until they go as well.
+        // Cancelled lookups would delay the others until those give up too.
         queue.waiting.retain(|asked| !asked.reply.is_closed());
         let count = queue.waiting.len().min(MAX_BATCH_ROWS);
         queue.is_served = count > 0;
@@ -108,30 +108,30 @@ impl LookupBatcher {
     }
 }
 
-/// Lets the next one serve should this one end early.
+/// Resets the queue if the serving task ends early.
 struct Serving<'a> {
-    gatherer: &'a LookupBatcher,
+    batcher: &'a LookupBatcher,
     is_over: bool,
 }
 
 impl Drop for Serving<'_> {
     fn drop(&mut self) {
         if !self.is_over {
-            *self.gatherer.queue.lock() = Queue::default();
+            *self.batcher.queue.lock() = Queue::default();
         }
     }
 }
 
 async fn serve(views: Views, entry: Arc<Entry>) {
     let mut serving = Serving {
-        gatherer: &entry.rows,
+        batcher: &entry.rows,
         is_over: false,
     };
-    let mut known = serving.gatherer.known.lock().await;
+    let mut known = serving.batcher.known.lock().await;
     loop {
-        let asked = serving.gatherer.next();
+        let asked = serving.batcher.next();
         if asked.is_empty() {
-            // Somebody else may serve by now.
+            // Another task may serve by now.
             serving.is_over = true;
             return;
         }
@@ -139,7 +139,7 @@ async fn serve(views: Views, entry: Arc<Entry>) {
         let answers =
             answers.unwrap_or_else(|error| asked.iter().map(|_| Err(error.clone())).collect());
         for (asked, answer) in asked.into_iter().zip(answers) {
-            // Whoever is gone does not want it any more.
+            // The caller may have cancelled.
             let _gone = asked.reply.send(answer);
         }
     }
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn whoever_is_gone_is_not_asked_for() {
-        let gatherer = LookupBatcher::default();
+        let batcher = LookupBatcher::default();
         let answers: Vec<_> = (0..300)
             .map(|key| {
                 let (reply, answer) = oneshot::channel();
@@ -161,14 +161,14 @@ mod tests {
                     options,
                     reply,
                 };
-                gatherer.queue.lock().waiting.push(asked);
+                batcher.queue.lock().waiting.push(asked);
                 answer
             })
             .collect();
         // The oldest have waited for too long and are gone.
         let left: Vec<_> = answers.into_iter().skip(290).collect();
-        let keys: Vec<_> = gatherer.next().into_iter().map(|asked| asked.key).collect();
+        let keys: Vec<_> = batcher.next().into_iter().map(|asked| asked.key).collect();
         assert_eq!((keys.len(), keys[0].as_str(), left.len()), (10, "290", 10));
-        assert!(gatherer.next().is_empty() && !gatherer.queue.lock().is_served);
+        assert!(batcher.next().is_empty() && !batcher.queue.lock().is_served);
     }
 }

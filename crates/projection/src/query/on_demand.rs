@@ -89,7 +89,7 @@ impl OnDemand {
         }
     }
 
-    /// Runs for one turn. Gives the failure of an event, which is then passed.
+    /// Runs for one turn. Skips a failing event and returns its error.
     async fn run(&self, job: Job) -> Result<(Job, Option<String>), ViewError> {
         let (mut job, slice) = self.workers.turn(None, false).await.run(job).await;
         match slice.halt {
@@ -168,7 +168,7 @@ impl Views {
         }
     }
 
-    /// The position up to which a stream is read. Those that `after` has of other shards cannot concern it.
+    /// The position up to which a stream is read. Positions of other shards in `after` are irrelevant.
     async fn end_for(
         &self,
         stream: &StreamName,

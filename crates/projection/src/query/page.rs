@@ -21,7 +21,7 @@ use crate::store::database::{Connection, Interruptible};
 use crate::store::sql::read_types;
 use crate::store::sqlite::checksums::RowChecksums;
 
-/// Bytes of rows from which on a page ends before its limit.
+/// A page ends early once its rows exceed this size.
 pub(super) const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// Rows that a total counts, at most.
@@ -43,7 +43,7 @@ pub struct CountedPage {
     pub(crate) page: Page,
     /// At most one more than [`MAX_TOTAL`].
     counted: Option<i64>,
-    /// Those of its view and of the linked ones.
+    /// Summed over the view and its linked views.
     dead_letters: u64,
 }
 
@@ -59,7 +59,7 @@ impl CountedPage {
         body.extend_from_slice(b"{\"rows\":");
         body.extend_from_slice(&self.page.rows);
         body.push(b',');
-        // The members of the tail follow those before them.
+        // Append the tail without its opening brace.
         body.extend_from_slice(tail.to_string().as_bytes().get(1..).unwrap_or_default());
         body
     }
@@ -128,7 +128,7 @@ impl Views {
         } else {
             Box::pin(self.select_linked(reader, build, &mut writer, &mut links)).await?;
         }
-        // Behind a page that its size has cut short, the statement is still looking for rows.
+        // If the size limit cut the page short, the statement is still running.
         let has_ended = !writer.is_cut || writer.count == selection.limit;
         if has_ended && needs_transaction {
             Box::pin(self.run(reader.connection(), "ROLLBACK")).await?;
@@ -196,11 +196,13 @@ impl Views {
         let rows = rows.map_err(|error| self.store_error(error))?;
         match rows.first().and_then(|row| row.first()) {
             Some(Value::Integer(counted)) => Ok(*counted),
-            _ => Err(ViewError::Store("a count gave no number".to_owned())),
+            _ => Err(ViewError::Store(
+                "count query returned no integer".to_owned(),
+            )),
         }
     }
 
-    /// Hands on the rows of the page and one more, until `take` has enough.
+    /// Passes the page's rows, plus one, to `take` until it returns `false`.
     pub(super) async fn select(
         &self,
         mut connection: Connection<'_>,
@@ -285,7 +287,8 @@ fn parse(entry: &Entry, build: &Build, pairs: &Pairs<'_>) -> Result<Selection, V
     })
 }
 
-/// Reads a query for the build that answers, which may still lack a column, a search, a link or an index that the code declares.
+/// Parses a query for the live build, which may still lack a column, a search, a link or an index that the code
+/// declares.
 pub(super) fn parse_with<T>(
     entry: &Entry,
     build: &Build,

@@ -121,7 +121,7 @@ pub fn listed<'a>(pairs: &'a Pairs<'_>, name: &str) -> Vec<&'a str> {
 /// The items of the JSON array of an answer.
 struct Items {
     json: Vec<u8>,
-    /// How many more it takes.
+    /// The remaining capacity, in items.
     room: u32,
     is_truncated: bool,
 }

@@ -26,7 +26,7 @@ use crate::state::build::{BuildId, stored_as};
 use crate::state::error::ViewError;
 use crate::store::sql::placeholders;
 
-/// Rows of a page when the query does not say.
+/// The default page size.
 pub(super) const DEFAULT_LIMIT: u32 = 50;
 /// Rows of a page, at most.
 pub const MAX_LIMIT: u32 = 1000;
@@ -65,7 +65,7 @@ impl Operator {
     fn sql(self) -> &'static str {
         match self {
             Self::Equal => "= ?",
-            // A row without a value has another one than any.
+            // Unlike `<>`, this also matches `NULL`.
             Self::NotEqual => "IS DISTINCT FROM ?",
             Self::Greater => "> ?",
             Self::GreaterOrEqual => ">= ?",
@@ -103,7 +103,7 @@ pub(crate) struct Selection {
     /// Ends with the key.
     sort: Vec<Sort>,
     pub(crate) limit: u32,
-    /// The values of the sort columns in the row behind which the page begins.
+    /// The values of the sort columns in the row after which the page begins.
     behind: Option<Vec<Value>>,
     /// Tells the cursors of one query from those of another.
     fingerprint: u32,
@@ -252,7 +252,7 @@ impl Selection {
         self.sort.iter().zip(parts).map(value).collect()
     }
 
-    /// The cursor of the page behind a row.
+    /// The cursor of the page after a row.
     pub(crate) fn cursor_behind(&self, row: &[Value]) -> String {
         let part = |(column, _): &Sort| match row.get(*column) {
             None | Some(Value::Null) => serde_json::Value::Null,
@@ -266,8 +266,8 @@ impl Selection {
         hex(json.as_bytes())
     }
 
-    /// Whether the cursor of the page behind a row is short enough to be sent: a row may be sorted by a
-    /// text of any length.
+    /// Whether the cursor of the page after a row is short enough to be sent: a row may be sorted by a text of any
+    /// length.
     pub(crate) fn can_end_at(&self, row: &[Value]) -> bool {
         let text = |(column, _): &Sort| match row.get(*column) {
             Some(Value::Text(text)) => text.len(),
@@ -280,7 +280,7 @@ impl Selection {
         surely || !cannot && self.cursor_behind(row).len() <= MAX_CURSOR_BYTES
     }
 
-    /// The refusal of a page of which no row can be the last one.
+    /// The error for a page in which no row fits a cursor.
     pub(crate) fn endless(&self) -> ViewError {
         let most = MAX_CURSOR_BYTES / 2;
         refused(
@@ -292,7 +292,7 @@ impl Selection {
         )
     }
 
-    /// The rows to skip. A cursor lies behind them already.
+    /// The rows to skip. A cursor is already past them.
     pub(super) fn offset(&self) -> Option<u32> {
         self.options.offset.filter(|_| self.behind.is_none())
     }
@@ -506,7 +506,7 @@ fn known(table: &Table) -> String {
 fn hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
-        // Writing to a text cannot fail.
+        // Writing to a string cannot fail.
         let _written = write!(text, "{byte:02x}");
     }
     text

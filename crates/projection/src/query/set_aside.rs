@@ -1,4 +1,4 @@
-//! Tells whether a dead letter keeps somebody's write out of the rows, although the view has passed its position.
+//! Tells whether a dead letter keeps a client's write out of the rows, although the view has passed its position.
 //!
 //! A transaction's position is that of its last event, and stands for all of them.
 
@@ -31,7 +31,7 @@ impl Views {
         let until = until.max(Instant::now() + REPLICA_MOVE_TIMEOUT);
         let streams = written_streams(&*self.0.feed, position);
         let Ok(streams) = tokio::time::timeout_at(until, streams).await else {
-            // Whose event it is cannot be found out, so it may be one of these.
+            // The event's aggregate is unknown, so it may have a dead letter.
             return Ok(true);
         };
         let streams = streams.map_err(|error| ViewError::Store(error.to_string()))?;

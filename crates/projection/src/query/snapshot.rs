@@ -1,4 +1,4 @@
-//! Gives a query its connection, together with the build that answers and the positions that its rows hold.
+//! Gives a query its connection, together with the live build and the positions that its rows hold.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl Builds {
         Ok(LiveCursor::spanning(all))
     }
 
-    /// That of the view that is furthest behind.
+    /// The lag of the view that is furthest behind.
     pub(super) fn lag(&self, views: &Views) -> Lag {
         let lags = self.0.iter().map(|(build, at)| views.lag(build, at));
         lags.fold(Lag::default(), |most, lag| Lag {
@@ -174,7 +174,7 @@ impl Views {
                 reason: error.to_string(),
             },
         })?;
-        // Perhaps another build answers by now. In a file, what is seen here is in what the reader reads.
+        // The live build may have changed. With SQLite, the reader's rows cover the offsets read here.
         let (build, seen) = self.shown(entry)?;
         let Some(reached) = reader.reached().cloned() else {
             return Ok((reader, build, seen));
@@ -183,7 +183,7 @@ impl Views {
         Ok((reader, live, reached))
     }
 
-    /// Waits for each shard of which the database has rows that this node has not seen any of.
+    /// Waits for confirmation of each shard whose rows this node sees for the first time.
     async fn confirm(
         &self,
         entry: &Entry,

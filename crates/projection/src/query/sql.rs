@@ -95,7 +95,7 @@ impl Views {
         Ok(named)
     }
 
-    /// The list behind `WITH`. The planners inline these, so indexes apply.
+    /// The list after `WITH`. The planners inline these, so indexes apply.
     fn definitions(&self, builds: &Builds, words: &BTreeSet<String>) -> String {
         let sources = builds
             .iter()

@@ -25,7 +25,7 @@ use crate::state::error::ViewError;
 use crate::state::reader_activity::Attention;
 use crate::state::store_status::{StoreRole, StoreStatus};
 
-/// A place in the changes of a view, as a client brings it back.
+/// A cursor from which a client resumes a view's changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeId {
     version: u32,
@@ -34,12 +34,12 @@ pub struct ChangeId {
     seen: Vec<u64>,
 }
 
-/// Why a follower has to read the rows again.
+/// Why a subscriber must reread the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reset {
-    /// It has just begun.
+    /// The subscription is new.
     Begin,
-    /// What changed since it was here last is not known any more.
+    /// The changes since its cursor are no longer retained.
     TooOld,
     /// The rows were built again.
     Rebuilt,
@@ -60,29 +60,27 @@ impl Reset {
     }
 }
 
-/// What a follower is told next.
+/// A subscriber's next notification.
 #[derive(Debug)]
 pub enum ChangeNotification {
-    /// To read the rows again. Changes behind these positions follow.
+    /// Reread the rows. Changes after these positions follow.
     Reset {
-        /// Why.
+        /// The cause.
         reason: Reset,
-        /// What the rows show at least, for `after`.
+        /// The positions that the rows include, for `after`.
         positions: String,
-        /// Its place now.
+        /// The current cursor.
         id: String,
     },
-    /// Rows that have changed, by event, each with the place behind it. None when all of them are
-    /// nothing to this follower.
+    /// Changed rows by event, each with the cursor after it. Empty if all were filtered out.
     Changed(Vec<(String, RowChanges)>),
     /// Nothing yet.
     Nothing,
-    /// This node has lost a copy of some shard, or another one fills the rows: it does not know any
-    /// more which change.
+    /// Changes are unknown: this node has lost access to a shard, or another node writes the rows.
     Incomplete,
 }
 
-/// One follower of one view.
+/// A subscription to one view.
 #[derive(Debug)]
 pub struct ChangeSubscription {
     views: Views,
@@ -135,7 +133,7 @@ impl Followed {
 }
 
 impl ChangeId {
-    /// The place of an id that a follower was given; `None` when it is none.
+    /// Parses an id given to a subscriber; `None` if it is malformed.
     #[must_use]
     pub fn parse(text: &str, shards: u32) -> Option<Self> {
         let (version, rest) = text.split_once('.')?;
@@ -151,7 +149,7 @@ impl ChangeId {
 }
 
 impl Views {
-    /// Follows the rows of a view, or the one row whose key the pairs name, from a place on.
+    /// Subscribes to a view's changes after `from`, optionally only for the keys in `pairs`.
     ///
     /// # Errors
     /// See [`ViewError`].
@@ -205,7 +203,7 @@ impl Views {
 }
 
 impl Views {
-    /// An error where another node fills the views: only that one knows which rows change.
+    /// Fails if another node fills the views: only that one knows which rows change.
     pub(super) fn fills(&self) -> Result<(), ViewError> {
         let StoreStatus { state, writer, .. } = self.standing();
         if state == StoreRole::Writing {
@@ -217,7 +215,7 @@ impl Views {
 }
 
 impl ChangeSubscription {
-    /// Its place, as an id.
+    /// The current cursor, as an id.
     #[must_use]
     pub fn id(&self) -> String {
         self.id_of(&self.place)
@@ -228,12 +226,12 @@ impl ChangeSubscription {
         format!("{version}.{build}.{}", place.render())
     }
 
-    /// What it is told next, of about `limit` rows.
+    /// The next notification, with about `limit` rows.
     pub fn told(&mut self, limit: usize) -> ChangeNotification {
         if self.views.fills().is_err() || self.views.followed(&self.entry).is_err() {
             return ChangeNotification::Incomplete;
         }
-        // What changes from here on wakes it again.
+        // Any later change wakes the subscriber again.
         self.of.news.mark_unchanged();
         let swapped = {
             let live = self.swaps.borrow_and_update();
@@ -241,8 +239,7 @@ impl ChangeSubscription {
             (!Arc::ptr_eq(&live.changes, &self.of.changes)).then(|| Followed::new(&live, filter))
         };
         if let Some(of) = swapped {
-            // The same build with another window: this node has written, and does again, and did not know
-            // what changed between.
+            // The same build with a new window: this node regained the writer lock and missed the changes in between.
             let same = of.build == self.of.build;
             self.of = of;
             self.start_over(if same { Reset::Lost } else { Reset::Rebuilt });
@@ -273,11 +270,11 @@ impl ChangeSubscription {
 
     fn start_over(&mut self, reason: Reset) {
         self.place = self.of.changes.now();
-        // Whoever has not read the rows at all begins, whatever else has happened.
+        // A pending reset, such as `Begin`, takes precedence.
         self.reset = self.reset.or(Some(reason));
     }
 
-    /// Waits until there may be more to tell. Costs nothing while it waits.
+    /// Waits, without polling, until there may be another notification.
     pub async fn wait(&mut self) {
         // Senders live as long as the build and its entry; a build that is gone was swapped.
         tokio::select! {

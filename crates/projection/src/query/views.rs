@@ -39,10 +39,10 @@ use crate::store::sqlite::disk_quota::DiskQuota;
 use crate::store::sqlite::file::shows_damage;
 use crate::store::sqlite::list_slots::ListSlots;
 
-/// How long a query or a stream waits where some shard can be read from nowhere. When this node has just started, or a
-/// copy has moved from one member to another, it takes a moment to follow whoever has it.
+/// How long a query or stream waits while a shard has no reachable replica. After startup or a replica move, this node
+/// needs a moment to find one.
 pub const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_millis(750);
-/// How often it looks meanwhile.
+/// The poll interval during that wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Decoded names and values of a query.
@@ -52,7 +52,7 @@ pub type Pairs<'a> = [(Cow<'a, str>, Cow<'a, str>)];
 #[derive(Debug, Clone)]
 pub struct Views(pub(crate) Arc<Shared>);
 
-/// What everybody who asks views shares.
+/// The state shared by all `Views` handles.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) entries: Entries,
@@ -80,7 +80,7 @@ pub(crate) struct Shared {
     pub(crate) alarm: Option<CorruptionAlarm>,
     /// How to ask for the writer lock of a database that nodes share.
     pub(crate) wanted: Option<Arc<Wanted>>,
-    /// Shards whose events can be had from nowhere at the moment.
+    /// The number of shards whose events are currently unavailable.
     pub(crate) missing: Arc<AtomicUsize>,
     pub(crate) shards: u32,
     pub(crate) tasks: Tasks,
@@ -96,12 +96,12 @@ pub struct Freshness {
     pub wait: Duration,
 }
 
-/// Until when a query waits.
+/// A query's deadlines.
 #[derive(Debug)]
 pub(super) struct Patience {
-    /// For what it asked for.
+    /// For the requested positions.
     until: Instant,
-    /// For what was put off while nobody read, if anything may have been.
+    /// For any events deferred while views had no readers.
     catch_up_until: Option<Instant>,
 }
 
@@ -158,7 +158,7 @@ impl Views {
         }
     }
 
-    /// [`Self::row`], but stale rows too say that there is none.
+    /// [`Self::row`], but reports a missing row even if the view is stale.
     #[doc(hidden)]
     pub async fn look_up(
         &self,
@@ -183,7 +183,7 @@ impl Views {
         Ok(FoundRow { members, lag })
     }
 
-    /// The rows of these keys, in their order. What was seen of the view before is in them.
+    /// The rows of these keys, in order, at least as recent as earlier reads.
     pub(crate) async fn rows(
         &self,
         entry: &Entry,
@@ -264,13 +264,13 @@ impl Views {
         })
     }
 
-    /// The build that answers now, and how far it is at this moment.
+    /// The live build and its current offsets.
     pub(crate) fn shown(&self, entry: &Entry) -> Result<(Arc<Build>, Reached), ViewError> {
         self.trusted(entry, self.withheld(entry))
     }
 
-    /// The build whose changes are told now. Those are what this process has written itself, so they
-    /// are told while the file of before is still being checked.
+    /// The build whose changes are streamed. This process wrote those itself, so they are served even during the
+    /// startup check.
     pub(crate) fn followed(&self, entry: &Entry) -> Result<(Arc<Build>, Reached), ViewError> {
         let withheld = self.withheld(entry);
         self.trusted(entry, withheld.filter(|why| *why != Withheld::Checked))
@@ -302,13 +302,13 @@ impl Views {
         Ok((build, reached))
     }
 
-    /// Why a view answers nothing for now, if so.
+    /// Why a view is withheld, if it is.
     fn withheld(&self, entry: &Entry) -> Option<Withheld> {
         let rung = self.0.alarm.as_ref().is_some_and(CorruptionAlarm::has_rung);
         rung.then_some(Withheld::Rebuilt).or(entry.withheld())
     }
 
-    /// How this node stands towards its store.
+    /// This node's role and status in its store.
     #[must_use]
     pub fn standing(&self) -> StoreStatus {
         self.0.standing.now()
@@ -327,7 +327,7 @@ impl Views {
         }
     }
 
-    /// What a failed query of the store means to whoever asked.
+    /// Converts a database error into the client's error.
     pub(crate) fn store_error(&self, error: sqlx::Error) -> ViewError {
         match error {
             error if self.is_shared() => match error {
@@ -355,7 +355,7 @@ impl Views {
         }
     }
 
-    /// What a failed reading of rows means to whoever asked.
+    /// Converts a failed row read into the client's error.
     pub(super) fn failed(&self, error: StoreError) -> ViewError {
         match error {
             StoreError::Sql(error) => self.store_error(error),
@@ -363,7 +363,7 @@ impl Views {
         }
     }
 
-    /// Reports damage that a query has met; what is to be said to whoever asked.
+    /// Raises the corruption alarm, and returns the client's error.
     fn damage(&self, error: &StoreError) -> ViewError {
         if let Some(alarm) = &self.0.alarm {
             alarm.ring(error);
@@ -373,7 +373,7 @@ impl Views {
         }
     }
 
-    /// A key as it stands in the rows.
+    /// A key in its stored form.
     pub(crate) fn as_stored(&self, key: Key) -> Key {
         match self.dialect() {
             Dialect::Sqlite => key,
@@ -404,7 +404,7 @@ impl Views {
         Patience {
             until,
             catch_up_until: catch_up.map(|at| {
-                // Without a wait, this is all that there is.
+                // A query without a wait still gets the catch-up time.
                 if fresh.wait.is_zero() {
                     at
                 } else {
@@ -414,7 +414,7 @@ impl Views {
         }
     }
 
-    /// Waits, for as long as the query may, while the view answers nothing.
+    /// Waits, within the query's deadline, while the view is unavailable.
     pub(super) async fn bide(&self, entry: &Entry, patience: &Patience) {
         let is_incomplete = || self.0.missing.load(Ordering::Relaxed) > 0;
         if is_incomplete() {
@@ -423,12 +423,12 @@ impl Views {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
-            // What comes of it is looked at next.
+            // The caller checks the outcome.
             let until = patience.until.min(Instant::now() + REPLICA_MOVE_TIMEOUT);
             let _complete = tokio::time::timeout_at(until, complete).await;
         }
         if entry.withheld().is_some() {
-            // What comes of it is looked at next.
+            // The caller checks the outcome.
             let _released = tokio::time::timeout_at(patience.until, entry.released()).await;
         }
         self.await_coverage(entry.name, patience.until).await;
@@ -460,7 +460,7 @@ impl Views {
                 });
             }
         }
-        // One position is somebody's own write; several are a place in a stream.
+        // One position is a client's own write; several are a stream cursor.
         if let [position] = fresh.after.as_slice()
             && Box::pin(self.is_set_aside(entry, *position, patience.until)).await?
         {
@@ -484,7 +484,7 @@ impl Views {
         })
     }
 
-    /// Waits a moment for what was put off while nobody read. Whatever is missing then shows in the lag.
+    /// Waits briefly for events deferred while views had no readers. Any remainder shows as lag.
     async fn catch_up(&self, entry: &Entry, until: Instant) {
         let _hurry = self.0.writer.hurry();
         let end = |shard| Position {

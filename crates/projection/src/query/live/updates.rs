@@ -20,7 +20,7 @@ use crate::state::error::ViewError;
 /// Stored bytes that are searched in a shard for the aggregates of a view on demand. Beyond them, all count as changed.
 const MAX_SCAN_BYTES: usize = 1 << 20;
 
-/// How far a caller has been told.
+/// A caller's position in the updates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// Differs after whatever may have changed any result: another build or node, a retry, a linked row.
@@ -50,7 +50,7 @@ pub struct ViewUpdate {
 }
 
 impl Views {
-    /// Answers when there is news of the first view, or of the others that it links to, or after `wait`.
+    /// Returns when the first view or one of its linked views changes, or after `wait`.
     #[doc(hidden)]
     pub async fn poll_live(
         &self,

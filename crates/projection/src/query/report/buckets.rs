@@ -61,7 +61,7 @@ impl Bucket {
             Self::Month => date.first_of_month(),
             Self::Year => date.first_of_year(),
         };
-        // Of a midnight that is skipped this gives the end of the gap, and of two the first.
+        // A skipped midnight resolves to the end of the gap, a repeated one to its first occurrence.
         zone.to_timestamp(first_day.into())
             .unwrap_or(Timestamp::MIN)
     }

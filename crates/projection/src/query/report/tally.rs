@@ -17,7 +17,7 @@ use crate::state::error::ViewError;
 
 /// Groups are first pruned at this size, and again whenever they have doubled.
 const PRUNE_BYTES: usize = if cfg!(test) { 1 } else { 1 << 20 };
-/// What may be left after that.
+/// The size limit after pruning.
 const MAX_BYTES: usize = 32 << 20;
 /// Groups that the lists of one row may put it into.
 const MAX_GROUPS_PER_ROW: usize = 10_000;
@@ -297,5 +297,5 @@ fn bytes_of(key: &[Value], totals: &Totals) -> usize {
 }
 
 fn unreadable() -> ViewError {
-    ViewError::Store("the store gave a group that cannot be read".to_owned())
+    ViewError::Store("the store returned an unreadable group".to_owned())
 }

@@ -53,8 +53,8 @@ impl Selection {
         (text, bound)
     }
 
-    /// The condition that a row comes behind another in the order of the sort. Rows without
-    /// a value come first, or last when the order descends.
+    /// The condition that a row comes after another in the order of the sort. Rows without a value come first, or last
+    /// when the order descends.
     fn keyset<'a>(
         &self,
         table: &Table,

@@ -26,7 +26,7 @@ const MAX_SUBQUERIES: usize = 32;
 pub(super) struct Terms {
     /// Column and term.
     required: BTreeSet<(String, Value)>,
-    /// Whether a search has only signs, which no row has as a word.
+    /// Whether a search has only punctuation, and so matches no row.
     is_unmatchable: bool,
     /// By column, the items that its list must not have.
     lacking: BTreeMap<String, BTreeSet<Value>>,

@@ -62,10 +62,10 @@ pub(crate) fn parse_value(
     value.ok_or_else(|| refused(parameter, format!("`{parameter}` must be {expected}")))
 }
 
-/// Reads a time. Those of the last day of year 9999 are beyond what a time can be, and are a usual way to
-/// say that there is no end; they are the last one there is.
+/// Parses a timestamp. The end of year 9999 is out of range but commonly means "no end", so it is clamped to the
+/// maximum.
 fn parse_time(text: &str) -> Option<jiff::Timestamp> {
-    // Of an offset that was written plainly into a query, `+02:00`, the sign arrives as a space.
+    // An unescaped `+` in an offset such as `+02:00` arrives as a space.
     let signed = text
         .rsplit_once(' ')
         .map(|(time, offset)| format!("{time}+{offset}"));

@@ -51,7 +51,7 @@ pub(super) struct Word {
     pub(super) column: String,
     letters: Vec<char>,
     is_prefix: bool,
-    /// For a prefix, each with the first text beyond those that begin so.
+    /// For a prefix, each spelling with its exclusive upper bound.
     spellings: Vec<(Value, Option<Value>)>,
 }
 

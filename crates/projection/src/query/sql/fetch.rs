@@ -47,10 +47,10 @@ impl FetchError {
     }
 
     fn sorted(error: sqlx::Error, is_statement: fn(&str) -> bool) -> Self {
-        if let Some(said) = error.as_database_error()
-            && said.code().is_some_and(|code| is_statement(&code))
+        if let Some(cause) = error.as_database_error()
+            && cause.code().is_some_and(|code| is_statement(&code))
         {
-            return Self::Refused(said.message().to_owned());
+            return Self::Refused(cause.message().to_owned());
         }
         Self::Store(error)
     }

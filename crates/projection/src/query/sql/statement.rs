@@ -36,7 +36,7 @@ enum Kind {
     /// A keyword, a number or an identifier, which may be quoted.
     Word,
     Placeholder,
-    /// A string or a sign.
+    /// A string literal or punctuation.
     Other,
 }
 
