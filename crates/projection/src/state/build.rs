@@ -25,7 +25,7 @@ use super::stored::{BuildState, StoredBuild};
 /// Names a build in the store.
 pub(crate) type BuildId = i64;
 
-/// How often it is looked whether the ends of all shards are known.
+/// How often to check whether the ends of all shards are known.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// No build has this number.
@@ -47,7 +47,7 @@ pub(crate) struct Build {
     pub(crate) changes: Arc<Changes>,
     /// Events handled since the process began.
     pub(crate) handled: AtomicU64,
-    /// Aggregates of which something was set aside.
+    /// The number of aggregates with a dead letter.
     pub(crate) letters: AtomicU64,
     pub(crate) too_new: TooNew,
     pub(crate) bounds: ReadBounds,
@@ -70,7 +70,7 @@ pub(crate) struct TooNew {
     pub(crate) letters: AtomicU64,
     /// Whether this process has attempted them.
     pub(crate) is_retried: AtomicBool,
-    /// The one before which a build in time order has stopped.
+    /// The event before which a time-ordered build has stopped.
     pub(crate) stop: Mutex<Option<Position>>,
 }
 
@@ -96,8 +96,8 @@ impl Build {
         change.table == 0 && view.is_some_and(|table| table.shows(change.columns))
     }
 
-    /// A build as it is stored: with the code to fill it, if this definition can. So many
-    /// attempts of dead letters have changed its rows.
+    /// Loads a stored build, with `definition` if that can fill it. `attempts` counts the dead-letter retries that
+    /// changed its rows.
     pub(crate) fn stored(
         stored: StoredBuild,
         definition: &Arc<ProjectionDefinition>,
@@ -126,7 +126,7 @@ impl Build {
         }
     }
 
-    /// What stands for the build that answers as long as the store could not be asked which that is.
+    /// A placeholder for the live build until the store can be read.
     pub(crate) fn unknown(definition: &Arc<ProjectionDefinition>, shards: u32) -> Self {
         let stored = StoredBuild {
             id: UNKNOWN,
@@ -158,7 +158,7 @@ impl Build {
         (self.definition.as_ref()).is_none_or(|it| it.version != self.version)
     }
 
-    /// Whether it is built beside rows that answer, so that nobody misses it for now.
+    /// Whether it is filled alongside a running live build, so no query needs it yet.
     pub(crate) fn is_beside(&self) -> bool {
         self.beside.load(Ordering::Relaxed)
     }
@@ -168,7 +168,7 @@ impl Build {
         self.rebuild.load(Ordering::Relaxed)
     }
 
-    /// Whether it stands before an event that this program is too old to read.
+    /// Whether it has stopped before an event that this program is too old to read.
     pub(crate) fn has_stopped(&self) -> bool {
         let stop = *self.too_new.stop.lock();
         // In a shared store, another node may have gone on.
@@ -197,7 +197,7 @@ impl Build {
 
     /// Waits until the rows show all that was committed at some moment of this call.
     pub(crate) async fn catch_up(&self, feed: &dyn Feed) {
-        // What is committed in a shard without a copy here, other members tell; none may have yet.
+        // Wait until peers have reported the commit position of each shard without a local replica.
         while !feed.unreadable_shards().is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -274,13 +274,13 @@ pub(crate) fn stored_as(build: BuildId, table: &str) -> String {
     format!("b{build}_{table}")
 }
 
-/// How far one shard has been taken in.
+/// A build's progress in one shard.
 #[derive(Debug)]
 pub(crate) struct Progress {
     reached: watch::Sender<u64>,
     /// How many queries wait for it.
     waiting: watch::Sender<usize>,
-    /// When the oldest event that is on its way was decided; 0 when none is.
+    /// The time of the oldest pending event; 0 if there is none.
     oldest_us: AtomicI64,
     /// A position, and the time of the event after it.
     time_after: Mutex<Option<(u64, i64)>>,
@@ -303,7 +303,7 @@ impl Progress {
         *self.reached.borrow()
     }
 
-    /// Notes that everything up to `position` is in the rows, and wakes who waits for it.
+    /// Notes that everything up to `position` is in the rows, and wakes the waiters.
     pub(crate) fn advance(&self, position: u64) {
         self.reached.send_if_modified(|reached| {
             let grows = position > *reached;
@@ -320,12 +320,12 @@ impl Progress {
         let _reached = reached.wait_for(|reached| *reached >= position).await;
     }
 
-    /// Hears of each advance, without counting as a query that waits.
+    /// Subscribes to advances without counting as a waiting query.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.reached.subscribe()
     }
 
-    /// Returns as soon as somebody waits.
+    /// Returns once there is a waiter.
     pub(crate) async fn awaited(&self) {
         // The sender lives as long as `self`.
         drop(
@@ -365,7 +365,7 @@ impl Progress {
     }
 }
 
-/// Counts one that waits, for as long as it lives.
+/// Counts as one waiter until dropped.
 #[derive(Debug)]
 pub(crate) struct Waiting<'a>(&'a watch::Sender<usize>);
 

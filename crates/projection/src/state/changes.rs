@@ -31,8 +31,8 @@ const MAX_ROWS: usize = 8192;
 /// Bytes of their keys and tracked values, at most, without the bytes of the window itself.
 const MAX_KEY_BYTES: usize = 1 << 20;
 
-/// Eras between two attempts, for what a process notices: a shard that has moved on by a transaction which
-/// it does not know of. Who has not seen that is behind the floor after the next start in any case.
+/// Eras reserved per dead-letter retry, for offsets moved by transactions unknown to this process. After a restart, a
+/// subscriber that missed such a move is behind the floor anyway.
 const ERAS: u64 = 1 << 20;
 
 /// The last change of a row in a transaction.
@@ -67,7 +67,7 @@ enum StoredValue {
     Time(jiff::Timestamp),
 }
 
-/// What the change of a row is to one subscriber.
+/// How a row change appears to one subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Visibility {
     Changed,
@@ -105,7 +105,7 @@ impl Noted {
         self.transitions.iter().find(|it| it.column == column)
     }
 
-    /// Bytes that it holds beside its place in the window.
+    /// Its text bytes, excluding its slot in the window.
     fn bytes(&self) -> usize {
         let transitions = self.transitions.iter();
         let values = transitions.map(|it| text_bytes(&it.before) + text_bytes(&it.after));
@@ -113,7 +113,7 @@ impl Noted {
     }
 }
 
-/// What a follower is told of one event.
+/// The rows that one event changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowChanges {
     /// The event: with it as `after`, a query shows what it has changed.
@@ -127,7 +127,7 @@ pub struct RowChanges {
 pub(crate) struct Place {
     era: u64,
     seen: Vec<u64>,
-    /// The next row in the window, which numbers them.
+    /// The number of the next row in the window.
     next: u64,
 }
 
@@ -158,17 +158,16 @@ struct Window {
     /// The number of the first of them.
     first: u64,
     key_bytes: usize,
-    /// What is not in the window any more, by shard.
+    /// By shard, the last position no longer in the window.
     floor: Vec<u64>,
-    /// What the rows of the build show, by shard.
+    /// The build's offsets, by shard.
     reached: Vec<u64>,
-    /// Grows when rows have changed in a way that the window does not tell.
+    /// Grows when rows have changed in a way that the window does not record.
     era: u64,
 }
 
 impl Changes {
-    /// An empty window over a build whose offsets are these, and whose rows so many attempts of dead letters
-    /// have changed.
+    /// An empty window at these offsets. `attempts` counts the dead-letter retries that changed rows.
     pub(crate) fn new(offsets: Vec<u64>, attempts: u64) -> Self {
         Self {
             id: rand::random(),
@@ -240,7 +239,7 @@ impl Changes {
         self.window.lock().era / ERAS
     }
 
-    /// Notes that one more attempt has changed rows, out of order: whoever follows must read them again.
+    /// Records a retry that changed rows out of order, so subscribers must reread them.
     pub(crate) fn attempted(&self) {
         let mut window = self.window.lock();
         let attempts = window.era / ERAS + 1;
@@ -250,7 +249,7 @@ impl Changes {
         self.news.send_modify(|news| *news += 1);
     }
 
-    /// Wakes who waits for more.
+    /// A receiver that wakes on each change.
     pub(crate) fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
@@ -266,12 +265,12 @@ impl Changes {
         }
     }
 
-    /// The place of somebody who reads the rows from now on.
+    /// A cursor at the end of the window.
     pub(crate) fn now(&self) -> Place {
         self.window.lock().now()
     }
 
-    /// The place of somebody who has seen this much; `None` when the window does not go back so far.
+    /// The cursor after `seen`; `None` if the window does not reach back that far.
     pub(crate) fn resume(&self, era: u64, seen: Vec<u64>) -> Option<Place> {
         let window = self.window.lock();
         let missed = |(seen, floor): (&u64, &u64)| seen < floor;
@@ -288,8 +287,7 @@ impl Changes {
         })
     }
 
-    /// What has changed behind a place, about `limit` rows of it, and moves it; `None` when the
-    /// window has gone on without it.
+    /// Reads about `limit` changed rows after a cursor and advances it; `None` if it has fallen out of the window.
     pub(crate) fn read(&self, place: &mut Place, limit: usize) -> Option<Vec<RowChanges>> {
         self.read_as(place, limit, |row| {
             if row.removed {
@@ -330,7 +328,7 @@ impl Window {
         let Some(reached) = slot.and_then(|slot| self.reached.get_mut(slot)) else {
             return;
         };
-        // Somebody else has moved the offset meanwhile, or a commit that seemed to fail did not.
+        // Another writer has moved the offset meanwhile, or a commit that seemed to fail did not.
         let unseen = *reached != from;
         *reached = to;
         if unseen {
@@ -380,7 +378,7 @@ impl Window {
             let same = told
                 .last()
                 .is_some_and(|last| last.position == row.position);
-            // Rows that one event has changed are told together, or a place could fall between them.
+            // One event's rows are delivered together, so that no cursor falls between them.
             if count >= limit && !same {
                 return Some(told);
             }
@@ -446,7 +444,7 @@ impl Place {
         text
     }
 
-    /// The era and the shards of such a text.
+    /// Parses the output of `render`.
     pub(crate) fn parse(text: &str, shards: u32) -> Option<(u64, Vec<u64>)> {
         let (era, list) = text.split_once('/')?;
         let mut seen: Vec<u64> = (0..shards).map(|_| 0).collect();
@@ -457,14 +455,14 @@ impl Place {
         Some((era.parse().ok()?, seen))
     }
 
-    /// The positions that the rows showed when the place was made, for `after`. A single one would be taken for
-    /// somebody's own write, which the rows must show; these they may lack, if events were set aside.
+    /// The cursor's positions, for `after`. A single position would count as a client's own write, which the rows must
+    /// show, but these events may be dead letters.
     pub(crate) fn positions(&self) -> String {
         let text = self.render();
         let list = text.split_once('/').map_or("", |(_, list)| list);
         match list {
             "" => "0:0".to_owned(),
-            // Another shard beside it, where there is one.
+            // Pad with a second shard, if there is one.
             one if !one.contains(',') && self.seen.len() > 1 => {
                 format!("{one},{}:0", u32::from(one.starts_with("0:")))
             }

@@ -1,17 +1,17 @@
-//! Counts the queries that are waiting for a shared database to advance.
+//! Counts the operations that are waiting for a shared database's writer lock.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
-/// Who wants this node to write.
+/// The pending requests for the writer lock.
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     pub(crate) count: AtomicUsize,
     pub(crate) news: Notify,
 }
 
-/// Wants this node to write, until it is dropped.
+/// Requests the writer lock until dropped.
 pub(crate) struct Wanting<'a>(&'a Wanted);
 
 impl<'a> Wanting<'a> {

@@ -16,14 +16,14 @@ use super::build::{Build, BuildId};
 use super::coverage::Coverage;
 use crate::query::lookup_batcher::LookupBatcher;
 
-/// A build that is being filled to take the place of the one that answers.
+/// A build being filled to replace the live one.
 #[derive(Debug, Clone)]
 pub(crate) struct Rebuild {
     pub(crate) build: Arc<Build>,
     pub(crate) since: Instant,
     /// Its offsets then, by shard.
     pub(crate) from: Vec<u64>,
-    /// What puts it in its place, if this node does.
+    /// The task that promotes it, if on this node.
     pub(crate) task: Option<AbortHandle>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) enum Withheld {
 }
 
 impl Withheld {
-    /// For whoever asks.
+    /// The message for clients.
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::Checked => "the read models are being checked for damage",
@@ -103,13 +103,13 @@ pub(crate) struct Entry {
     pub(crate) list_slot: Semaphore,
     live: watch::Sender<Arc<Build>>,
     withheld: watch::Sender<Option<Withheld>>,
-    /// Of the live build, which changes only under this lock. `None` where no node says where the shards end.
+    /// The live build's coverage. That build changes only under this lock. `None` unless coverage is tracked.
     coverage: watch::Sender<Option<Coverage>>,
     pub(crate) rebuild: Mutex<Option<Rebuild>>,
     pub(crate) paused: watch::Sender<bool>,
     /// Events per second lately, as the bits of a float.
     pub(crate) rate: AtomicU64,
-    /// Who waits for a row of it.
+    /// Pending lookups by key.
     pub(crate) rows: LookupBatcher,
 }
 
@@ -144,14 +144,14 @@ impl Entry {
         *self.definition.write() = definition;
     }
 
-    /// Forgets the build that is to answer next, which stays in the store.
+    /// Aborts the rebuild. Its build stays in the store.
     pub(crate) fn abandon_rebuild(&self) {
         if let Some(task) = self.rebuild.lock().take().and_then(|rebuild| rebuild.task) {
             task.abort();
         }
     }
 
-    /// Why it answers nothing, if so.
+    /// Why it is withheld, if it is.
     pub(crate) fn withheld(&self) -> Option<Withheld> {
         *self.withheld.borrow()
     }
@@ -167,7 +167,7 @@ impl Entry {
         let _released = withheld.wait_for(Option::is_none).await;
     }
 
-    /// Lets it answer with this build, unless there is another one by now.
+    /// Stops withholding the view, if `build` is still live.
     pub(crate) fn release(&self, build: &Arc<Build>) -> bool {
         self.withheld.send_if_modified(|withheld| {
             Arc::ptr_eq(&self.live.borrow(), build) && withheld.take().is_some()
@@ -221,19 +221,19 @@ impl Entry {
         let _covered = coverage.wait_for(|it| *it != Some(Coverage::Partial)).await;
     }
 
-    /// The build that answers.
+    /// The build that serves queries.
     pub(crate) fn live(&self) -> Arc<Build> {
         Arc::clone(&self.live.borrow())
     }
 
-    /// The build that answers, and the one that will.
+    /// The live build and any rebuild.
     pub(crate) fn builds(&self) -> Vec<Arc<Build>> {
         let rebuild = self.rebuild.lock();
         let next = rebuild.as_ref().map(|rebuild| Arc::clone(&rebuild.build));
         std::iter::once(self.live()).chain(next).collect()
     }
 
-    /// Whether a build answers, or will.
+    /// Whether a build is live or next.
     pub(crate) fn uses(&self, build: BuildId) -> bool {
         self.builds().iter().any(|it| it.id == build)
     }
@@ -242,7 +242,7 @@ impl Entry {
         *self.paused.borrow()
     }
 
-    /// Hears of each build that takes the place of the one that answers.
+    /// Subscribes to replacements of the live build.
     pub(crate) fn swaps(&self) -> watch::Receiver<Arc<Build>> {
         self.live.subscribe()
     }
@@ -255,13 +255,13 @@ impl Entry {
         self.live().handled.load(Ordering::Relaxed) + rebuilt
     }
 
-    /// Lets another build answer from now on.
+    /// Makes `new` live and clears the rebuild.
     pub(crate) fn swap(&self, new: Arc<Build>) {
         self.show(new);
         *self.rebuild.lock() = None;
     }
 
-    /// The same, whatever is being built beside it.
+    /// Replaces the live build, keeping any rebuild.
     pub(crate) fn show(&self, live: Arc<Build>) {
         self.coverage.send_modify(|coverage| {
             let (old, is_paused) = (self.live(), *self.paused.borrow());
@@ -270,15 +270,14 @@ impl Entry {
         });
     }
 
-    /// Whether the build that answers has taken in a position.
+    /// Whether the live build has applied a position.
     pub(crate) fn has_reached(&self, position: Position) -> bool {
         let live = self.live();
         let progress = live.progress(position.shard);
         progress.is_some_and(|progress| progress.reached() >= position.number)
     }
 
-    /// Waits until the build that answers has taken in a position, also when another one takes its
-    /// place meanwhile.
+    /// Waits until the live build has applied a position, even across swaps.
     pub(crate) async fn wait(&self, position: Position) {
         let mut changes = self.live.subscribe();
         loop {

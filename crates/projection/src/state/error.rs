@@ -8,19 +8,19 @@ use super::lag::Lag;
 /// Why projections could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The file with the read models.
+    /// The store could not be opened.
     #[error("failed to open the read models in {path}: {source}")]
     Open {
         /// The file.
         path: String,
-        /// What the store said.
+        /// The store's error.
         #[source]
         source: StoreError,
     },
-    /// What the settings say of the store cannot be used.
+    /// The `projections.store` setting is invalid.
     #[error("`projections.store` cannot be used: {reason}")]
     Address {
-        /// Why not, without any part of it.
+        /// The cause, without quoting the address.
         reason: &'static str,
     },
     /// An actor could not be started.
@@ -28,16 +28,16 @@ pub enum StartError {
     Actor(String),
 }
 
-/// Why the store of read models could not do it.
+/// An error of the read-model store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The database refused.
+    /// A database error.
     #[error("the store of read models: {0}")]
     Sql(#[from] sqlx::Error),
     /// A read of the journal failed.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// What is stored is not what the writer has put there.
+    /// A stored offset differs from the one the writer expected.
     #[error("the offset of shard {shard} is no longer {expected}")]
     Fenced {
         /// The shard.
@@ -51,18 +51,18 @@ pub enum StoreError {
         /// Tables and keys.
         rows: String,
     },
-    /// What is stored of a build cannot be read.
+    /// A build's stored state is unreadable.
     #[error("failed to read the stored state of build {build}: {reason}")]
     Build {
         /// The build.
         build: i64,
-        /// Why not.
+        /// The cause.
         reason: String,
     },
-    /// What is stored is not what was written.
+    /// A table is corrupt.
     #[error("the table {table} is damaged: {what}")]
     Damaged {
-        /// The table as it is stored.
+        /// The table's stored name.
         table: String,
         /// What is wrong with it.
         what: String,
@@ -70,7 +70,7 @@ pub enum StoreError {
     /// The database cannot be used now, or not by this node.
     #[error("the database of read models cannot be used now: {0}")]
     Away(String),
-    /// The database holds the read models of somebody else.
+    /// The database holds another cluster's or history's read models.
     #[error("the read models in the database belong to another cluster: {0}")]
     Foreign(String),
     /// The read side is being stopped.
@@ -82,7 +82,7 @@ impl StoreError {
     /// Whether the disk of a file has no room.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        /// `SQLITE_FULL`; further bits may say more.
+        /// `SQLITE_FULL`, without the extended code.
         const FULL: i32 = 13;
         let Self::Sql(sqlx::Error::Database(error)) = self else {
             return false;
@@ -135,7 +135,7 @@ pub enum ViewError {
         /// How far the view is behind.
         lag: Lag,
     },
-    /// The events of some shards can be had from nowhere, so the rows may be old without a sign.
+    /// Some shards have no reachable replica, so the rows may be silently stale.
     #[error(
         "no member with a replica of {shards} shards is reachable, so the view cannot answer for \
          all shards"
@@ -153,10 +153,10 @@ pub enum ViewError {
     /// Too many queries at once.
     #[error("too many concurrent view queries")]
     Busy,
-    /// The database of read models cannot be asked now, or the view has not caught up on this node.
+    /// The database of read models is unavailable, or the view has not caught up on this node.
     #[error("the read models are unavailable: {reason}")]
     Away {
-        /// Why not.
+        /// The cause.
         reason: String,
     },
     /// The store failed.
@@ -176,10 +176,10 @@ pub enum OperationError {
     /// It is being built already.
     #[error("the projection is being rebuilt already")]
     Rebuilding,
-    /// The database of read models cannot be asked now.
+    /// The database of read models is unavailable.
     #[error("the operation is not possible now: {reason}")]
     Away {
-        /// Why not.
+        /// The cause.
         reason: String,
     },
     /// The store failed.

@@ -14,8 +14,7 @@ use super::build::Build;
 pub struct Lag {
     /// Committed events that are not in the rows yet, as far as this node has heard of them.
     pub events: u64,
-    /// For how long the oldest of them has been waiting; at a node that is cut off, at least for how long it
-    /// has been.
+    /// The age of the oldest of them; on an isolated node, at least the duration of the isolation.
     pub seconds: f64,
 }
 
@@ -28,7 +27,7 @@ impl Lag {
     }
 }
 
-/// How far each shard of a build was at some moment.
+/// A snapshot of a build's offsets.
 #[derive(Debug, Clone)]
 pub(crate) struct Reached(Vec<u64>);
 
@@ -74,7 +73,7 @@ impl Reached {
             }
             events += behind;
             let decided_us = progress.oldest_us().or_else(|| {
-                // Nobody is at it: it is paused, or has not been woken yet.
+                // The projector is idle: paused, or not woken yet.
                 progress.time_after(*reached, || {
                     let mut cursor = FeedCursor::after(shard, *reached);
                     let next = feed.read_committed(&mut cursor, 1).ok()?;

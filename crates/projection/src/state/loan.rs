@@ -22,7 +22,7 @@ use super::stored::OffsetMove;
 /// A random name of a node's write session. A loan ends with that session, whose last commit may be in doubt.
 pub(crate) type SessionId = i64;
 
-/// Nodes with the same one give a view the same rows.
+/// Identifies a view's code: equal values produce equal rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ViewCode {
     program: u64,

@@ -92,7 +92,7 @@ pub(crate) fn damaged() {
     counter!(DAMAGE_TOTAL).increment(1);
 }
 
-/// Counts a check by what came of it.
+/// Counts a check by its result.
 pub(crate) fn checked(result: &'static str) {
     counter!(CHECKS_TOTAL, "result" => result).increment(1);
 }

@@ -14,7 +14,7 @@ use super::sample::Sample;
 pub(crate) struct BuildNotes {
     /// The code that has attempted all of its dead letters.
     pub(crate) code: Option<u64>,
-    /// A recorded retry has left an event out, or has applied it behind later ones. Other code may not need that.
+    /// A recorded retry has left an event out, or has applied it after later ones. Other code may not need that.
     pub(crate) has_retries: bool,
     /// The time up to which it has taken in events while a shard was missing.
     pub(crate) passed_us: Option<i64>,
@@ -34,7 +34,7 @@ pub(crate) struct BuildNotes {
     pub(crate) sample: Option<Arc<Sample>>,
 }
 
-/// A change to them. Reports store it.
+/// A change to the notes. Stored in reports.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Note {
     Code(u64),

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Without a look for so long, nobody reads.
+/// Views count as unread after this long without a query.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the first look may wait for what was put off. It is far more than a second's events need.
+/// How long the first query may wait for deferred events. Far more than one second's events need.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Tracks recent queries and open change subscriptions. Cheap to clone.
@@ -23,20 +23,20 @@ pub(crate) struct ReaderActivity(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// Nodes share the rows: who reads them elsewhere is not seen here.
+    /// The database is shared, and other nodes' readers are invisible here.
     is_shared: bool,
     began: Instant,
-    /// Milliseconds from the begin to the last look; 0 before the first.
+    /// Milliseconds from `began` to the last read; 0 before the first.
     looked_ms: AtomicU64,
     /// The same for the last poll of a live query.
     polled_ms: AtomicU64,
-    /// The moment at which the first one after a while looked, for those who sleep meanwhile.
+    /// When a read last ended an idle period. Wakes sleeping projectors.
     returned: watch::Sender<Option<Instant>>,
-    /// Shared by all who follow changes.
+    /// Its reference count tracks change subscribers.
     followers: Arc<()>,
 }
 
-/// Somebody who reads on for as long as this lives.
+/// Counts as an active reader until dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct Attention {
     _followers: Arc<()>,
@@ -55,7 +55,7 @@ impl ReaderActivity {
         }))
     }
 
-    /// Notes that somebody looks at a view; `true` when events may have been put off until now.
+    /// Records a read; `true` if events may have been deferred until now.
     pub(crate) fn look(&self) -> bool {
         let was_gone = self.is_gone();
         let now = Instant::now();
@@ -65,11 +65,11 @@ impl ReaderActivity {
         if was_gone {
             self.0.returned.send_replace(Some(now));
         }
-        // Others who come in the same moment wait as well.
+        // Readers that arrive during the catch-up wait too.
         was_gone || matches!(*self.0.returned.borrow(), Some(at) if now < at + CATCH_UP_TIMEOUT)
     }
 
-    /// Somebody reads on from now.
+    /// Registers a change subscriber.
     pub(crate) fn attend(&self) -> Attention {
         self.look();
         Attention {
@@ -94,20 +94,20 @@ impl ReaderActivity {
         !at.is_zero() && self.0.began.elapsed() <= at + IDLE_TIMEOUT
     }
 
-    /// Whether nobody has looked for a while, and nobody follows.
+    /// Whether there are no recent reads and no subscribers.
     pub(crate) fn is_gone(&self) -> bool {
         !self.0.is_shared && !self.is_recent(&self.0.looked_ms) && !self.is_followed()
     }
 
-    /// When events are taken in next while nobody reads: for all shards at the same moment, so that one
-    /// transaction holds what they bring and writes each page of the file once.
+    /// The next batch time while views have no readers. It is the same for all shards, so that one transaction holds
+    /// their batches and writes each page once.
     pub(crate) fn next_turn(&self, interval: Duration) -> Instant {
         let since = self.0.began.elapsed();
         let turns = since.as_nanos().div_ceil(interval.as_nanos().max(1));
         self.0.began + interval.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
     }
 
-    /// Changes when somebody comes back. To miss none, take it before asking whether anybody is there.
+    /// Changes when a reader returns. Subscribe before calling `is_gone`, to avoid a lost wake-up.
     pub(crate) fn returned(&self) -> watch::Receiver<Option<Instant>> {
         self.0.returned.subscribe()
     }

@@ -18,7 +18,8 @@ const PAUSE_FACTOR: u32 = 1000;
 const MIN_PAUSE: Duration = Duration::from_secs(5);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
-/// Of the rows, and two of the private states. They are compared one by one, since any of them may be unstable.
+/// One digest of the rows, and two of the private states. They are compared one by one, since any of them may be
+/// unstable.
 pub(crate) type Digests = [u64; 3];
 
 /// Stored as JSON, with its parts: never rename a field.

@@ -8,29 +8,29 @@ use std::sync::Arc;
 use serde::Serialize;
 use tokio::sync::watch;
 
-/// What a node is to the read models.
+/// A node's role in the read-model store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoreRole {
-    /// It has not found out yet.
+    /// The role is not known yet.
     Starting,
-    /// It fills them.
+    /// This node writes the read models.
     Writing,
-    /// Another node fills them, or nobody just now; this one reads.
+    /// This node only reads; another node, or none, writes.
     Following,
     /// The database cannot be read.
     Away,
 }
 
-/// A node's part and what is in the way, if anything is.
+/// A node's role and its current error, if any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct StoreStatus {
-    /// What it is.
+    /// The role.
     pub state: StoreRole,
     /// The node that fills the read models, as far as this one knows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writer: Option<String>,
-    /// What went wrong last, as long as it matters.
+    /// The last error, while it still applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -60,7 +60,7 @@ impl StoreStatusCell {
         self.0.subscribe()
     }
 
-    /// Notes a part without anything in the way.
+    /// Sets the role and clears the error.
     pub(crate) fn set(&self, state: StoreRole) {
         self.change(|stand| {
             stand.state = state;
@@ -68,7 +68,7 @@ impl StoreStatusCell {
         });
     }
 
-    /// Notes a part and what is in the way.
+    /// Sets the role and the error.
     pub(crate) fn hindered(&self, state: StoreRole, reason: String) {
         self.change(|stand| {
             stand.state = state;

@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use super::build::BuildId;
 
-/// What a build is for.
+/// A build's lifecycle state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BuildState {
     /// It answers queries.
     Live,
     /// It will take the place of the live one.
     Building,
-    /// Nobody needs it any more.
+    /// It is obsolete and awaits removal.
     Dropped,
 }
 
@@ -64,7 +64,7 @@ impl StoredBuild {
     }
 }
 
-/// An offset on its way.
+/// A compare-and-set of an offset.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct OffsetMove {
     pub(crate) build: BuildId,
