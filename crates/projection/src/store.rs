@@ -32,8 +32,8 @@ use super::state::stored::{BuildState, OffsetMove, StoredBuild};
 /// Version of the store's own tables in a database that nodes share; a file has its own.
 pub(super) const FORMAT: &str = "1";
 
-/// What the store keeps besides the tables of projections. `INTEGER` holds 64 bits, `NUMBERED` gives
-/// each row a new number, and a table that is `KEYED` lies in the order of its key where that helps.
+/// The metadata tables. `INTEGER` holds 64 bits, `NUMBERED` is an auto-incrementing key, and a `KEYED` table is
+/// clustered by its key where that helps.
 const TABLES: [&str; 5] = [
     "CREATE TABLE IF NOT EXISTS phalanx_store (
         key TEXT NOT NULL PRIMARY KEY, value TEXT NOT NULL) KEYED",
@@ -52,7 +52,7 @@ const TABLES: [&str; 5] = [
         attempts INTEGER NOT NULL, parked_us INTEGER NOT NULL, UNIQUE (build, stream)) PLAIN",
 ];
 
-/// One of them as a database wants it.
+/// Renders a metadata table's DDL for a dialect.
 fn own_table(text: &str, dialect: Dialect) -> String {
     let [integer, numbered, keyed, plain] = match dialect {
         Dialect::Sqlite => [
@@ -86,7 +86,7 @@ pub(crate) enum Place {
 /// The write connection to the read models and their metadata.
 #[derive(Debug)]
 pub(crate) struct Store {
-    /// Nothing while a server cannot be reached.
+    /// `None` while a server cannot be reached.
     pub(super) database: Option<Database>,
     pub(super) place: Place,
     pub(super) shards: u32,
@@ -113,7 +113,7 @@ impl Store {
         database.ok_or_else(|| StoreError::Away("there is no connection".to_owned()))
     }
 
-    /// Makes the store's own tables and notes whose it is, unless it is another's; gives whose.
+    /// Creates the metadata tables and records `owner` unless one is stored. Returns the stored owner.
     pub(super) async fn claim_for(&mut self, owner: &str) -> Result<String, StoreError> {
         for table in TABLES {
             self.run(&own_table(table, self.dialect()), &[]).await?;
@@ -127,12 +127,12 @@ impl Store {
         found.ok_or(StoreError::Sql(sqlx::Error::RowNotFound))
     }
 
-    /// What is noted under a key.
+    /// Reads a value from `phalanx_store`.
     pub(super) async fn note(&mut self, key: &str) -> Result<Option<String>, StoreError> {
         note(self.connection()?, key).await
     }
 
-    /// Closes the connection and waits until it is.
+    /// Closes the connection gracefully.
     pub(crate) async fn close(self) {
         if let Some(database) = self.database
             && let Err(error) = database.close().await
@@ -156,8 +156,8 @@ impl Store {
         Ok(())
     }
 
-    /// Ends a transaction that failed. A connection that cannot even do that is replaced; one to a
-    /// server is given up in any case, and what was held through it.
+    /// Rolls back a failed transaction. A SQLite connection is reopened if that fails; a PostgreSQL connection is
+    /// always dropped, with its locks.
     pub(crate) async fn roll_back(&mut self) {
         let Place::File(place) = &self.place else {
             return self.let_go();
@@ -173,7 +173,7 @@ impl Store {
         }
     }
 
-    /// Deals with what made a transaction fail.
+    /// Reports a failed transaction's error.
     pub(crate) fn failed(&mut self, error: &StoreError) {
         match &self.place {
             Place::File(_) => {
@@ -184,7 +184,7 @@ impl Store {
         }
     }
 
-    /// Reports an error that says that the file is damaged.
+    /// Raises the alarm if the error indicates file corruption.
     pub(crate) fn report(&self, error: &StoreError) {
         if let Place::File(place) = &self.place
             && sqlite::file::is_damage(error)
@@ -199,7 +199,7 @@ impl Store {
         Ok(sealed)
     }
 
-    /// What is stored of a build. In a database that nodes share, only the offsets say something.
+    /// A build's commit digest. In a shared database, only its offsets are meaningful.
     pub(super) async fn sealed(&mut self, build: BuildId) -> Result<CommitDigest, StoreError> {
         if !self.is_shared() {
             return self.open_seal(build).await;
@@ -230,7 +230,7 @@ impl Store {
         list(self.connection()?).await
     }
 
-    /// A stored build as it is filled: by this definition, if that can continue it.
+    /// Loads a stored build, with `definition` if that can continue it.
     pub(crate) async fn load(
         &mut self,
         stored: StoredBuild,
@@ -298,7 +298,7 @@ impl Store {
             Ok(build) => {
                 self.commit().await?;
                 if state == BuildState::Live {
-                    // SQL tools find a new view from the beginning.
+                    // Expose a new view to SQL tools immediately.
                     self.run_deferred_ddl().await;
                 }
                 Ok(build)
@@ -404,7 +404,7 @@ impl Store {
         Ok(())
     }
 
-    /// Puts a build in the place of another, within a transaction of the caller.
+    /// Replaces `old` with `new`, in the caller's transaction.
     pub(crate) async fn swap(&mut self, new: &Build, old: &Build) -> Result<(), StoreError> {
         self.mark(old.id, BuildState::Dropped).await?;
         self.mark(new.id, BuildState::Live).await?;
@@ -452,7 +452,7 @@ impl Store {
         Ok(())
     }
 
-    /// How far each shard of a build is.
+    /// A build's stored offsets, by shard.
     pub(crate) async fn offsets(&mut self, build: BuildId) -> Result<Vec<u64>, StoreError> {
         if !self.is_shared() {
             return Ok(self.open_seal(build).await?.offsets);
@@ -526,7 +526,7 @@ impl Store {
         Ok(names?)
     }
 
-    /// Notes whether a projection is paused.
+    /// Stores whether a projection is paused.
     pub(crate) async fn set_paused(&mut self, name: &str, paused: bool) -> Result<(), StoreError> {
         self.ensure().await?;
         let text = if paused {
@@ -539,7 +539,7 @@ impl Store {
     }
 }
 
-/// What is noted under a key.
+/// Reads a value from `phalanx_store`.
 async fn note(mut connection: Connection<'_>, key: &str) -> Result<Option<String>, StoreError> {
     let text = "SELECT value FROM phalanx_store WHERE key = ?";
     let rows = connection
@@ -549,7 +549,7 @@ async fn note(mut connection: Connection<'_>, key: &str) -> Result<Option<String
     Ok(value.transpose()?)
 }
 
-/// Under which key is noted how many attempts of dead letters have changed the rows of a build.
+/// The key for the number of dead-letter retries that changed a build's rows.
 fn attempts_of(build: BuildId) -> String {
     format!("attempts {build}")
 }

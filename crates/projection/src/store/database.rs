@@ -25,17 +25,16 @@ use crate::state::build::Build;
 use crate::state::error::StoreError;
 use crate::state::lag::Reached;
 
-/// After this long a server that does not answer counts as gone; the system would wait a quarter of
-/// an hour.
+/// An unresponsive server counts as gone after this long; TCP would wait fifteen minutes.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A connection that does not say within this time that it still works is given up.
+/// A connection that does not answer a ping within this time is dropped.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Instructions of SQLite between two checks whether a statement is still wanted: well under a millisecond.
 pub(crate) const INTERRUPT_STEPS: i32 = 10_000;
 
-/// A connection of its own.
+/// An owned connection.
 #[derive(Debug)]
 pub(crate) enum Database {
     Sqlite(SqliteConnection),
@@ -50,7 +49,7 @@ impl Database {
         }
     }
 
-    /// Closes the connection and waits until it is.
+    /// Closes the connection gracefully.
     pub(crate) async fn close(self) -> Result<(), sqlx::Error> {
         match self {
             Self::Sqlite(connection) => sqlx::Connection::close(connection).await,
@@ -70,13 +69,13 @@ pub(crate) enum Readers {
         pool: Mutex<SqlitePool>,
         /// Replaced together with the pool, which gives these connections back to it.
         spares: Mutex<Arc<Spares>>,
-        /// Read by each reader, so that the file can be replaced while there is none.
+        /// Read-locked by each reader, so that the file can be replaced while there is none.
         gate: Arc<RwLock<()>>,
     },
     Postgres(Box<ReaderPool>),
 }
 
-/// Keeps everybody from reading, until it is dropped.
+/// Blocks all readers until dropped.
 #[derive(Debug)]
 pub(crate) struct Closed(#[expect(dead_code, reason = "it is held")] OwnedRwLockWriteGuard<()>);
 
@@ -99,7 +98,7 @@ impl Readers {
         }
     }
 
-    /// A connection to read a build with. What a query says of the file holds as long as it has one.
+    /// A connection for reading a build. The file is not replaced while it is held.
     pub(crate) async fn acquire(&self, build: &Build) -> Result<Reader, StoreError> {
         self.acquire_for(Some(build)).await
     }
@@ -142,8 +141,7 @@ impl Readers {
         }
     }
 
-    /// Waits for those who read a file and lets nobody else begin; `None` where they do not end in time, and
-    /// for a database.
+    /// Waits for the file's active readers and blocks new ones; `None` on timeout, and for PostgreSQL.
     pub(crate) async fn hold(&self, at_most: Duration) -> Option<Closed> {
         let Self::Sqlite { gate, .. } = self else {
             return None;
@@ -152,8 +150,8 @@ impl Readers {
         tokio::time::timeout(at_most, ended).await.ok().map(Closed)
     }
 
-    /// Waits for those who read a file, closes their connections and lets nobody else begin. Those
-    /// who read afterwards open what lies at its path by then. Nothing for a database.
+    /// Waits for the file's active readers, closes their connections and blocks new ones. Later readers reopen the
+    /// path. `None` for PostgreSQL.
     pub(crate) async fn replace(&self) -> Option<Closed> {
         let Self::Sqlite { pool, spares, gate } = self else {
             return None;
@@ -180,14 +178,14 @@ impl Readers {
     }
 }
 
-/// A connection that goes back to those that read.
+/// A pooled read connection.
 #[derive(Debug)]
 pub(crate) enum Reader {
     Sqlite(PoolConnection<Sqlite>, Checkout),
     Postgres(Snapshot),
 }
 
-/// What goes with a connection to a file while it is in use.
+/// The state of a checked-out SQLite connection.
 #[derive(Debug)]
 pub(crate) struct Checkout {
     /// The flag that interrupts it, once it has one.
@@ -261,7 +259,7 @@ impl Drop for Interruptible {
     }
 }
 
-/// A connection in use.
+/// A borrowed connection.
 #[derive(Debug)]
 pub(crate) enum Connection<'c> {
     Sqlite(&'c mut SqliteConnection),
@@ -269,7 +267,7 @@ pub(crate) enum Connection<'c> {
 }
 
 impl Connection<'_> {
-    /// The same one, for a while.
+    /// Reborrows the connection.
     pub(crate) fn again(&mut self) -> Connection<'_> {
         match self {
             Self::Sqlite(connection) => Connection::Sqlite(connection),
@@ -277,8 +275,7 @@ impl Connection<'_> {
         }
     }
 
-    /// Runs a statement; gives the number of rows that it changed. One without values may be
-    /// anything, also what cannot be prepared.
+    /// Runs a statement and returns the number of changed rows. Without values, it need not be preparable.
     pub(crate) async fn execute<'v>(
         &mut self,
         text: impl Into<Arc<str>>,
@@ -322,7 +319,7 @@ impl Connection<'_> {
         Ok(found)
     }
 
-    /// Hands on each row that a statement gives, until `take` says that it is enough.
+    /// Passes each result row to `take` until it returns `false`.
     pub(crate) async fn each<'v>(
         &mut self,
         text: impl Into<Arc<str>>,
@@ -356,7 +353,7 @@ impl Connection<'_> {
     }
 }
 
-/// What a server answers, unless it does not for too long.
+/// Awaits a server's response for at most `SILENCE_TIMEOUT`.
 pub(crate) async fn answered<T>(
     answer: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, sqlx::Error> {
@@ -369,7 +366,7 @@ pub(crate) async fn answered<T>(
 /// A query whose text is made of checked names and placeholders only.
 pub(crate) type Query<'q> = sqlx::query::Query<'q, Sqlite, SqliteArguments>;
 
-/// Makes a query of a text.
+/// Builds a query from trusted SQL.
 pub(crate) fn query<'q>(text: impl Into<Arc<str>>) -> Query<'q> {
     sqlx::query(AssertSqlSafe(text.into()))
 }
@@ -385,7 +382,7 @@ pub(crate) fn bind<'q>(query: Query<'q>, value: &Value) -> Query<'q> {
     }
 }
 
-/// A number that was never written stands for nothing.
+/// The error for an out-of-range stored integer.
 fn unknown(number: i64) -> sqlx::Error {
     sqlx::Error::Decode(format!("{number} is not a valid value for its column").into())
 }
@@ -423,7 +420,7 @@ fn numbered(text: &str) -> String {
     let mut numbered = String::with_capacity(text.len() + 16);
     for (at, part) in text.split('?').enumerate() {
         if at > 0 {
-            // Writing to a text cannot fail.
+            // Writing to a string cannot fail.
             let _written = write!(numbered, "${at}");
         }
         numbered.push_str(part);

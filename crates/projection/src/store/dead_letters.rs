@@ -51,8 +51,8 @@ const TYPES: [ColumnType; 10] = [
 /// Aggregates that one statement looks up.
 const LOOKUP_STREAMS: usize = 64;
 
-/// Between type and id in a name that is stored. Names have a NUL there, which PostgreSQL does not
-/// take; neither part has one of these before it ends: types have none at all.
+/// Separates type and id in a stored stream name, since PostgreSQL rejects the usual NUL. Types never contain it, so
+/// the first occurrence is the separator.
 const SEPARATOR: char = '/';
 
 impl StoredDeadLetter {
@@ -90,7 +90,7 @@ impl StoredDeadLetter {
         }
     }
 
-    /// The sum of what is stored of it, without its number.
+    /// The checksum of its stored fields, except the id.
     pub(crate) fn sum(&self) -> u64 {
         let values = [
             self.shard.into(),
@@ -119,7 +119,7 @@ impl StoredDeadLetter {
 const COUNT: &str = "SELECT count(*) FROM phalanx_dead_letters WHERE build = ?";
 
 impl Store {
-    /// How many letters a build has.
+    /// Counts a build's dead letters.
     pub(crate) async fn count_letters(&mut self, build: BuildId) -> Result<u64, StoreError> {
         let rows = self
             .rows(COUNT, &[build.into()], &[ColumnType::Integer])
@@ -214,7 +214,7 @@ pub(crate) async fn among(
     Ok(found)
 }
 
-/// Shows each letter of a build to `visit`, holding one at a time, and returns their number and sum.
+/// Streams each letter of a build to `visit`, and returns their count and checksum.
 pub(crate) async fn digest(
     mut connection: Connection<'_>,
     build: BuildId,
@@ -254,7 +254,7 @@ fn as_stored(stream: &str, is_shared: bool) -> String {
     }
 }
 
-/// The position from which on a build lacks the events of an aggregate, if it does.
+/// The position of an aggregate's dead letter, if it has one.
 pub(crate) async fn since(
     mut connection: Connection<'_>,
     build: BuildId,

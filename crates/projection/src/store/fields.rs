@@ -24,7 +24,7 @@ impl Fields {
         self.integer().map(i64::unsigned_abs)
     }
 
-    /// A number of 32 bits; one that is too large is the largest.
+    /// Saturates at `u32::MAX`.
     pub(crate) fn small(&mut self) -> Result<u32, sqlx::Error> {
         self.number().map(|n| u32::try_from(n).unwrap_or(u32::MAX))
     }
@@ -44,7 +44,7 @@ impl Fields {
     }
 }
 
-/// A number as it is stored: positions never come near the end.
+/// Saturates at `i64::MAX`, which positions never approach.
 pub(crate) fn number(number: u64) -> Value {
     Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }

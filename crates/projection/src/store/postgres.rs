@@ -74,12 +74,12 @@ pub fn check_tables(definition: &ProjectionDefinition) -> Result<(), ProjectionE
 /// A query whose text is made of checked names and placeholders only.
 pub(crate) type Query<'q> = sqlx::query::Query<'q, Postgres, PgArguments>;
 
-/// Makes a query of a text.
+/// Builds a query from trusted SQL.
 pub(crate) fn query<'q>(text: impl Into<Arc<str>>) -> Query<'q> {
     sqlx::query(AssertSqlSafe(text.into()))
 }
 
-/// Binds a value. Nothing is bound as a text: only columns of text are set to nothing that way.
+/// Binds a value. `NULL` is bound as text, since only text columns are nulled this way.
 pub(crate) fn bind<'q>(query: Query<'q>, value: &Value) -> Query<'q> {
     match value {
         Value::Null => query.bind(None::<String>),
@@ -211,7 +211,7 @@ impl Micros {
     }
 
     fn time(self) -> Timestamp {
-        // What others have put there may be later than any time that is known here.
+        // Other clients may have stored a time beyond `Timestamp::MAX`.
         let us = self.0.saturating_add(EPOCH_US);
         moment(us).unwrap_or(Timestamp::MAX)
     }

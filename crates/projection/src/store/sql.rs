@@ -25,11 +25,11 @@ use crate::state::error::StoreError;
 /// Rows that are written with one statement of SQLite, at most.
 const CHUNKS: [usize; 4] = [128, 16, 4, 1];
 
-/// Rows that are read with one statement of SQLite. The next size that is large enough serves, the last
-/// key filling it up: a statement more costs more than keys that are there already.
+/// Keys per SQLite read statement. A read is padded to the next size with its last key: repeated keys cost less than
+/// another statement.
 const READS: [usize; 8] = [128, 64, 32, 16, 8, 4, 2, 1];
 
-/// The same for PostgreSQL, whose texts hold for any number.
+/// Rows per PostgreSQL statement, whose text fits any count.
 const ARRAY: usize = 1000;
 
 /// The types of a table's columns.
@@ -56,7 +56,7 @@ pub(crate) fn shown_columns(table: &Table) -> String {
     table.shown().map(shown).collect::<Vec<String>>().join(", ")
 }
 
-/// The columns that are read of a table as it is stored: its own, and in SQLite the sum.
+/// The columns that are read of a table as it is stored: its own, and in SQLite the checksum.
 pub(crate) fn read_columns(table: &Table, dialect: Dialect) -> String {
     match dialect {
         Dialect::Sqlite => format!("{}, {}", column_list(&table.columns), quoted(SUM_COLUMN)),
@@ -81,14 +81,14 @@ pub(crate) struct TableSql {
     read_types: Vec<ColumnType>,
     key_at: usize,
     insert: Texts,
-    /// In SQLite, where it is known what is stored.
+    /// Only for SQLite, where the stored rows are known.
     updates: Updates,
     delete: Texts,
     select: Texts,
     /// A `SELECT` of all rows, and the quoted columns by which a scan can narrow it.
     select_all: String,
     names: Vec<String>,
-    /// In PostgreSQL, those that a row may not fit into.
+    /// The PostgreSQL indexes that a row may outgrow.
     indexes: Indexes,
 }
 
@@ -98,7 +98,7 @@ impl TableSql {
         let key = quoted(&table.key);
         let columns = read_columns(table, dialect);
         let conflict = match dialect {
-            // It is known that there is none.
+            // The row is known to be absent.
             Dialect::Sqlite => String::new(),
             Dialect::Postgres => on_conflict(table),
         };
@@ -154,11 +154,10 @@ impl TableSql {
         }
     }
 
-    /// Writes the changes of this table. In SQLite, what is stored under their keys must be known, and
-    /// the tally goes with them.
+    /// Writes this table's changes. In SQLite the old rows must be known, and `tally` is updated.
     ///
     /// # Errors
-    /// Also when that is not what is there.
+    /// Also if the stored rows are not as expected.
     pub(crate) async fn write(
         &mut self,
         connection: Connection<'_>,
@@ -167,7 +166,7 @@ impl TableSql {
     ) -> Result<(), StoreError> {
         match connection {
             Connection::Sqlite(connection) => {
-                // Rows lie in the order of their keys.
+                // Rows are stored in key order.
                 changes.sort_unstable_by(|one, other| one.key.cmp(other.key));
                 self.write_rows(connection, &changes, tally).await
             }
@@ -392,7 +391,7 @@ impl TableSql {
     }
 }
 
-/// A row and its sum.
+/// A row and its checksum.
 type Summed<'a> = (&'a [Value], Value);
 
 /// Changes by the statement that they need.
@@ -403,7 +402,7 @@ struct Sorted<'a> {
     altered: BTreeMap<Columns, Vec<Summed<'a>>>,
 }
 
-/// What PostgreSQL does where there is a row of the key already.
+/// PostgreSQL's upsert clause.
 fn on_conflict(table: &Table) -> String {
     let key = quoted(&table.key);
     let columns = table.columns.iter().filter(|c| c.name != table.key);
@@ -423,7 +422,7 @@ pub(crate) fn placeholders(count: usize) -> String {
     vec!["?"; count].join(", ")
 }
 
-/// Cuts `items` into pieces for which there is a text.
+/// Splits `items` into chunks that match the statement sizes.
 fn chunked<'a, T>(
     texts: &'a [(usize, Arc<str>)],
     mut items: &'a [T],

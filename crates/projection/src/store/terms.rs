@@ -181,7 +181,7 @@ impl Terms {
         let after = cause.values.map(|row| self.terms(row)).unwrap_or_default();
         let row = key_hash(cause.key);
         entries.extend(before.symmetric_difference(&after).map(|term| Entry {
-            // Of a fixed length, which fits any index, and with a row's entries side by side.
+            // The key has a fixed length, which fits any index, and keeps a row's entries adjacent.
             values: [
                 format!("{row}{}", hash(term.as_bytes())).into(),
                 term.into(),

@@ -20,13 +20,13 @@ use crate::state::error::StoreError;
 use crate::store::sql::shown_columns;
 use crate::store::{Place, Store};
 
-/// How long a lock is waited for, in milliseconds. Whoever reads next stands behind it meanwhile.
+/// The lock timeout. New readers queue after the lock request meanwhile.
 const LOCK_TIMEOUT_MS: u32 = 50;
 
 /// How long after a refusal the next attempt is made.
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
-/// After so many more refusals it is told once more: an hour.
+/// A persistent failure is logged again after this many attempts: hourly.
 const LOG_EVERY_ATTEMPTS: u32 = 720;
 
 /// Whether a view reads from a table.
@@ -45,15 +45,15 @@ pub(crate) struct DeferredDdl {
 
 #[derive(Debug)]
 enum Task {
-    /// A view is to show these columns of a table.
+    /// Point a view at these columns of a table.
     Show {
         view: String,
         table: String,
         columns: String,
     },
-    /// A view is to go, since its projection has left the store.
+    /// Drop a view whose projection has left the store.
     Hide { view: String },
-    /// Tables of a build are to go, and then what is noted of it.
+    /// Drop a build's tables, then its metadata.
     Remove { build: BuildId, tables: Vec<String> },
 }
 
@@ -74,17 +74,17 @@ impl DeferredDdl {
         matches!(&self.task, Task::Remove { build, .. } if *build == id)
     }
 
-    /// Puts it off, and tells why if that lasts.
+    /// Schedules a retry, and logs persistent failures.
     fn refused(&mut self, error: &StoreError) {
         self.due = Instant::now() + RETRY_BACKOFF;
         self.refusals += 1;
-        // What is done a moment later is not worth a word.
+        // The first failure may be transient, and is not logged.
         if self.refusals % LOG_EVERY_ATTEMPTS != 2 {
             return;
         }
-        let said = said(error);
-        let detail = said.and_then(PgDatabaseError::detail).unwrap_or_default();
-        let remedy = remedy(said.map(PgDatabaseError::code));
+        let cause = server_error(error);
+        let detail = cause.and_then(PgDatabaseError::detail).unwrap_or_default();
+        let remedy = remedy(cause.map(PgDatabaseError::code));
         match &self.task {
             Task::Show { view, .. } => phalanx_base::warn!(
                 view, %error, detail, remedy,
@@ -102,20 +102,20 @@ impl DeferredDdl {
     }
 }
 
-/// What a server has said of an attempt.
-fn said(error: &StoreError) -> Option<&PgDatabaseError> {
+/// The server's error, if there is one.
+fn server_error(error: &StoreError) -> Option<&PgDatabaseError> {
     match error {
         StoreError::Sql(sqlx::Error::Database(error)) => error.try_downcast_ref(),
         _ => None,
     }
 }
 
-/// What somebody can do about a refusal with this code.
+/// Operator advice for this SQLSTATE.
 fn remedy(code: Option<&str>) -> &'static str {
     match code {
-        // A lock was not to be had.
+        // `lock_not_available`.
         Some("55P03") => "end the transactions that have read it; pg_locks names them",
-        // Others depend on it.
+        // `dependent_objects_still_exist`.
         Some("2BP01") => {
             "drop the dependent objects, and recreate them once this has been done, in a few \
              seconds"
@@ -130,7 +130,7 @@ pub(crate) fn without_waiting(statements: &str) -> String {
 }
 
 impl Store {
-    /// Has the view for SQL tools show the rows of a build. Nothing for a file.
+    /// Schedules pointing the view for SQL tools at a build. No-op for SQLite.
     pub(crate) fn show_later(&mut self, build: &Build) {
         let (Place::Server(server), Some(table)) = (&mut self.place, build.tables.first()) else {
             return;
@@ -143,7 +143,7 @@ impl Store {
         }));
     }
 
-    /// Removes the view for SQL tools of a projection that is not registered. Nothing for a file.
+    /// Removes the view for SQL tools of a projection that is not registered. No-op for SQLite.
     pub(crate) fn hide_later(&mut self, name: &str) {
         let hides = |ddl: &DeferredDdl| matches!(&ddl.task, Task::Hide { view } if view == name);
         if let Place::Server(server) = &mut self.place
@@ -155,7 +155,7 @@ impl Store {
         }
     }
 
-    /// Removes the tables of a build that is marked as dropped. Nothing for a file.
+    /// Removes the tables of a build that is marked as dropped. No-op for SQLite.
     pub(crate) fn remove_later(&mut self, build: BuildId, tables: &[Table]) {
         if let Place::Server(server) = &mut self.place
             && !server.deferred.iter().any(|ddl| ddl.removes(build))
@@ -168,7 +168,7 @@ impl Store {
         }
     }
 
-    /// Does what is due, up to the first refusal, so that read models wait for one lock at the most.
+    /// Runs due DDL until the first failure, so that read models wait for at most one lock.
     pub(crate) async fn run_deferred_ddl(&mut self) {
         while let Some(mut ddl) = self.next_deferred_ddl() {
             if let Err(error) = Box::pin(self.attempt(&ddl.task)).await {
@@ -203,11 +203,13 @@ impl Store {
                 }
                 let (view, table) = (quoted(view), quoted(table));
                 let made = format!("VIEW {view} AS SELECT {columns} FROM {table}");
-                // What others have built upon it, and their rights, stay as they are.
+                // Replacing preserves dependent objects and grants.
                 let replaced = self.at_once(&format!("CREATE OR REPLACE {made}")).await;
                 match replaced {
-                    // Not where columns have gone or have another name or type.
-                    Err(error) if said(&error).is_some_and(|said| said.code() == "42P16") => {
+                    // That fails if columns were dropped, renamed or retyped.
+                    Err(error)
+                        if server_error(&error).is_some_and(|cause| cause.code() == "42P16") =>
+                    {
                         let text = format!("DROP VIEW {view}; CREATE {made}");
                         self.at_once(&text).await
                     }
@@ -229,7 +231,7 @@ impl Store {
         }
     }
 
-    /// Runs all of these statements or none, with next to no patience. What is sent together is one
+    /// Runs these statements atomically, with the short lock timeout. Statements sent together form one implicit
     /// transaction, which an error ends.
     pub(crate) async fn at_once(&mut self, statements: &str) -> Result<(), StoreError> {
         self.run(&without_waiting(statements), &[]).await?;

@@ -122,7 +122,7 @@ impl Store {
         Ok(sources(offsets, &notes))
     }
 
-    /// Notes the newest record of each shard, in the transaction that moves the offsets. Nothing for a file.
+    /// Notes the newest record of each shard, in the transaction that moves the offsets. No-op for SQLite.
     pub(crate) async fn note_marks(&mut self, moves: &[OffsetMove]) -> Result<(), StoreError> {
         let Connection::Postgres(connection) = self.connection()? else {
             return Ok(());

@@ -19,14 +19,14 @@ use super::kept_bytes;
 use crate::state::error::StoreError;
 use crate::store::database::answered;
 
-/// Bytes of an entry, at most. The bound is 2704 with what belongs to an entry besides, on all versions.
+/// The maximum size of an index entry. PostgreSQL's limit is 2704 including overhead, on all versions.
 pub(crate) const MAX_BYTES: usize = 2600;
 
-/// Bytes of a value that is no text, with what aligns it.
+/// The size of a non-text value, including alignment.
 const NUMBER_BYTES: usize = 16;
 
-/// How long a lock is waited for, in milliseconds: all who read the table next stand behind it. The server ends
-/// an autovacuum that is in the way after a second (`deadlock_timeout`).
+/// The lock timeout: new readers of the table queue meanwhile. The server cancels a blocking autovacuum after a second
+/// (`deadlock_timeout`).
 const LOCK_TIMEOUT_MS: u32 = 2_000;
 
 /// The indexes of a table, against which the size of each row is checked.
@@ -49,7 +49,7 @@ impl Indexes {
         };
         let indexes = (1..).zip(table.sql_indexes()).map(|(number, names)| Index {
             name: index_name(stored_as, number),
-            // With the key, which it ends with unless an earlier release has made it.
+            // Includes the key, which ends the index unless an earlier release created it.
             columns: (names.iter().filter(|name| **name != table.key))
                 .chain([&table.key])
                 .filter_map(|name| place(name))
@@ -58,7 +58,7 @@ impl Indexes {
         Self(indexes.filter(|index| has_text(&index.columns)).collect())
     }
 
-    /// Takes out, within the transaction, each index into which one of the rows does not fit.
+    /// Drops, within the transaction, each index into which one of the rows does not fit.
     pub(crate) async fn make_room(
         &mut self,
         connection: &mut PgConnection,
@@ -83,10 +83,10 @@ impl Indexes {
     }
 }
 
-/// Names what to do where it is others who are in the way.
+/// Explains a lock timeout caused by other transactions.
 fn explained(error: sqlx::Error, index: &str) -> StoreError {
-    let said = error.as_database_error();
-    if said.is_none_or(|said| said.code().as_deref() != Some("55P03")) {
+    let cause = error.as_database_error();
+    if cause.is_none_or(|cause| cause.code().as_deref() != Some("55P03")) {
         return error.into();
     }
     StoreError::Away(format!(

@@ -1,7 +1,8 @@
 //! Stores offers, loans and reports, and fences the holders of a loan that is recalled.
 //!
 //! A holder's transaction takes an advisory lock in shared mode, and then reads its loan. A recall deletes the loan,
-//! and then takes that lock alone for a moment. Invariant: after a recall, no transaction under that loan commits.
+//! and then takes that lock exclusively for a moment. Invariant: after a recall, no transaction under that loan
+//! commits.
 
 use std::collections::BTreeMap;
 

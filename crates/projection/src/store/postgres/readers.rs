@@ -16,7 +16,7 @@ use crate::state::error::StoreError;
 use crate::state::lag::Reached;
 use crate::store::database::{PING_TIMEOUT, answered};
 
-/// A connection that was used so recently is taken as it is.
+/// A connection idle for less than this is not pinged.
 pub(crate) const PING_AFTER_IDLE: Duration = Duration::from_millis(500);
 
 /// The sessions that answer queries.
@@ -126,8 +126,8 @@ impl Session {
 }
 
 impl Drop for Session {
-    /// The pool asks a connection that comes back whether it still works. By itself it waits for that until
-    /// TCP gives up, a quarter of an hour perhaps, and nobody gets another one in its place.
+    /// The pool pings a returned connection. Without a timeout it would wait until TCP gives up, perhaps fifteen
+    /// minutes, with the slot unusable.
     fn drop(&mut self) {
         if self.is_reusable {
             let returned = self.connection.return_to_pool();

@@ -36,7 +36,7 @@ const WRITER_LOCK_KEY: i64 = 0x7068_616c_616e_7801;
 const REMEDY: &str = "Name another database or, if no other cluster uses this one, run \
                       `DROP SCHEMA phalanx CASCADE` in it to rebuild the views";
 
-/// A database, and what this node is to it.
+/// A shared database and this node's role in it.
 #[derive(Debug)]
 pub(crate) struct Server {
     connector: Connector,
@@ -48,7 +48,7 @@ pub(crate) struct Server {
     holds_lock: bool,
     /// Of the current connection.
     pub(super) session: SessionId,
-    /// What is left to do beside the transactions of whoever holds the writer lock.
+    /// DDL that the lock holder runs outside its transactions.
     pub(crate) deferred: Vec<DeferredDdl>,
 }
 
@@ -56,27 +56,27 @@ pub(crate) struct Server {
 #[derive(Debug, Clone)]
 pub(crate) struct ShardEnd {
     pub(crate) shard: ShardId,
-    /// Tells the first record from those of other histories; nothing while there is none.
+    /// The first record's fingerprint; `None` while there is none.
     pub(crate) first: Option<String>,
 }
 
 impl ShardEnd {
-    /// Whether the history whose beginning was noted is another one. Only the times are compared: an erasure
-    /// changes the sum behind them, which is noted for earlier releases.
+    /// Whether a stored fingerprint belongs to another history. Only the times are compared: an erasure changes the
+    /// checksum, which is stored for earlier releases.
     pub(crate) fn contradicts(&self, noted: &str) -> bool {
         let first = self.first.as_ref();
         first.is_some_and(|first| first.split(' ').next() != noted.split(' ').next())
     }
 }
 
-/// What trying to take the writer lock came to.
+/// The outcome of trying to take the writer lock.
 #[derive(Debug)]
 pub(crate) enum WriterLock {
     /// This node writes.
     Held,
-    /// Another one does.
+    /// Another node writes.
     Elsewhere,
-    /// Nobody does, and this node may not yet, for this reason.
+    /// The lock is free, but this node may not write yet.
     NotYet(String),
 }
 
@@ -99,7 +99,7 @@ impl Server {
     }
 }
 
-/// Whose read models those of a cluster are. A node may adopt its timeline after it has started.
+/// Identifies the cluster that owns the read models. A node may adopt its timeline after it has started.
 #[derive(Debug, Clone)]
 pub(crate) struct Owner {
     cluster: String,
@@ -129,7 +129,7 @@ pub(crate) fn qualified(name: &str) -> String {
     format!("{SCHEMA}.{}", quoted(name))
 }
 
-/// Under which key is noted how the history of a shard begins.
+/// The key of a shard's history fingerprint.
 pub(crate) fn first_of(shard: ShardId) -> String {
     format!("first {shard}")
 }
@@ -185,7 +185,7 @@ impl Store {
         Ok(())
     }
 
-    /// Gives the connection up, and the writer lock with it.
+    /// Drops the connection, and with it the writer lock.
     pub(crate) fn let_go(&mut self) {
         if let Place::Server(server) = &mut self.place {
             // Dropping the connection ends the session.
@@ -205,14 +205,14 @@ impl Store {
         }
     }
 
-    /// Whether the connection still works. With it, what was put off is done.
+    /// Checks the connection, then runs deferred DDL.
     pub(crate) async fn ping(&mut self) -> Result<(), StoreError> {
         self.run("SELECT 1", &[]).await?;
         self.run_deferred_ddl().await;
         Ok(())
     }
 
-    /// Tries to take the writer lock. After an error the connection is to be let go.
+    /// Tries to take the writer lock. After an error the connection must be dropped.
     ///
     /// A node whose projections are older than what is stored takes it only when it is `patient`:
     /// nobody with newer ones seems to be left.
@@ -242,13 +242,13 @@ impl Store {
         }
         if let Place::Server(server) = &mut self.place {
             server.holds_lock = true;
-            // Whatever another node has left, too, is found when it is planned what to fill.
+            // Planning rediscovers pending DDL, including any that another node left.
             server.deferred.clear();
             let node = server.node.clone();
             self.set_note("writer", &node).await?;
             self.clear_note("wish").await?;
         }
-        // These end the session of a process that stands still. Servers before 14 do not know the second.
+        // These end the session of a frozen process. Servers before 14 do not know the second.
         self.run("SET idle_in_transaction_session_timeout = 15000", &[])
             .await?;
         let _unknown = self.run("SET idle_session_timeout = 15000", &[]).await;
@@ -268,7 +268,7 @@ impl Store {
         }
     }
 
-    /// Makes what is missing; gives the reason why this node must not write now.
+    /// Creates missing schema objects; returns why this node must not write yet, if so.
     async fn hindrance<'d>(
         &mut self,
         feed: &dyn Feed,
@@ -310,7 +310,7 @@ impl Store {
         Ok(None)
     }
 
-    /// Holds this node's history against the one that the rows are from; gives a reason to wait.
+    /// Compares this node's history with that of the rows; returns any reason to wait.
     async fn compare(
         &mut self,
         feed: &dyn Feed,
@@ -352,7 +352,7 @@ impl Store {
         Ok(())
     }
 
-    /// Asks whoever holds the writer lock to release it for this node.
+    /// Asks the writer lock's holder to release it for this node.
     pub(crate) async fn request_writer_lock(&mut self) -> Result<(), StoreError> {
         self.ensure().await?;
         let Place::Server(server) = &self.place else {
@@ -377,7 +377,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Whether a question is answered with yes.
+    /// Runs a boolean query.
     pub(crate) async fn truth(&mut self, text: &str, values: &[Value]) -> Result<bool, StoreError> {
         let rows = self.rows(text, values, &[ColumnType::Boolean]).await?;
         let row = rows.first().and_then(|row| row.first());

@@ -19,9 +19,9 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the check for a pooler waits for its second connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The settings of every session. The server ends one whose node is cut off or stands still, so that the
-/// writer lock is free for others, and a statement for whose answer nobody waits any more (`SILENCE_TIMEOUT`). Behind
-/// a pooler, the `tcp_*` settings watch the pooler's connection and not the node's.
+/// The settings of every session. The server ends the session of an isolated or frozen node, which frees the writer
+/// lock, and cancels abandoned statements (`SILENCE_TIMEOUT`). With a pooler, the `tcp_*` settings watch the pooler's
+/// connection and not the node's.
 const SETTINGS: [(&str, &str); 9] = [
     ("search_path", SCHEMA),
     ("client_min_messages", "warning"),
@@ -34,7 +34,7 @@ const SETTINGS: [(&str, &str); 9] = [
     ("idle_in_transaction_session_timeout", "60000"),
 ];
 
-/// Further settings of the sessions that answer queries. Nobody waits for a query for longer.
+/// Further settings of the sessions that answer queries. No client waits longer than this timeout.
 const READER_SETTINGS: [(&str, &str); 2] = [
     ("default_transaction_read_only", "on"),
     ("statement_timeout", "30000"),
@@ -122,7 +122,7 @@ pub(super) fn is_wrong_password(error: &sqlx::Error) -> bool {
     matches!(code.as_deref(), Some("28P01" | "28000" | "08P01"))
 }
 
-/// Makes the settings of a session that answers queries.
+/// Configures a query session.
 pub(super) async fn set_up_reader(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
     set(connection, &[&SETTINGS[..], &READER_SETTINGS].concat()).await?;
     // Ends a query whose connection was given up. Servers before 14 do not know it.
@@ -151,7 +151,7 @@ async fn set(connection: &mut PgConnection, settings: &[(&str, &str)]) -> Result
 /// Whether a pooler moves this connection between server sessions, or gives its session to another
 /// connection. The writer lock, the settings and prepared statements all belong to a session.
 ///
-/// A yes is certain. A busy pool may by chance look like session mode.
+/// `true` is certain. A busy pool may by chance look like session mode.
 async fn is_multiplexed(
     connection: &mut PgConnection,
     options: &PgConnectOptions,

@@ -24,7 +24,7 @@ pub(crate) struct AlarmState {
     news: Notify,
     at_start: AtomicBool,
     is_checking: AtomicBool,
-    /// What lay at the path when it was looked at last.
+    /// The files' identities at the last check.
     files: Mutex<Files>,
 }
 
@@ -40,11 +40,11 @@ impl CorruptionAlarm {
         }))
     }
 
-    /// Reports that somebody has removed or replaced the file, if so. SQLite does not notice: it goes on
-    /// with what it has open, and nothing of that would be left after a restart.
+    /// Raises the alarm if the file was removed or replaced. SQLite would keep using the unlinked file, and its writes
+    /// would be lost on restart.
     pub(crate) fn look(&self) -> bool {
         let mut files = self.0.files.lock();
-        // What cannot be found out now is looked at the next time.
+        // The next check retries.
         let Ok(found) = file::files_at(&self.0.path) else {
             return false;
         };
@@ -68,7 +68,7 @@ impl CorruptionAlarm {
         metrics::damaged();
     }
 
-    /// Whether one was.
+    /// Whether a corrupt file was discarded at startup.
     pub(crate) fn was_found_at_start(&self) -> bool {
         self.0.at_start.load(Ordering::Relaxed)
     }
@@ -91,13 +91,13 @@ impl CorruptionAlarm {
                 "the read models are damaged; building them again from the journal"
             );
             metrics::damaged();
-            // Should the process end before that, the next one knows.
+            // Persist the alarm, in case the process exits before the rebuild.
             file::condemn(&self.0.path);
         }
         self.0.news.notify_one();
     }
 
-    /// Whether damage was reported that is not mended yet.
+    /// Whether damage was reported that is not repaired yet.
     pub(crate) fn has_rung(&self) -> bool {
         self.0.rung.lock().is_some()
     }
@@ -108,13 +108,13 @@ impl CorruptionAlarm {
         }
     }
 
-    /// Takes what lies at the path for the file that is used from now on.
+    /// Records the current files' identities as the expected ones.
     pub(crate) fn begin(&self) {
         let mut files = self.0.files.lock();
         *files = file::files_at(&self.0.path).unwrap_or_default();
     }
 
-    /// Begins anew with the file that lies there now.
+    /// Clears the alarm and adopts the current file.
     pub(crate) fn reset(&self) {
         self.begin();
         *self.0.rung.lock() = None;

@@ -24,10 +24,10 @@ use crate::store::fields::Fields;
 use crate::store::sql::{read_columns, read_types};
 use crate::store::{dead_letters, list};
 
-/// Looks through a file; gives the number of rows that it has.
+/// Checks a file and returns its row count.
 ///
 /// # Errors
-/// What is wrong with it, or why it cannot be read.
+/// If the file is corrupt or unreadable.
 pub(crate) async fn check(path: &Path) -> Result<u64, StoreError> {
     check_header(path)?;
     let options = connect_options(path).pragma("query_only", "ON");
@@ -43,7 +43,7 @@ async fn check_all(connection: &mut Connection<'_>) -> Result<u64, StoreError> {
     connection.execute("BEGIN", &[]).await?;
     let mut rows = 0;
     for build in list(connection.again()).await? {
-        // One that nobody needs may be half gone.
+        // A dropped build may be partly removed.
         if build.state != BuildState::Dropped {
             rows += check_build(connection, &build).await?;
         }
@@ -53,13 +53,13 @@ async fn check_all(connection: &mut Connection<'_>) -> Result<u64, StoreError> {
     Ok(rows)
 }
 
-/// Has SQLite look through trees, indexes and types.
+/// Runs SQLite's check of trees, indexes and types.
 pub(crate) async fn check_trees(
     connection: &mut Connection<'_>,
     of: &str,
     text: impl Into<Arc<str>>,
 ) -> Result<(), StoreError> {
-    // It says what is wrong in as many rows, or "ok" in one.
+    // SQLite returns one row per problem, or a single "ok".
     let found = connection.rows(text, &[], &[ColumnType::Text]).await?;
     let found = found.into_iter().next().unwrap_or_default();
     let found = Fields::of(found).text()?;
@@ -72,8 +72,7 @@ pub(crate) async fn check_trees(
     })
 }
 
-/// Whether the rows of a build, its dead letters and its seal are those that were written; gives how many
-/// rows there are.
+/// Verifies a build's rows and dead letters against its commit digest, and returns the row count.
 pub(crate) async fn check_build(
     connection: &mut Connection<'_>,
     build: &StoredBuild,

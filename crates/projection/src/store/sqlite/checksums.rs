@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::state::error::StoreError;
 
-/// Gives rows of one stored table their sums, and checks them.
+/// Computes and verifies the row checksums of one stored table.
 #[derive(Debug, Clone)]
 pub(crate) struct RowChecksums {
     stored_as: String,
@@ -27,7 +27,7 @@ impl RowChecksums {
         }
     }
 
-    /// The sum of a row.
+    /// The checksum of a row.
     pub(crate) fn of(&self, row: &[Value]) -> u64 {
         sum(self.seed, row)
     }
@@ -37,7 +37,7 @@ impl RowChecksums {
         sum_with(buffer, self.seed, row)
     }
 
-    /// Takes the sum off a row as it was read, if it is that of the row.
+    /// Splits the checksum off a stored row and verifies it.
     pub(crate) fn open(&self, mut row: Vec<Value>) -> Result<(Vec<Value>, u64), StoreError> {
         let sum = row.pop();
         let right = self.of(&row);
@@ -56,12 +56,12 @@ impl RowChecksums {
     }
 }
 
-/// A sum as it is stored: SQLite has signed numbers only.
+/// A checksum as it is stored: SQLite has signed numbers only.
 pub(crate) fn stored(sum: u64) -> Value {
     Value::Integer(sum.cast_signed())
 }
 
-/// The sum of values one after the other.
+/// The checksum of a sequence of values.
 pub(crate) fn sum(seed: u64, values: &[Value]) -> u64 {
     sum_with(&mut Vec::with_capacity(512), seed, values)
 }
@@ -90,7 +90,7 @@ fn sum_with(bytes: &mut Vec<u8>, seed: u64, values: &[Value]) -> u64 {
     xxh3_64_with_seed(bytes.as_slice(), seed)
 }
 
-/// How many rows there are, and their sums together.
+/// A row count and the sum of the rows' checksums.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct TableDigest {
     pub(crate) rows: u64,
@@ -98,13 +98,13 @@ pub(crate) struct TableDigest {
 }
 
 impl TableDigest {
-    /// A row came.
+    /// Adds a row.
     pub(crate) fn add(&mut self, sum: u64) {
         self.rows = self.rows.wrapping_add(1);
         self.sum = self.sum.wrapping_add(sum);
     }
 
-    /// A row went.
+    /// Removes a row.
     pub(crate) fn take(&mut self, sum: u64) {
         self.rows = self.rows.wrapping_sub(1);
         self.sum = self.sum.wrapping_sub(sum);

@@ -16,7 +16,7 @@ use crate::state::error::StoreError;
 use crate::store::database::Connection;
 use crate::store::fields::Fields;
 
-/// The table of seals, in a file alone.
+/// The table of commit digests; SQLite only.
 pub(crate) const TABLE: &str = "CREATE TABLE IF NOT EXISTS phalanx_seals (
     build INTEGER NOT NULL PRIMARY KEY, rows INTEGER NOT NULL, sum INTEGER NOT NULL,
     letters INTEGER NOT NULL, seal INTEGER NOT NULL) STRICT";
@@ -26,16 +26,16 @@ pub(crate) const TABLE: &str = "CREATE TABLE IF NOT EXISTS phalanx_seals (
 pub(crate) struct CommitDigest {
     /// The rows of all its tables.
     pub(crate) rows: TableDigest,
-    /// The sums of its dead letters together.
+    /// The sum of its dead letters' checksums.
     pub(crate) letters: u64,
-    /// How far each shard is.
+    /// By shard.
     pub(crate) offsets: Vec<u64>,
-    /// The sum of what the build is.
+    /// The checksum of the build's identity.
     pub(crate) what: u64,
 }
 
 impl CommitDigest {
-    /// A build without anything in it.
+    /// The digest of an empty build.
     pub(crate) fn empty(shards: u32, what: u64) -> Self {
         Self {
             rows: TableDigest::default(),
@@ -65,7 +65,7 @@ fn damaged(build: BuildId, reason: &str) -> StoreError {
     }
 }
 
-/// The sum of what a build is: the name of its projection, its version, its tables.
+/// The checksum of a build's identity: projection name, version and tables.
 pub(crate) fn what(name: &str, version: u32, tables: &str) -> u64 {
     sum(1, &[name.into(), version.into(), tables.into()])
 }
@@ -80,7 +80,7 @@ async fn what_is(connection: &mut Connection<'_>, build: BuildId) -> Result<u64,
     Ok(what(&name, version, &tables))
 }
 
-/// What is stored of a build, if its seal is the right one.
+/// Reads and verifies a build's commit digest.
 pub(crate) async fn open(
     connection: &mut Connection<'_>,
     build: BuildId,
@@ -113,7 +113,7 @@ pub(crate) async fn open(
     }
 }
 
-/// Seals what a transaction leaves behind of some builds.
+/// Stores these builds' digests in the open transaction.
 pub(crate) async fn close(
     connection: &mut Connection<'_>,
     builds: &[(BuildId, CommitDigest)],

@@ -16,16 +16,15 @@ use tokio::time::Instant;
 use super::file::{log_length, log_of};
 use crate::state::build::Build;
 
-/// Rows that answer leave off growing when less than so many reserves of the journal are free ...
+/// Live builds stop growing when free space falls below this multiple of the journal's reserve.
 const LIVE_RESERVES: u64 = 2;
-/// ... and those that are built beside them when less than so many are.
+/// The same threshold for rebuilds.
 const REBUILD_RESERVES: u64 = 3;
 
-/// From here on the file's write-ahead log does not grow. Somebody has been reading the file for so long,
-/// the check at the start for instance, that it could not begin anew.
+/// Writing pauses at this WAL size, reached when a long read, such as the startup check, prevents a WAL reset.
 const MAX_WAL_BYTES: u64 = 1 << 30;
 
-/// For how long it is known how much there is.
+/// How long a free-space reading is cached.
 pub(crate) const CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// Decides whether there is enough disk space for read models to grow.
@@ -43,10 +42,10 @@ struct Seen {
     beside: Rows,
 }
 
-/// What may lack room.
+/// The quota of live builds or rebuilds.
 #[derive(Debug)]
 struct Rows {
-    /// What it is, for the log.
+    /// Its name in log messages.
     what: &'static str,
     /// So many times the journal's reserve must be free.
     reserves: u64,
@@ -89,7 +88,7 @@ impl DiskQuota {
         self.look(|seen| seen.beside.lack.is_some())
     }
 
-    /// How many more bytes must be free before `bytes` may be written beside the rows that answer, if any.
+    /// How many more bytes must be free before `bytes` may be written beside the live builds, if any.
     pub(crate) fn missing_for(&self, bytes: u64) -> Option<u64> {
         let space = self.journal.disk_space()?;
         let kept = space.reserve_bytes.saturating_mul(REBUILD_RESERVES);
@@ -131,10 +130,10 @@ impl Rows {
 
     fn lack_of(&self, space: DiskSpace, log_bytes: u64) -> Option<String> {
         let least = space.reserve_bytes.saturating_mul(self.reserves);
-        // An eighth of a reserve more must be free until they go on, so that it does not flicker.
+        // Hysteresis: resuming needs an extra eighth of a reserve.
         let enough = least.saturating_add(space.reserve_bytes / 8);
         let wanted = if self.lack.is_some() { enough } else { least };
-        // What is in the log needs as much again in the file before the log can go.
+        // A checkpoint may grow the file by the size of the WAL.
         (space.free_bytes.saturating_sub(log_bytes) < wanted)
             .then(|| format!("the disk is short of space: {enough} bytes must be free"))
     }

@@ -20,22 +20,22 @@ use crate::store::database::Database;
 use crate::store::fields::Fields;
 use crate::store::{Place, Store};
 
-/// Version of the tables in a file: with sums of rows, and seals.
+/// The file's format version: with row checksums and commit digests.
 const FORMAT: &str = "2";
 
-/// What lies beside a file, by the end of its name. Its write-ahead log.
+/// The suffix of the write-ahead log.
 const LOG: &str = "-wal";
-/// Where things are in that.
+/// The suffix of the WAL index.
 const LOG_INDEX: &str = "-shm";
-/// What SQLite goes by until a new file has a write-ahead log.
+/// The suffix of the rollback journal, used until a new file has a WAL.
 const ROLLBACK: &str = "-journal";
 /// How long a file that is thrown away may take to be closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection waits for others.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the writer waits for who still reads from the log.
+/// How long a checkpoint waits for WAL readers.
 const READER_DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
-/// Our note that the file must be thrown away when it is opened next.
+/// The suffix of the marker that makes the next open discard the file.
 const NOTE: &str = ".damaged";
 
 fn beside(path: &Path, suffix: &str) -> PathBuf {
@@ -49,9 +49,9 @@ pub(crate) fn log_of(path: &Path) -> PathBuf {
     beside(path, LOG)
 }
 
-/// How long a write-ahead log is.
+/// The WAL's size in bytes.
 pub(crate) fn log_length(log: &Path) -> u64 {
-    // One that is not there has not been begun.
+    // A missing WAL counts as empty.
     std::fs::metadata(log).map_or(0, |log| log.len())
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
         .statement_cache_capacity(512)
         .pragma("cache_size", format!("-{cache_kib}"))
         .pragma("temp_store", "MEMORY")
-        // A sector that cannot be read is an error this way; in memory that is mapped, it ends the process.
+        // With `mmap`, an unreadable sector would kill the process instead of returning an error.
         .pragma("mmap_size", "0")
         // Pages are written once to the log for each commit and once to the file for each checkpoint: a
         // log of 16 MiB, where 1,000 pages would be usual.
@@ -128,11 +128,10 @@ impl Store {
         })
     }
 
-    /// Goes on with a new file. Numbers of builds are not used again: whoever knows one from before
-    /// must not take it for another.
+    /// Switches to a new file. Build ids are not reused, so an old id never names a new build.
     pub(crate) async fn start_over(&mut self) -> Result<(), StoreError> {
         let Place::File(place) = &self.place else {
-            return Err(StoreError::Away("it is not in a file".to_owned()));
+            return Err(StoreError::Away("the store is not a file".to_owned()));
         };
         let place = place.clone();
         if let Some(database) = self.database.take()
@@ -148,8 +147,7 @@ impl Store {
         Ok(())
     }
 
-    /// Puts what is in the write-ahead log into the file. With `anew`, the log is empty afterwards, unless
-    /// somebody still reads from it: then `false`.
+    /// Checkpoints the WAL. With `anew`, also truncates it, and returns `false` if a reader prevents that.
     pub(crate) async fn checkpoint(&mut self, anew: bool) -> Result<bool, StoreError> {
         let mode = if anew { "TRUNCATE" } else { "PASSIVE" };
         self.wait_for_others(READER_DRAIN_TIMEOUT).await?;
@@ -194,17 +192,17 @@ impl Store {
     }
 }
 
-/// Opens a connection again, after one that cannot be trusted any more.
+/// Opens a replacement for a broken connection.
 pub(crate) async fn reopen(path: &Path) -> Result<Database, StoreError> {
     Ok(Database::Sqlite(connect_options(path).connect().await?))
 }
 
-/// An error when the file says that it was written in another way than by this program. SQLite would
-/// take such a file for one that must not be written, or whose log is nothing to it.
+/// Fails unless the header is as this program writes it. SQLite would treat such a file as read-only, or ignore its
+/// WAL.
 pub(crate) fn check_header(path: &Path) -> Result<(), StoreError> {
     let mut header = [0_u8; 20];
     let Ok(mut file) = std::fs::File::open(path) else {
-        // What cannot be opened has no header; whoever opens it next says why.
+        // The next open reports the error.
         return Ok(());
     };
     if file.read_exact(&mut header).is_err()
@@ -218,29 +216,28 @@ pub(crate) fn check_header(path: &Path) -> Result<(), StoreError> {
     })
 }
 
-/// Notes that the file is no good, so that the next start builds everything again.
+/// Marks the file as corrupt, so that the next start rebuilds it.
 pub(crate) fn condemn(path: &Path) {
     if let Err(error) = std::fs::write(beside(path, NOTE), []) {
         phalanx_base::error!(%error, "failed to record that the read models are damaged");
     }
 }
 
-/// Whether a code of SQLite says that a part of the file cannot be read back, as when the disk has lost a
-/// sector: reading failed, ended early, gave something else than was written, or the device said so. A
-/// write that fails says nothing of what is stored.
+/// Whether a SQLite code means that part of the file is unreadable, as with a lost sector: a failed or short read,
+/// wrong data, or a device error. A failed write says nothing about the stored data.
 fn is_unreadable(code: i32) -> bool {
     const READING: [i32; 4] = [266, 522, 8202, 8458];
     READING.contains(&code)
 }
 
-/// Whether an error says that the file is no good, and not that it cannot be had just now.
+/// Whether an error means that the file is corrupt, rather than temporarily unavailable.
 pub(crate) fn is_damage(error: &StoreError) -> bool {
     /// Permissions, busy, locked, memory, read-only, interrupted, I/O, full, cannot open, lock protocol.
     const ELSEWHERE: [i32; 10] = [3, 5, 6, 7, 8, 9, 10, 13, 14, 15];
     match error {
         StoreError::Sql(sqlx::Error::Database(error)) => {
             let code = error.code().and_then(|code| i32::from_str(&code).ok());
-            // The low byte says what, the rest says more about it.
+            // The low byte is the primary result code.
             code.is_some_and(|code| is_unreadable(code) || !ELSEWHERE.contains(&(code & 0xff)))
         }
         StoreError::Sql(
@@ -252,10 +249,9 @@ pub(crate) fn is_damage(error: &StoreError) -> bool {
     }
 }
 
-/// Whether an error of a query says that the file is no good. One that SQLite does not understand says
-/// nothing of the file.
+/// Whether a query's error means that the file is corrupt. An invalid statement does not.
 pub(crate) fn shows_damage(error: &sqlx::Error) -> bool {
-    /// Corrupt, and no database.
+    /// `SQLITE_CORRUPT` and `SQLITE_NOTADB`.
     const DAMAGE: [i32; 2] = [11, 26];
     match error {
         sqlx::Error::Database(error) => {
@@ -267,13 +263,13 @@ pub(crate) fn shows_damage(error: &sqlx::Error) -> bool {
     }
 }
 
-/// Which files lie at the path of a file of read models and its log: device and number, if there is one.
+/// The device and inode of the database file, its WAL and the WAL index, where present.
 pub(crate) type Files = [Option<(u64, u64)>; 3];
 
 /// See [`Files`].
 ///
 /// # Errors
-/// When it cannot be found out.
+/// If a file's metadata is unreadable.
 pub(crate) fn files_at(path: &Path) -> std::io::Result<Files> {
     let mut files = Files::default();
     for (file, suffix) in files.iter_mut().zip(["", LOG, LOG_INDEX]) {
@@ -291,10 +287,9 @@ pub(super) async fn discard(path: &Path) -> Result<(), StoreError> {
     remove(path).map_err(|error| StoreError::Sql(sqlx::Error::Io(error)))
 }
 
-/// Waits until this process has the file open nowhere. A connection that could not be made to the end is
-/// closed some time later, and the last one to be closed removes the write-ahead log by its name. SQLite
-/// looks first whether the file is still there; the next one must not take its place in between, for its
-/// log would go, and nobody could read it any more.
+/// Waits until this process has closed the file. A half-opened connection closes later, and the last one to close
+/// deletes the WAL by name, after checking that the file still exists. A new file created between that check and the
+/// deletion would lose its WAL and become unreadable.
 async fn let_go(path: &Path) {
     let Ok(file) = std::fs::metadata(path) else {
         return;
@@ -315,7 +310,7 @@ fn is_open(file: &std::fs::Metadata) -> bool {
         return false;
     };
     let mut open = descriptors.flatten().filter_map(|descriptor| {
-        // One that is closed meanwhile is none.
+        // Skip descriptors closed meanwhile.
         std::fs::metadata(descriptor.path()).ok()
     });
     open.any(|open| (open.dev(), open.ino()) == (file.dev(), file.ino()))
@@ -323,8 +318,8 @@ fn is_open(file: &std::fs::Metadata) -> bool {
 
 /// Removes the file and what belongs to it.
 pub fn remove(path: &Path) -> std::io::Result<()> {
-    // What SQLite would take for a part of the next file goes before the file. The note goes last: as
-    // long as anything is left, the file is to be thrown away.
+    // Remove the side files first, or SQLite would apply them to the next file. The marker goes last, so that an
+    // interrupted removal is repeated.
     for suffix in [ROLLBACK, LOG, LOG_INDEX, "", NOTE] {
         match std::fs::remove_file(beside(path, suffix)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),

@@ -16,10 +16,10 @@ const CHUNKS: [usize; 5] = [256, 64, 16, 4, 1];
 /// Values that one statement binds, at most (`SQLITE_MAX_VARIABLE_NUMBER`).
 pub(crate) const MAX_VARIABLES: usize = 32_766;
 
-/// Sets of columns that have texts of their own. Projections change rows in a few ways.
+/// The maximum number of column sets with cached statements. Projections use few.
 const MAX_COLUMN_SETS: usize = 16;
 
-/// Texts by the number of rows that they are for, the largest first.
+/// Statements by row count, the largest first.
 pub(crate) type Texts = Vec<(usize, Arc<str>)>;
 
 /// The cached `UPDATE` statements of one table.
@@ -44,7 +44,7 @@ impl Updates {
         }
     }
 
-    /// The columns that are set where these differ.
+    /// The columns to assign when `differing` have changed.
     pub(crate) fn set_for(&self, differing: Columns) -> Columns {
         if self.texts.contains_key(&differing) || self.texts.len() < MAX_COLUMN_SETS {
             differing

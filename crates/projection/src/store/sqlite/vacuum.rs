@@ -32,7 +32,7 @@ impl Store {
         directory: &str,
         wanted: Weak<()>,
     ) -> Result<(), StoreError> {
-        // The copy must not lie in memory, where `/tmp` may be too. The directory holds for the whole process.
+        // The copy must not be in memory, where `/tmp` may be too. The directory setting is process-wide.
         self.run("PRAGMA temp_store = FILE", &[]).await?;
         let text = format!("PRAGMA temp_store_directory = '{directory}'");
         self.run(&text, &[]).await?;
