@@ -39,7 +39,7 @@ pub const PROTOCOL_MIN: u32 = 5;
 /// The newest. Two neighbouring releases share at least one version, so that nodes can be replaced
 /// one at a time.
 pub const PROTOCOL_MAX: u32 = 9;
-/// The first version in which a node says whether it has space.
+/// The first version in which nodes report a full disk.
 pub const PROTOCOL_WITH_SPACE: u32 = 2;
 /// The first version in which nodes ask one another for committed events
 /// ([`CallKind::Copies`](super::rpc::transport::CallKind::Copies) and
@@ -50,10 +50,9 @@ pub const PROTOCOL_WITH_FEEDS: u32 = 2;
 pub const PROTOCOL_WITH_UNDRAIN: u32 = 2;
 /// The first version in which nodes ping one another ([`CallKind::Ping`](super::rpc::transport::CallKind::Ping)).
 pub const PROTOCOL_WITH_PINGS: u32 = 3;
-/// The first version in which a node says whom it reaches.
+/// The first version in which nodes report their reachable peers.
 pub const PROTOCOL_WITH_REACH: u32 = 4;
-/// The first version in which a caller is told from which call on nobody listened
-/// ([`Tag::GoAway`]).
+/// The first version that tells a caller which calls were not processed ([`Tag::GoAway`]).
 pub const PROTOCOL_WITH_GO_AWAY: u32 = 4;
 /// The first version in which a new connection is tried with a large packet ([`Tag::Echo`]).
 pub const PROTOCOL_WITH_ECHO: u32 = 5;
@@ -101,7 +100,7 @@ pub(crate) fn spoken() -> (u32, u32) {
     (PROTOCOL_MIN, PROTOCOL_MAX)
 }
 
-/// What a node says of itself.
+/// A node's identity and protocol versions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Introduction {
     pub(crate) node: NodeId,
@@ -112,25 +111,25 @@ pub(crate) struct Introduction {
     pub(crate) protocol_max: u32,
 }
 
-/// The first words on a connection.
+/// The first message on a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) from: Introduction,
-    /// Whom the caller believes to reach.
+    /// The node that the caller expects.
     pub(crate) to: NodeId,
     /// Which of the lanes this connection is.
     pub(crate) lane: u8,
 }
 
-/// The consent to it.
+/// Accepts a [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     pub(crate) from: Introduction,
-    /// The version that both speak from now on.
+    /// The negotiated version.
     pub(crate) protocol: u32,
 }
 
-/// Who opened a connection, and what it is told.
+/// An accepted caller and its handshake messages.
 #[derive(Debug)]
 pub(crate) struct Caller {
     pub(crate) hello: Hello,
@@ -139,13 +138,12 @@ pub(crate) struct Caller {
     pub(crate) attendance: Attendance,
 }
 
-/// Settings of a node that others go by. They travel in the frame of an introduction; older releases leave
-/// them at 0.
+/// A node's settings that peers depend on, sent in the handshake frame's header. Older releases leave them at 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Ways {
-    /// For how long it elects nobody else after it has heard from a leader, in milliseconds.
+    /// The duration of the leases it grants.
     lease_ms: u32,
-    /// Copies of each shard that it wants.
+    /// Its replication factor.
     copies: u8,
 }
 
@@ -175,13 +173,13 @@ pub(crate) struct Identity {
     pub(crate) duplicates: Arc<DuplicateDetector>,
     /// Every other member and its address.
     pub(crate) members: RwLock<BTreeMap<NodeId, String>>,
-    /// Who was a member once.
+    /// Former members.
     pub(crate) removed: RwLock<BTreeSet<NodeId>>,
     /// A member has said that this node was removed.
     cast_out: AtomicBool,
-    /// Those whose data directories were emptied: peers that came so, and this node if a member has said so.
+    /// Nodes with emptied data directories: peers that connected with one, and this node if a member reported it.
     emptied: RwLock<BTreeSet<NodeId>>,
-    /// The nodes that have ever said that they do not know this one.
+    /// Peers that have ever refused this node as unknown.
     strange_to: RwLock<BTreeSet<NodeId>>,
     /// This node has heard of a cluster that was founded and has members.
     founded: AtomicBool,
@@ -189,15 +187,13 @@ pub(crate) struct Identity {
     has_history: AtomicBool,
     /// See [`FOUNDERS`].
     founders: AtomicUsize,
-    /// What is spoken with each node, since the newest handshake with it. One version serves both
-    /// directions and all lanes: it follows from what the two processes speak, and a process that
-    /// was replaced has lost its connections.
+    /// The protocol version from the latest handshake with each peer. One version serves both directions and all lanes:
+    /// it depends only on the two processes, and a replaced process has lost its connections.
     pub(crate) spoken: RwLock<BTreeMap<NodeId, u32>>,
     /// The format of this node's data, which older peers must not receive.
     pub(crate) format_version: Arc<AtomicU32>,
-    /// This node's.
     ways: Ways,
-    /// Those of others, as they said when they were connected last.
+    /// Each peer's settings, from its latest handshake.
     others: RwLock<BTreeMap<NodeId, Ways>>,
 }
 
@@ -271,18 +267,18 @@ impl Identity {
         }
     }
 
-    /// Takes note of the settings that such a frame of another node carries.
+    /// Records a peer's settings from its handshake.
     pub(crate) fn note_ways(&self, node: NodeId, ways: Ways) {
         self.others.write().insert(node, ways);
     }
 
-    /// For how long another node elects nobody else after it has heard from a leader, if it has said so.
+    /// A peer's lease duration, if announced.
     pub(crate) fn lease_of(&self, node: NodeId) -> Option<Duration> {
         let lease_ms = self.others.read().get(&node)?.lease_ms;
         (lease_ms > 0).then(|| Duration::from_millis(u64::from(lease_ms)))
     }
 
-    /// How many copies of each shard another node wants, if it has said so.
+    /// A peer's replication factor, if announced.
     pub(crate) fn copies_wanted_by(&self, node: NodeId) -> Option<usize> {
         let copies = self.others.read().get(&node)?.copies;
         (copies > 0).then_some(usize::from(copies))
@@ -290,9 +286,8 @@ impl Identity {
 
     /// Whether calls of a node may still be answered; it was a member when it connected.
     ///
-    /// A node that was told of its emptied disk admits nobody before it has heard of a founded cluster:
-    /// together with others whose disks were emptied it would found a new one beside the old. Once
-    /// founded, a node that comes back from the past cannot put the others out of service.
+    /// A node reported as emptied admits no peer until it learns of a bootstrapped cluster: with other emptied nodes it
+    /// would bootstrap a second one. After that, a returning stale node cannot put the others out of service.
     pub(crate) fn admits(&self, node: NodeId) -> Result<(), Refusal> {
         if !self.founded.load(Ordering::Acquire) && self.is_emptied(self.me.node) {
             let me = self.me.node;
@@ -309,7 +304,7 @@ impl Identity {
         })
     }
 
-    /// Takes note of what a refusal by a member means.
+    /// Records a member's refusal of this node.
     pub(crate) fn refused(&self, by: NodeId, code: u64) {
         if !self.members.read().contains_key(&by) {
             return;
@@ -331,12 +326,12 @@ impl Identity {
         self.emptied.read().contains(&node)
     }
 
-    /// Whether another node has ever said that it does not know this one.
+    /// Whether a peer has ever refused this node as unknown.
     pub(crate) fn is_strange_to(&self, node: NodeId) -> bool {
         self.strange_to.read().contains(&node)
     }
 
-    /// Takes note that the cluster has been founded.
+    /// Records that the cluster has been bootstrapped.
     pub(crate) fn note_founded(&self) {
         self.founded.store(true, Ordering::Release);
     }
@@ -370,8 +365,8 @@ impl Identity {
         self.founders.store(founders, Ordering::Release);
     }
 
-    /// Refuses a caller, one of so many founders, that has another history than this node. Whoever began alone has
-    /// asked nobody, and has no fellow founder; raft would take entries of the two logs for one another.
+    /// Refuses a caller with a different history; `founders` is its founder count. A node that bootstrapped alone
+    /// consulted no peer and has no co-founder; Raft would confuse the entries of the two logs.
     pub(crate) fn check_origin(&self, caller: Caller, founders: usize) -> Result<Caller, Refusal> {
         if founders.min(self.founders()) == 1 {
             let (node, me) = (caller.hello.from.node, self.me.node);
@@ -380,12 +375,12 @@ impl Identity {
         Ok(caller)
     }
 
-    /// Whether a member has said that this node was removed, or the members do.
+    /// Whether a peer or the membership reports this node as removed.
     pub(crate) fn is_cast_out(&self) -> bool {
         self.cast_out.load(Ordering::Acquire) || self.removed.read().contains(&self.me.node)
     }
 
-    /// Checks the caller of a new connection: what it says of itself, and the number of its process.
+    /// Validates an inbound connection's [`Hello`] and process number.
     pub(crate) fn receive(
         &self,
         bytes: &[u8],
@@ -426,7 +421,7 @@ impl Identity {
         })
     }
 
-    /// Checks that the other side's certificate is that of the node which it is taken for.
+    /// Checks that the peer's certificate names `node`.
     pub(crate) fn prove(&self, node: NodeId, proof: &Proof) -> Result<(), Refusal> {
         let expected = member_name(node, &self.me.cluster);
         let carried = match (&self.security, proof) {
@@ -444,7 +439,7 @@ impl Identity {
         })
     }
 
-    /// Checks whom a connection has reached: what it says of itself, and the number of its process.
+    /// Validates an outbound connection's [`Welcome`] and process number.
     pub(crate) fn reached(
         &self,
         wanted: NodeId,
@@ -472,7 +467,7 @@ impl Identity {
         Ok(attendance)
     }
 
-    /// The first words to `to`.
+    /// Encodes the [`Hello`] for `to`.
     pub(crate) fn hello(&self, to: NodeId, lane: u8) -> Result<Bytes, CodecError> {
         let hello = Hello {
             from: self.introduce(),

@@ -17,12 +17,12 @@ use tokio::sync::{Notify, watch};
 
 use super::NodeId;
 
-/// What is known of one shard.
+/// A shard's known leader and term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LeaderInfo {
     /// The leader's term; without a leader, the newest one that was heard of.
     pub term: u64,
-    /// Who leads in it.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
 }
 
@@ -47,7 +47,7 @@ pub struct LeaderCache {
     me: NodeId,
     shards: Vec<Slot>,
     silent: RwLock<BTreeSet<NodeId>>,
-    /// Counts the news of all shards.
+    /// Counts updates across all shards.
     news: AtomicU64,
     changes: metrics::Counter,
     /// Wakes the leader discovery.
@@ -57,18 +57,18 @@ pub struct LeaderCache {
 #[derive(Debug)]
 struct Slot {
     known: watch::Sender<LeaderInfo>,
-    /// The leader once more, for a look without a lock; 0 for none.
+    /// The leader in `known`, for lock-free reads; 0 for none.
     leader: AtomicU64,
-    /// The number of the news that named the leader.
+    /// The value of `news` at the last update.
     since: AtomicU64,
-    /// What else decides whether something is news; locked while `known` is being changed.
+    /// Used to detect stale updates; locked while `known` changes.
     heard: Mutex<Heard>,
     voters: RwLock<Voters>,
     /// This node leads, but no majority answers it.
     cut_off: AtomicBool,
     /// This node has missed entries and does not have them yet.
     behind: AtomicBool,
-    /// The copy here does not grow, and may lack something.
+    /// The local replica has stalled, and may lack entries.
     stranded: AtomicBool,
     /// A request or a poll has found no leader, and none has confirmed since that it serves.
     in_doubt: AtomicBool,
@@ -82,12 +82,12 @@ struct Heard {
     term: u64,
     /// The newest term whose leader was named.
     led: u64,
-    /// What this node's own raft group said last.
+    /// The local Raft group's last report.
     own: LeaderInfo,
 }
 
 impl Heard {
-    /// Whether a leader is news where `old` is known.
+    /// Whether a leader of `term` supersedes `old`.
     fn is_news(&self, old: LeaderInfo, term: u64) -> bool {
         term > old.term || old.leader.is_none() && term >= self.led
     }
@@ -109,7 +109,7 @@ impl Voters {
 }
 
 impl LeaderCache {
-    /// The board of node `me`. Nobody leads yet; the voters are these, by shard.
+    /// The cache of node `me`, with `voters` by shard and no leaders yet.
     #[must_use]
     pub fn new(me: NodeId, voters: Vec<Vec<NodeId>>) -> Self {
         let slot = |voters: Vec<NodeId>| Slot {
@@ -138,7 +138,7 @@ impl LeaderCache {
         self.shards.get(usize::try_from(shard).ok()?)
     }
 
-    /// What is known now.
+    /// The cached leader and term.
     #[must_use]
     pub fn known(&self, shard: ShardId) -> LeaderInfo {
         self.slot(shard)
@@ -159,13 +159,13 @@ impl LeaderCache {
         self.slot(shard).map(|slot| slot.known.subscribe())
     }
 
-    /// The newest term that was heard of, whether anybody leads in it or not.
+    /// The newest known term, with or without a leader.
     #[must_use]
     pub fn newest_term(&self, shard: ShardId) -> u64 {
         self.slot(shard).map_or(0, |slot| slot.heard.lock().term)
     }
 
-    /// What this node's own raft group says. It may also say that a leader is none any more.
+    /// Records the local Raft group's report, which may also clear the leader.
     pub fn report(&self, shard: ShardId, known: LeaderInfo) {
         self.update(shard, |old, heard| {
             heard.own = known;
@@ -174,7 +174,7 @@ impl LeaderCache {
         });
     }
 
-    /// What another node says. Whether that was news.
+    /// Records a peer's hint. Returns whether the cache changed.
     pub fn hear(&self, shard: ShardId, led: LeaderHint) -> bool {
         let (term, leader) = (led.term, Some(led.node));
         self.update(shard, |old, heard| {
@@ -184,8 +184,7 @@ impl LeaderCache {
         })
     }
 
-    /// Whether only other nodes name the leader, as where this node's group is not told of
-    /// anything any more.
+    /// Whether only peers report the leader, as when the local group no longer receives messages.
     #[must_use]
     pub fn is_hearsay(&self, shard: ShardId) -> bool {
         self.slot(shard).is_some_and(|slot| {
@@ -284,7 +283,7 @@ impl LeaderCache {
         }
     }
 
-    /// Whether the copy here lacks what was stored while this node was away.
+    /// Whether the local replica lacks entries stored while this node was away.
     #[must_use]
     pub fn is_behind(&self, shard: ShardId) -> bool {
         self.slot(shard)
@@ -298,7 +297,7 @@ impl LeaderCache {
         }
     }
 
-    /// Whether the copy here has stood still for a lease, while no leader has said that it has everything.
+    /// Whether the local replica has stalled for a lease duration, with no leader confirming it is current.
     #[must_use]
     pub fn is_stranded(&self, shard: ShardId) -> bool {
         self.slot(shard)
@@ -377,7 +376,7 @@ impl LeaderCache {
     }
 }
 
-/// Who leads a shard, in which term.
+/// A shard's leader and term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LeaderHint {
     /// The leader.

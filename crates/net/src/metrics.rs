@@ -117,7 +117,7 @@ pub fn set_lag(peer: NodeId, entries: u64) {
     gauge!(REPLICATION_LAG, "peer" => peer.to_string()).set(entries as f64);
 }
 
-/// Makes [`REPLICA_REPAIRS`] known before there are any.
+/// Exports [`REPLICA_REPAIRS`] before the first repair.
 pub fn describe_replica_repairs() {
     describe_counter!(REPLICA_REPAIRS, "Damaged copies that were built again");
     counter!(REPLICA_REPAIRS).increment(0);
@@ -177,13 +177,13 @@ impl Default for FeedMetrics {
 }
 
 impl FeedMetrics {
-    /// Records have arrived.
+    /// Counts fetched events.
     pub fn fetched(&self, records: &[Record]) {
         let events = records.iter().map(|r| u64::from(r.event_count)).sum();
         self.events.increment(events);
     }
 
-    /// Another member gives a shard's events.
+    /// Counts a change of a shard's source.
     pub fn switched(&self) {
         self.switches.increment(1);
     }

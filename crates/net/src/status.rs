@@ -12,37 +12,37 @@ use super::NodeId;
 pub struct ShardView {
     /// The shard.
     pub shard: u32,
-    /// Who votes in it; while voters are exchanged, those of before and after.
+    /// The voters; during joint consensus, both old and new.
     pub voters: Vec<NodeId>,
-    /// Who gets its log without a vote: a copy that is being built, or one that is on its way out.
+    /// Non-voting replicas, which are being built or removed.
     #[serde(default)]
     pub learners: Vec<NodeId>,
-    /// While voters are exchanged, those of after.
+    /// The new voters, during joint consensus.
     #[serde(default)]
     pub becoming: Vec<NodeId>,
     /// Whether a change of the voters is under way.
     #[serde(default)]
     pub changing: bool,
-    /// Who leads it, as far as is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The newest term that was heard of.
+    /// The newest known term.
     pub term: u64,
-    /// The last entry of this node's log; none when it is empty or the shard has no copy here.
+    /// The last local log index; `None` for an empty log or without a local replica.
     pub last_log_index: Option<u64>,
     /// The last entry that is applied here.
     pub applied_index: Option<u64>,
-    /// How far the other copies are, as its leader sees it; empty where that is not known.
+    /// The other replicas' progress, as the leader sees it; empty if unknown.
     pub followers: Vec<FollowerView>,
     /// Whether this node serves it: it leads it, and a majority answers.
     pub serving: bool,
-    /// Why this node refuses to, if it does.
+    /// Why this node refuses to serve, if it does.
     pub refusal: Option<String>,
 }
 
-/// A copy as the leader sees it.
+/// A replica as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowerView {
-    /// Where the copy is.
+    /// The replica's node.
     pub node: NodeId,
     /// The last entry that it is known to have on disk.
     pub matched_index: Option<u64>,
@@ -50,7 +50,7 @@ pub struct FollowerView {
     pub lag: u64,
 }
 
-/// What a node says of itself.
+/// A node's self-reported status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeView {
     /// The node.
@@ -63,12 +63,12 @@ pub struct NodeView {
     pub shards: Vec<ShardView>,
     /// Whether its disk has no space for commands.
     pub full: bool,
-    /// The nodes that it can ask, itself included; an older release does not say. A leader may reach a node
-    /// that reaches nobody: each one opens its own connections.
+    /// The nodes that it can call, itself included; `None` from older releases. Reachability can be one-way, because
+    /// each node opens its own connections.
     pub reached: Option<Vec<NodeId>>,
 }
 
-/// The end of a leader's log: of two, the later one knows more.
+/// The end of a leader's log; greater means more recent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// The leader's term.
@@ -89,7 +89,7 @@ impl ShardView {
 }
 
 impl NodeView {
-    /// Whether it can ask a node, for all that it has said.
+    /// Whether it can call `node`; true if unreported.
     #[must_use]
     pub fn reaches(&self, node: NodeId) -> bool {
         self.reached.as_ref().is_none_or(|all| all.contains(&node))
@@ -222,16 +222,16 @@ pub struct Undrained {
     pub was_draining: bool,
 }
 
-/// Why a node leads nothing though nobody asks for it any more.
+/// Why a drain cannot be cancelled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum StaysDrained {
-    /// It is on its way out.
+    /// The node is leaving the cluster.
     #[error("node {node} is leaving the cluster, which cannot be undone")]
     Leaving {
         /// The node.
         node: NodeId,
     },
-    /// Its process is about to end.
+    /// The node is shutting down.
     #[error("node {node} is shutting down; it leads again when it is back")]
     Stopping {
         /// The node.
@@ -252,16 +252,16 @@ pub struct UndrainedShard {
 /// How a step of changing a shard's voters ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembershipChangeOutcome {
-    /// The voters are as they should be, and nobody else gets the log.
+    /// The voters match the goal, and no learners remain.
     Done,
-    /// The step is not finished; looking again goes on with it.
+    /// The change is unfinished; the next call resumes it.
     Unfinished {
         /// What it waits for.
         reason: String,
     },
-    /// The leader is to vote no more, so another voter has to lead first.
+    /// The leader is being removed, and must transfer leadership first.
     HandOver {
-        /// Who could.
+        /// The eligible successors.
         to: Vec<NodeId>,
     },
 }
@@ -294,13 +294,13 @@ pub enum MoveError {
         /// The node.
         node: NodeId,
     },
-    /// Nobody leads the shard at the moment.
+    /// The shard has no known leader.
     #[error("no leader of shard {shard} is known")]
     NoLeader {
         /// The shard.
         shard: u32,
     },
-    /// The node that would have to act cannot be asked.
+    /// The responsible node is unreachable.
     #[error(
         "node {node} is unreachable: {reason}{}",
         if *.unasked { "; nothing was done" } else { "" }
@@ -310,29 +310,28 @@ pub enum MoveError {
         node: NodeId,
         /// Why.
         reason: String,
-        /// Whether it certainly was not asked, so that nothing was done. Known where it would have
-        /// been asked, and not told to other nodes.
+        /// Whether the request was certainly not sent, so nothing was applied. Known only on the calling node.
         #[serde(skip)]
         unasked: bool,
     },
-    /// The move makes no sense, or not now.
+    /// The transfer is invalid, or currently impossible.
     #[error("shard {shard} stays with node {leader}: {reason}")]
     Refused {
         /// The shard.
         shard: u32,
-        /// Who leads it.
+        /// The current leader.
         leader: NodeId,
         /// Why.
         reason: String,
     },
-    /// The shard has moved, but to somebody else.
+    /// A different node was elected.
     #[error("node {leader} was elected to lead shard {shard}, not node {to}")]
     Elsewhere {
         /// The shard.
         shard: u32,
-        /// Who should lead it.
+        /// The intended leader.
         to: NodeId,
-        /// Who does.
+        /// The elected leader.
         leader: NodeId,
     },
     /// The shard had no new leader in time.
@@ -340,7 +339,7 @@ pub enum MoveError {
     TooSlow {
         /// The shard.
         shard: u32,
-        /// Who should.
+        /// The intended leader.
         to: NodeId,
     },
 }

@@ -33,9 +33,9 @@ pub use self::https::HttpsCertificate;
 pub(crate) use self::socket::Socket;
 use super::NodeId;
 
-/// First byte of a TLS record in which a handshake begins.
+/// First byte of a TLS handshake record.
 pub const TLS_HANDSHAKE: u8 = 0x16;
-/// First byte of a TLS record that tells why there is no connection.
+/// First byte of a TLS alert record.
 const TLS_ALERT: u8 = 0x15;
 /// A fatal "unexpected message", for a peer whose first byte is not TLS.
 const NOT_IN_PLAINTEXT: [u8; 7] = [TLS_ALERT, 3, 3, 0, 2, 2, 10];
@@ -43,10 +43,10 @@ const NOT_IN_PLAINTEXT: [u8; 7] = [TLS_ALERT, 3, 3, 0, 2, 2, 10];
 const NOT_IN_TLS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 /// How long a refused connection is kept, so that its other side can read why.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Connections that are kept so at the same time; others are closed over what they sent.
+/// Limits lingering connections; further ones close immediately.
 static MAX_LINGERING: Semaphore = Semaphore::const_new(64);
-/// Bytes that are read from it meanwhile, and thrown away.
-const FAREWELL_BYTES: u64 = 64 * 1024;
+/// Bytes read and discarded while lingering.
+const LINGER_BYTES: u64 = 64 * 1024;
 
 /// The DNS name that the certificate of a node must carry.
 #[must_use]
@@ -54,7 +54,7 @@ pub fn member_name(node: NodeId, cluster: &str) -> String {
     format!("node-{node}.{cluster}")
 }
 
-/// How this node speaks with all others.
+/// How peer connections are secured.
 #[derive(Debug, Clone)]
 pub enum Security {
     /// Without TLS.
@@ -66,9 +66,9 @@ pub enum Security {
 /// What the certificate of the other side proves.
 #[derive(Debug, Clone)]
 pub(crate) enum Proof {
-    /// There is no TLS, so it need not prove anything.
+    /// Without TLS, no proof is needed.
     NotNeeded,
-    /// These DNS names are its own.
+    /// The certificate's DNS names.
     Names(Arc<[String]>),
 }
 
@@ -78,7 +78,7 @@ pub(crate) enum SecurityError {
     /// One of the two refuses the other; the clause says why and what to do, and lacks its subject.
     #[error("{0}")]
     Refused(String),
-    /// It ended.
+    /// The connection failed.
     #[error("{0}")]
     Broken(#[from] io::Error),
 }
@@ -99,7 +99,7 @@ impl Security {
         match connector.connect(name, socket).into_fallible().await {
             Ok(stream) => Ok(Socket::secured(stream.into())),
             Err((error, socket)) => {
-                tokio::spawn(farewell(socket, &[]));
+                tokio::spawn(linger(socket, &[]));
                 Err(diagnostics::judge(error))
             }
         }
@@ -114,12 +114,12 @@ impl Security {
         let speaks_tls = first == [TLS_HANDSHAKE];
         match self {
             Self::Plaintext if speaks_tls => {
-                tokio::spawn(farewell(socket, &NOT_IN_TLS));
+                tokio::spawn(linger(socket, &NOT_IN_TLS));
                 Err(SecurityError::Refused(diagnostics::SPEAKS_TLS.to_owned()))
             }
             Self::Plaintext => Ok(Socket::accepted(socket)),
             Self::Tls(_) if !speaks_tls => {
-                tokio::spawn(farewell(socket, &NOT_IN_PLAINTEXT));
+                tokio::spawn(linger(socket, &NOT_IN_PLAINTEXT));
                 Err(SecurityError::Refused(
                     diagnostics::SPEAKS_PLAINTEXT.to_owned(),
                 ))
@@ -129,7 +129,7 @@ impl Security {
                 match acceptor.accept(socket).into_fallible().await {
                     Ok(stream) => Ok(Socket::secured(stream.into())),
                     Err((error, socket)) => {
-                        tokio::spawn(farewell(socket, &[]));
+                        tokio::spawn(linger(socket, &[]));
                         Err(diagnostics::judge(error))
                     }
                 }
@@ -138,22 +138,22 @@ impl Security {
     }
 }
 
-/// Sends last words and waits for the other side to have read them: a socket that is closed over
-/// unread bytes is reset, and takes the words with it.
-async fn farewell(mut socket: TcpStream, last: &'static [u8]) {
+/// Sends `last` and lingers until the peer has read it: closing a socket with unread bytes resets it, which discards
+/// the message.
+async fn linger(mut socket: TcpStream, last: &'static [u8]) {
     let Ok(_permit) = MAX_LINGERING.try_acquire() else {
         return;
     };
     let _cut = tokio::time::timeout(LINGER_TIMEOUT, async {
         socket.write_all(last).await?;
         socket.shutdown().await?;
-        let mut rest = socket.take(FAREWELL_BYTES);
+        let mut rest = socket.take(LINGER_BYTES);
         tokio::io::copy(&mut rest, &mut tokio::io::sink()).await
     })
     .await;
 }
 
-/// Who connects, as far as is known before it has said anything: the port changes each time.
+/// Describes a refused peer by IP address only, because its port changes each time.
 pub(crate) fn refused_from(address: SocketAddr, clause: &str) -> String {
     format!("a peer at {} {clause}", address.ip())
 }
@@ -169,9 +169,8 @@ pub struct Tls {
 impl Tls {
     /// Reads the files of a node.
     ///
-    /// What only others can judge, dates, the CA and the name, is logged as an error and does not
-    /// keep the node from starting: they refuse it, and it goes on by itself when the files are
-    /// replaced.
+    /// A wrong validity period, CA or name is logged as an error but does not prevent startup: peers refuse the node,
+    /// and it recovers when the files are replaced.
     ///
     /// # Errors
     /// When a file cannot be used at all.
@@ -188,7 +187,7 @@ impl Tls {
         }))
     }
 
-    /// Reads the files and judges them as the other members would.
+    /// Reads the files and validates them as peers would.
     ///
     /// # Errors
     /// When they would be refused.

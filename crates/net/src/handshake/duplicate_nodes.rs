@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use crate::NodeId;
 
-/// The number of a process of a release that does not say it.
+/// The process number of releases that send none.
 const UNKNOWN: u64 = 0;
 
 /// Tracks the connected process of each peer, and reports of a duplicate of this node.
@@ -30,18 +30,18 @@ const UNKNOWN: u64 = 0;
 pub(crate) struct DuplicateDetector {
     me: u64,
     connected: Mutex<HashMap<NodeId, (u64, Weak<()>)>>,
-    /// On how many lanes the last attempt ended with being told of another process.
+    /// How many lanes had their last attempt refused as a duplicate.
     told: watch::Sender<usize>,
 }
 
-/// A process of a peer is connected, as long as this is kept.
+/// Marks a peer's process as connected until dropped.
 #[derive(Debug)]
 pub(crate) struct Attendance {
     _present: Option<Arc<()>>,
 }
 
 impl DuplicateDetector {
-    /// Of a process with this number, which no other process of the node has, and which is not 0.
+    /// `me` is this process's number: nonzero, and unique among the node's processes.
     pub(crate) fn new(me: u64) -> Self {
         Self {
             me,
@@ -79,7 +79,7 @@ impl DuplicateDetector {
         })
     }
 
-    /// What is known of one lane; nothing so far.
+    /// Creates one lane's duplicate flag, initially clear.
     pub(crate) fn lane(self: &Arc<Self>) -> Telling {
         Telling {
             duplicates: Arc::clone(self),
@@ -92,7 +92,7 @@ impl DuplicateDetector {
         *self.told.borrow() > 0
     }
 
-    /// Returns when peers have said so all along for longer than it can be a mistake. Safe to cancel.
+    /// Returns once peers have reported a duplicate continuously for `patience`. Safe to cancel.
     pub(crate) async fn displaced(&self, patience: Duration) {
         let mut told = self.told.subscribe();
         loop {
@@ -106,7 +106,7 @@ impl DuplicateDetector {
     }
 }
 
-/// Whether the last attempt to open a lane ended with being told of another process.
+/// Whether a lane's last connection attempt was refused as a duplicate.
 #[derive(Debug)]
 pub(crate) struct Telling {
     duplicates: Arc<DuplicateDetector>,

@@ -17,33 +17,33 @@ use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Bytes of a frame before its payload.
 pub(crate) const HEADER_LEN: usize = 18;
-/// Of those, what the checksum covers.
+/// Header bytes that the checksum covers.
 const COVERED_LEN: usize = 13;
-/// Frames that are ready together leave in one piece up to about this size.
+/// Ready frames are coalesced into writes of up to about this size.
 const WRITE_BYTES: usize = 64 * 1024;
 
-/// What a frame is.
+/// A frame's type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Tag {
-    /// First of a connection, from whoever opened it: who it is.
+    /// A connection's first frame; identifies the caller.
     Hello = 1,
-    /// The answer to it: who the other one is.
+    /// Accepts a `Hello`; identifies the server.
     Welcome = 2,
-    /// Instead of a welcome, or after it from the other side: why there will be no connection.
+    /// Refuses the connection, with the reason. Either side may send it.
     Refusal = 3,
     /// A call.
     Request = 4,
-    /// Its answer.
+    /// A call's response.
     Answer = 5,
-    /// Its refusal by the service.
+    /// The service's error response.
     Failure = 6,
-    /// It did not reach the service.
+    /// The call did not reach the service.
     Busy = 7,
     /// Neither this call nor any later one reaches the service; those before it are still answered. As the frame of
     /// that name in HTTP/2 (RFC 9113, 6.8).
     GoAway = 8,
-    /// Is sent back as it came: it shows that packets of its size get through, both ways.
+    /// Returned unchanged, to show that packets of its size pass in both directions.
     Echo = 9,
 }
 
@@ -67,20 +67,20 @@ impl Tag {
 /// One frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// What it is.
+    /// The frame's type.
     pub tag: Tag,
-    /// Of a call, chosen by the caller; its answer has the same.
+    /// The call id, chosen by the caller and repeated in the response.
     pub id: u64,
     /// What a call asks for.
     pub kind: u8,
     /// How long the caller waits.
     pub timeout_ms: u32,
-    /// What it carries.
+    /// The body.
     pub payload: Bytes,
 }
 
 impl Frame {
-    /// A frame that is no request.
+    /// A frame without kind or timeout.
     #[must_use]
     pub fn plain(tag: Tag, id: u64, payload: impl Into<Bytes>) -> Self {
         Self {

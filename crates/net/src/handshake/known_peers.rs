@@ -19,13 +19,13 @@ use crate::NodeId;
 const FILE: &str = "peers";
 const SCHEMA: u16 = 1;
 
-/// Why a node is not who it says.
+/// Why an incarnation check failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KnownPeersError {
     /// The id belongs to another incarnation.
     #[error("known as {known}")]
     Other {
-        /// Which one.
+        /// The recorded incarnation.
         known: Uuid,
     },
     /// The file could not be written.
@@ -33,7 +33,7 @@ pub(crate) enum KnownPeersError {
     Io(#[from] io::Error),
 }
 
-/// The pins of one data directory.
+/// The peer incarnations recorded in one data directory.
 #[derive(Debug)]
 pub(crate) struct KnownPeers {
     dir: PathBuf,
@@ -41,7 +41,7 @@ pub(crate) struct KnownPeers {
 }
 
 impl KnownPeers {
-    /// Reads the pins of a data directory, none when it is new.
+    /// Reads the recorded incarnations; a new data directory has none.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let unseal = |bytes: &[u8]| codec::unseal(ValueType::Peers, bytes);
         let known = open_and_restore(&dir.join(FILE), unseal)?.unwrap_or_default();
@@ -51,7 +51,7 @@ impl KnownPeers {
         })
     }
 
-    /// Whether a node is the one that is known by this id; an id that nobody had yet is taken.
+    /// Checks a node's incarnation against the recorded one, or records it on first contact.
     pub(crate) fn check(&self, node: NodeId, incarnation: Uuid) -> Result<(), KnownPeersError> {
         let mut known = self.known.lock();
         if let Some(pinned) = known.get(&node) {
@@ -69,10 +69,10 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Notes what a node has announced to the cluster, unless it is known here already.
+    /// Records a node's announced incarnation, unless one is already known.
     pub(crate) fn learn(&self, node: NodeId, incarnation: Uuid) {
         if let Err(error) = self.check(node, incarnation) {
-            // Its connections are refused with the same words.
+            // Its handshakes fail with the same error.
             phalanx_base::debug!(node, %error, "ignored an announced incarnation");
         }
     }

@@ -6,18 +6,18 @@ use uuid::Uuid;
 
 use crate::NodeId;
 
-/// Whom the transport should know.
+/// The membership, for the transport.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerAddresses {
     /// The other members.
     pub peers: BTreeMap<NodeId, PeerAddress>,
-    /// Who was one once, and is to be told so.
+    /// Former members, which are refused as removed.
     pub removed: BTreeSet<NodeId>,
     /// How many founded the cluster, if it has members and this node was one of them; otherwise 0.
     pub founders: usize,
 }
 
-/// How another member is known.
+/// A member's address and incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerAddress {
     /// `host:port`.

@@ -8,10 +8,10 @@ use uuid::Uuid;
 use crate::NodeId;
 use crate::tls::lacks;
 
-/// Why there is no connection. Told to the other side as text.
+/// Why a handshake was refused. Sent to the peer as text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Bytes that are no introduction.
+    /// The handshake message is malformed.
     #[error("the other side does not speak the protocol of Phalanx nodes: {0}")]
     Unreadable(String),
     /// The versions do not overlap.
@@ -34,7 +34,7 @@ pub enum Refusal {
         /// This node's newest.
         ours_max: u32,
     },
-    /// The other side chose a version that it should not have.
+    /// The peer chose the wrong protocol version.
     #[error(
         "node {node} chose version {chosen} of the protocol between nodes, where the newest that \
          both speak is {newest}; one of the two releases is defective"
@@ -93,25 +93,25 @@ pub enum Refusal {
     /// Its certificate is another node's.
     #[error("the certificate of node {node} {}", lacks(expected, carried))]
     Certificate {
-        /// The other node, as it says.
+        /// The peer's claimed id.
         node: NodeId,
         /// The DNS name that would prove it.
         expected: String,
         /// Those that its certificate carries.
         carried: Vec<String>,
     },
-    /// The address leads to somebody else.
+    /// The address belongs to another node.
     #[error(
         "the caller wanted node {wanted} and reached node {me}; \
          correct the address of node {wanted} in [[cluster.peers]], or let it leave if it was added by mistake"
     )]
     Misdirected {
-        /// Whom the caller wanted.
+        /// The intended node.
         wanted: NodeId,
-        /// Whom it reached.
+        /// The node reached.
         me: NodeId,
     },
-    /// It was a member once.
+    /// The peer was removed.
     #[error(
         "node {node} was removed from the cluster and is no member any more, says node {me}; stop \
          it. Its data is of no use to the cluster. A new node may take its place under a new \
@@ -123,7 +123,7 @@ pub enum Refusal {
         /// This node.
         me: NodeId,
     },
-    /// Nobody knows this node.
+    /// The peer is not a known member.
     #[error(
         "node {node} is no member that node {me} knows; \
          let it join (phalanx cluster join), or, before the cluster is founded, name it in \
@@ -147,9 +147,9 @@ pub enum Refusal {
         node: NodeId,
         /// This node.
         me: NodeId,
-        /// What it came with.
+        /// The presented incarnation.
         found: Uuid,
-        /// What it is known by.
+        /// The recorded incarnation.
         known: Uuid,
     },
     /// This node has been told that its own disk was emptied.
@@ -165,7 +165,7 @@ pub enum Refusal {
         /// This node.
         me: NodeId,
     },
-    /// Another process of it is connected.
+    /// Another process of the peer is connected.
     #[error(
         "another process of node {node} is connected to node {me}. A node that was restarted is let in \
          when the connections of the process before have ended; otherwise two processes run on copies of \
@@ -178,8 +178,8 @@ pub enum Refusal {
         /// This node.
         me: NodeId,
     },
-    /// Its incarnation could not be noted down.
-    #[error("failed to note the incarnation of node {node}: {reason}")]
+    /// The peer's incarnation could not be persisted.
+    #[error("failed to persist the incarnation of node {node}: {reason}")]
     Pin {
         /// The other node.
         node: NodeId,
@@ -197,7 +197,7 @@ fn timeline_hint(theirs: &str, ours: &str) -> &'static str {
 }
 
 impl Refusal {
-    /// The id of a frame that carries it: 0, unless a program has to know which one it is.
+    /// The refusal frame's `id`: 0, unless the receiver must distinguish this refusal.
     pub(crate) fn code(&self) -> u64 {
         match self {
             Self::Removed { .. } => REMOVED,

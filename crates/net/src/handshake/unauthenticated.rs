@@ -16,21 +16,21 @@ use hyper::body::{Body, Frame, Incoming};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Strangers at the same time.
+/// The limit on concurrent unauthenticated connections.
 pub(crate) const MAX_CONNECTIONS: usize = 256;
-/// Those of them that have to go and are not gone yet; until one is, no newcomer is taken.
+/// Evicted connections that are still closing. At this limit, accepting pauses.
 const MAX_LEAVING: usize = 64;
 /// Bytes that each may send; a Hello has less than 200.
 const MAX_BYTES: usize = 16 * 1024;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// A stranger sends more than a Hello.
+/// An unauthenticated connection exceeded [`MAX_BYTES`].
 #[derive(Debug, thiserror::Error)]
 #[error("its first words are longer than {MAX_BYTES} bytes")]
 struct TooLong;
 
-/// Everybody who is a stranger now, in the order in which they came.
+/// The unauthenticated connections, in arrival order.
 #[derive(Debug)]
 pub(crate) struct UnauthenticatedConnections {
     waiting: Mutex<Waiting>,
@@ -52,17 +52,17 @@ struct Waiting {
     places: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
-/// What resolves to `Ok` when a stranger has to go.
+/// Resolves to `Ok` when the connection is evicted.
 pub(crate) type Eviction = oneshot::Receiver<()>;
 
 impl UnauthenticatedConnections {
     /// Waits until there is room for one more.
     pub(crate) async fn room(&self) -> Option<OwnedSemaphorePermit> {
-        // It is never closed.
+        // The semaphore is never closed.
         Arc::clone(&self.room).acquire_owned().await.ok()
     }
 
-    /// Takes a newcomer into this room. Says besides whether another one had to go for it.
+    /// Registers a new connection. Also returns whether that evicted another.
     pub(crate) fn enter(
         self: &Arc<Self>,
         room: Option<OwnedSemaphorePermit>,
@@ -87,7 +87,7 @@ impl UnauthenticatedConnections {
     }
 }
 
-/// One connection among the strangers, until it ends or its peer is known.
+/// A connection's slot, held until it closes or authenticates.
 #[derive(Debug)]
 pub(crate) struct Place {
     number: u64,
@@ -97,18 +97,18 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// A member is welcomed on this connection.
+    /// Marks the connection as authenticated.
     pub(crate) fn welcome(&self) {
         self.known.store(true, Ordering::Release);
         self.leave();
     }
 
-    /// Whether a member was welcomed on it.
+    /// Whether the connection is authenticated.
     pub(crate) fn is_known(&self) -> bool {
         self.known.load(Ordering::Acquire)
     }
 
-    /// The connection has ended.
+    /// Releases the slot.
     pub(crate) fn leave(&self) {
         self.unauthenticated
             .waiting
@@ -125,7 +125,7 @@ impl Drop for Place {
     }
 }
 
-/// What a connection sends: little, until its peer is known.
+/// A request body, limited to [`MAX_BYTES`] until authentication.
 #[derive(Debug)]
 pub(crate) struct Guarded {
     body: Incoming,

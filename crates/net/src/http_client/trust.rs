@@ -26,7 +26,7 @@ pub(super) fn of_file(file: &Path) -> Result<Verifier, HttpClientError> {
     Ok(trust)
 }
 
-/// Read once. A system without any still serves `http`; `https` then fails with an unknown issuer.
+/// The system's CAs, read once. Without any, `http` still works; `https` fails with an unknown issuer.
 pub(super) fn of_system() -> Arc<Verifier> {
     static SYSTEM: OnceLock<Arc<Verifier>> = OnceLock::new();
     let read = || {
@@ -60,7 +60,7 @@ pub(super) fn explain(error: &Error) -> Option<String> {
 fn defect(why: &CertificateError) -> Option<String> {
     let date = |time: &UnixTime| Timestamp::from_second(time.as_secs().try_into().ok()?).ok();
     Some(match why {
-        // A signature that does not fit comes of another CA of the same name.
+        // A bad signature indicates another CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is not trusted: put its CA into `ca_file`, or the certificate itself if it is self-signed"
                 .to_owned()

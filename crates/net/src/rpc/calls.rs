@@ -37,9 +37,9 @@ struct Table {
     last_id: u64,
     /// The newest call whose frame was handed to the connection.
     left: u64,
-    /// With the bytes of each request.
+    /// Pending calls, with their request sizes.
     waiting: HashMap<u64, (oneshot::Sender<Answer>, usize)>,
-    /// The sum of those.
+    /// The total request size.
     bytes: usize,
     ended: Option<String>,
 }
@@ -56,7 +56,7 @@ impl Calls {
     /// A connection, and the frames that are to be written to it.
     #[must_use]
     pub fn new(to: NodeId, limit: usize) -> (Arc<Self>, Outgoing) {
-        // Room for an echo and a last word beside the calls; the first words have left by then.
+        // Extra room for an `Echo` and a `Refusal`; the `Hello` has been sent by then.
         let (queue, frames) = mpsc::channel(limit + 2);
         let table = Arc::<Mutex<Table>>::default();
         let calls = Arc::new(Self {
@@ -74,7 +74,7 @@ impl Calls {
         self.table.lock().bytes
     }
 
-    /// Queues a frame that is no call.
+    /// Queues a control frame.
     pub(crate) fn say(&self, frame: Frame) {
         // A full queue means a dead connection, which its keepalive will find.
         let _full = self.queue.try_send(frame);
@@ -133,10 +133,10 @@ impl Calls {
         })
     }
 
-    /// Hands an answer to whoever waits for it.
+    /// Delivers a response to its caller.
     pub fn answered(&self, frame: Frame) {
         let Some(waiting) = self.table.lock().remove(frame.id) else {
-            // The caller's time was up.
+            // The caller timed out.
             return;
         };
         let answer = match frame.tag {
@@ -150,7 +150,7 @@ impl Calls {
         let _gone = waiting.send(answer);
     }
 
-    /// Ends the calls from this one on, at which the peer does not look, and begins no further one.
+    /// Fails the calls from `first` on, which the peer ignores, and refuses new ones.
     pub(crate) fn go_away(&self, first: u64, reason: &str) {
         let mut table = self.table.lock();
         table.ended.get_or_insert_with(|| reason.to_owned());
@@ -187,8 +187,8 @@ pub(crate) fn text(payload: &[u8]) -> String {
     String::from_utf8_lossy(payload).into_owned()
 }
 
-/// Frames on their way into a connection, but for those of calls that nobody waits for any more: on a slow link they
-/// would pile up, and keep out every call that is still wanted.
+/// A connection's outbound frames. Abandoned calls are skipped: on a slow link they would pile up and starve the
+/// others.
 #[derive(Debug)]
 pub struct Outgoing {
     frames: mpsc::Receiver<Frame>,
@@ -213,7 +213,7 @@ impl Stream for Outgoing {
     }
 }
 
-/// A call that was begun. Dropping it forgets the answer.
+/// A call in flight. Dropping it discards the response.
 #[derive(Debug)]
 pub struct Pending {
     id: u64,

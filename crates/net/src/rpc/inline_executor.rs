@@ -22,24 +22,24 @@ use tokio::sync::mpsc;
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Looks in one go; then others have their turn.
+/// Polling passes before yielding to other tasks.
 const MAX_POLLS: usize = 8;
 
-/// Takes the work of one connection. Cheap to clone.
+/// Queues the futures of one connection. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct InlineExecutor(mpsc::UnboundedSender<Work>);
 
-/// The work that was taken.
+/// The queued futures.
 pub(crate) struct TaskSet(mpsc::UnboundedReceiver<Work>);
 
-/// Nobody looks: whoever rings wakes the task.
+/// The next wake-up must schedule the task.
 const IDLE: u8 = 0;
-/// Somebody looks.
+/// A pass is running.
 const POLLING: u8 = 1;
-/// Somebody is going to look, or to look again.
+/// Another pass is due.
 const NOTIFIED: u8 = 2;
 
-/// Wakes the task of a connection unless it is at work.
+/// Wakes a connection's task only if it is idle.
 #[derive(Debug, Default)]
 struct CoalescingWaker {
     state: AtomicU8,
@@ -52,7 +52,7 @@ impl Wake for CoalescingWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // Changed in any case, also to what it is: so the next look sees what was done before.
+        // Always write, even the same value, so that the next pass sees earlier writes.
         if self.state.swap(NOTIFIED, Ordering::AcqRel) == IDLE {
             self.task.wake();
         }
@@ -60,8 +60,8 @@ impl Wake for CoalescingWaker {
 }
 
 impl CoalescingWaker {
-    /// Looks until nobody has rung since the last look began, or others should have their turn.
-    fn look<T>(&self, mut poll: impl FnMut() -> Poll<T>) -> Poll<T> {
+    /// Polls until a pass ends without a wake-up, at most [`MAX_POLLS`] times.
+    fn poll_until_idle<T>(&self, mut poll: impl FnMut() -> Poll<T>) -> Poll<T> {
         for _ in 0..MAX_POLLS {
             self.state.swap(POLLING, Ordering::AcqRel);
             if let Poll::Ready(done) = poll() {
@@ -77,8 +77,8 @@ impl CoalescingWaker {
         Poll::Pending
     }
 
-    /// Ready once somebody has rung since the last look began.
-    fn poll_rung(&self, context: &Context<'_>) -> Poll<()> {
+    /// Ready once a wake-up has arrived since the last pass began.
+    fn poll_notified(&self, context: &Context<'_>) -> Poll<()> {
         self.task.register(context.waker());
         match self.state.load(Ordering::Acquire) {
             NOTIFIED => Poll::Ready(()),
@@ -92,13 +92,13 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, work: F) {
-        // Without a crew the connection has ended.
+        // Fails only after the connection has ended.
         let _ended = self.0.send(Box::pin(work));
     }
 }
 
 impl InlineExecutor {
-    /// Whoever takes work, and who does it.
+    /// An executor and the set that runs its futures.
     pub(crate) fn new() -> (Self, TaskSet) {
         let (sender, new) = mpsc::unbounded_channel();
         (Self(sender), TaskSet(new))
@@ -106,19 +106,19 @@ impl InlineExecutor {
 }
 
 impl TaskSet {
-    /// Works until `lead` is done.
+    /// Runs the futures until `lead` completes.
     pub(crate) fn follow<T>(mut self, lead: impl Future<Output = T>) -> impl Future<Output = T> {
-        // Only parts that were woken are looked at: HTTP/2 takes long to find that it has nothing to do.
+        // Polls only woken futures: polling an idle HTTP/2 connection is expensive.
         let mut parts = FuturesUnordered::new();
         parts.push(Box::pin(lead).map(Some).left_future());
-        let bell = Arc::<CoalescingWaker>::default();
-        let waker = Waker::from(Arc::clone(&bell));
+        let coalescer = Arc::<CoalescingWaker>::default();
+        let waker = Waker::from(Arc::clone(&coalescer));
         let mut work = move || {
             let context = &mut Context::from_waker(&waker);
             while let Poll::Ready(Some(work)) = self.0.poll_recv(context) {
                 parts.push(work.map(|()| None).right_future());
             }
-            // The lead is among them until it is done, so they never run out.
+            // The set holds `lead` until it completes, so is never empty.
             loop {
                 if let Some(Some(done)) = ready!(parts.poll_next_unpin(context)) {
                     return Poll::Ready(done);
@@ -127,12 +127,12 @@ impl TaskSet {
         };
         async move {
             loop {
-                if let Poll::Ready(done) = bell.look(&mut work) {
+                if let Poll::Ready(done) = coalescer.poll_until_idle(&mut work) {
                     return done;
                 }
-                poll_fn(|context| bell.poll_rung(context)).await;
-                // The runtime runs a task right after the one that woke it, which would make a write of each
-                // frame. Whoever else is ready brings theirs first.
+                poll_fn(|context| coalescer.poll_notified(context)).await;
+                // Tokio runs a task right after the one that woke it, which would cost one write per frame. Let other
+                // ready tasks queue their frames first.
                 tokio::task::yield_now().await;
             }
         }
@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(looks.load(Ordering::Relaxed), 1);
     }
 
-    /// Rings from other threads, at any moment of a look.
+    /// Wakes from other threads, at any moment of a pass.
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn no_wake_up_is_lost() {
         const MESSAGES: usize = 100_000;

@@ -33,27 +33,26 @@ use crate::tls::{Proof, SecurityError};
 
 type Body = UnsyncBoxBody<bytes::Bytes, tonic::Status>;
 
-/// Of a connection that carries entries; a whole catch-up message fits in.
+/// The HTTP/2 flow-control window; fits a whole catch-up message.
 pub(crate) const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// The largest piece that HTTP/2 cuts messages into. A sign of life goes between two of them.
+/// The maximum HTTP/2 frame size. Keepalive pings go between frames.
 pub(crate) const PIECE_BYTES: u32 = 32 * 1024;
-/// What HTTP/2 takes beyond that which the socket has taken; it is sent though its caller may give up.
+/// HTTP/2's send buffer, on top of the socket's. Buffered data is sent even if its caller gives up.
 pub(crate) const BUFFER_BYTES: usize = 256 * 1024;
 /// The first pause before a reconnection.
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 /// The longest pause, whatever [`TransportOptions::reconnect_max`] allows.
 const MAX_BACKOFF: Duration = Duration::from_millis(5120);
-/// Between attempts at a peer that refused: only a person can change that.
+/// The pause after a refusal, which only an operator can resolve.
 const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
-/// How long a name may take to be looked up that nobody knows yet: resolvers ask the next server after five
-/// seconds.
+/// The DNS timeout without a cached result; resolvers try the next server after five seconds.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Logged for a connection with small segments; a peer that stood still itself may lead to one as well.
+/// Logged for a connection with small segments, which a stalled peer can also cause.
 const SMALL_PACKETS: &str = "using small TCP segments because the previous connection stalled on a large one; if this \
      repeats for every connection, the link drops large packets: look at its MTU";
 
-/// How a lane stands.
+/// A lane's connection state.
 #[derive(Debug, Clone)]
 pub(crate) enum LaneState {
     Open(Arc<Calls>),
@@ -74,7 +73,7 @@ enum LaneError {
 }
 
 impl LaneError {
-    /// Of a refusal by the other side.
+    /// Converts the peer's refusal frame.
     fn refused(frame: &Frame) -> Self {
         let reason = text(&frame.payload);
         if frame.id == DUPLICATE_NODE {
@@ -103,7 +102,7 @@ pub(crate) struct LaneLink {
     pub(crate) lane: Lane,
     state: Mutex<LaneState>,
     told: Telling,
-    /// What the peer's address meant when somebody last knew.
+    /// The peer's last successful DNS lookup.
     meant: Mutex<Option<(String, Vec<SocketAddr>)>>,
     segments: MtuProbe,
     /// The lane that the handshake names.
@@ -134,7 +133,7 @@ impl LaneLink {
         self.state.lock().clone()
     }
 
-    /// Ends what is on its way: the peer is no member any more.
+    /// Fails the calls in flight because the peer was removed.
     pub(crate) fn end(&self) {
         let reason = "it is no member any more";
         let mut state = self.state.lock();
@@ -166,7 +165,7 @@ impl LaneLink {
         }
     }
 
-    /// Shakes hands once with a node that is no member, to hear whether it has a cluster without this one.
+    /// Attempts one handshake with a non-member, to learn whether it has a cluster without this node.
     pub(crate) async fn probe(
         mut self,
         identity: &Identity,
@@ -216,8 +215,8 @@ impl LaneLink {
         };
     }
 
-    /// What an address means. Where that cannot be told in time, a peer is looked for where it was: a name
-    /// server that is away must not part the members.
+    /// Resolves an address. On failure or timeout, uses the previous result: a DNS outage must not partition the
+    /// cluster.
     async fn resolve(&self, address: &str, within: Duration) -> std::io::Result<Vec<SocketAddr>> {
         let mut lookup = std::pin::pin!(tokio::net::lookup_host(address));
         let known = self.meant.lock().clone();
@@ -328,7 +327,7 @@ impl LaneLink {
         let unproven = identity.prove(self.to, proof).err();
         calls.say(match &unproven {
             None => identity.introduction(Tag::Hello, hello),
-            // Instead of an introduction: the other side should learn why none comes.
+            // Tell the peer why it gets no `Hello`.
             Some(refusal) => Frame::plain(Tag::Refusal, 0, refusal.to_string()),
         });
         let limit = Some(options.max_message_bytes);
@@ -336,7 +335,7 @@ impl LaneLink {
         let welcomed = tokio::time::timeout(options.connect_timeout, async {
             let mut frames = open_stream(&mut sender, identity, body, options).await?;
             if let Some(refusal) = unproven {
-                // The end says that it was read.
+                // The stream ends once the peer has read the refusal.
                 let _ended = frames.message().await;
                 return Err(LaneError::Refused(refusal.to_string()));
             }
@@ -395,12 +394,12 @@ impl LaneLink {
                     }
                     Err(refusal) => {
                         let reason = refusal.to_string();
-                        // The other side has welcomed this one and should learn why nothing comes.
+                        // The peer has accepted this node; tell it why no calls follow.
                         calls.say(Frame::plain(Tag::Refusal, refusal.code(), reason.clone()));
-                        // Its frame leaves with the task that writes; nobody waits for an answer.
+                        // Lets the writer send the refusal; no response is expected.
                         let _ended = frames.message().await;
                         Err(if refusal.code() == DUPLICATE_NODE {
-                            // It may be gone by the next time.
+                            // The duplicate may exit before the next attempt.
                             LaneError::Broken(reason)
                         } else {
                             LaneError::Refused(reason)
@@ -459,8 +458,8 @@ async fn open_stream(
     ))
 }
 
-/// Connects to the first of these that answers. Each has its share of the time: one that is silent does not
-/// keep the others from being tried.
+/// Connects to the first address that answers. Each gets an equal share of the timeout, so that a silent one cannot
+/// block the others.
 async fn dial(
     segments: &MtuProbe,
     found: &[SocketAddr],
@@ -481,8 +480,8 @@ async fn dial(
     Err(last.unwrap_or_else(|| std::io::Error::other("the host name resolves to no address")))
 }
 
-/// Sets up the socket of either side. Left to itself it takes megabytes; on a slow link, a sign of life behind them
-/// would come too late, and end the connection whenever a large message is under way.
+/// Configures either side's socket. By default it buffers megabytes; on a slow link, a keepalive queued after them
+/// would time out and close the connection during every large message.
 pub(crate) fn tune(socket: &TcpStream) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(PIECE_BYTES) {

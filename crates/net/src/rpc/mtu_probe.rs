@@ -17,7 +17,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::handshake::frame::{Frame, Tag};
 
-/// What next to every path carries (RFC 4821, 7.2).
+/// A segment size that nearly every path carries (RFC 4821, 7.2).
 const SMALL_BYTES: u32 = 1024;
 /// Fills a jumbo frame. Larger packets are found on loopback only.
 const LARGEST_BYTES: u32 = 9000;
@@ -29,15 +29,15 @@ pub(crate) struct MtuProbe(Mutex<Attempt>);
 #[derive(Debug, Default)]
 struct Attempt {
     is_small: bool,
-    /// Of its segments.
+    /// The segment size.
     bytes: u32,
-    /// When the echo left, until it is back.
+    /// When the outstanding echo was sent.
     echo_since: Option<Instant>,
     stood_still: bool,
 }
 
 impl MtuProbe {
-    /// Connects. The size is told to the other side with the first packet, and holds for both directions.
+    /// Connects. The first packet announces the segment size, which applies in both directions.
     pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let socket = match address {
             SocketAddr::V4(_) => TcpSocket::new_v4()?,
@@ -53,7 +53,7 @@ impl MtuProbe {
         Ok(socket)
     }
 
-    /// Notes that the time to connect is up. If TCP was through, certificates may have been the first large message.
+    /// Records a connect timeout. If TCP had connected, the certificates may have been the first large message.
     pub(crate) fn timed_out(&self) {
         let mut attempt = self.0.lock();
         attempt.stood_still = attempt.bytes > 0;
@@ -67,14 +67,14 @@ impl MtuProbe {
         Frame::plain(Tag::Echo, 0, vec![0; bytes])
     }
 
-    /// Notes that it is back. Whether that took small segments.
+    /// Records the echo's arrival. Returns whether segments were small.
     pub(crate) fn echoed(&self) -> bool {
         let mut attempt = self.0.lock();
         attempt.echo_since = None;
         attempt.is_small
     }
 
-    /// Ends an attempt. An echo that was away for less than `patience` says nothing: the peer may have died.
+    /// Ends an attempt. An echo outstanding for less than `patience` proves nothing: the peer may have died.
     pub(crate) fn end(&self, patience: Duration) {
         let mut attempt = self.0.lock();
         let is_lost = attempt

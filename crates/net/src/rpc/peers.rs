@@ -18,11 +18,10 @@ pub trait Peers: Debug + Send + Sync + 'static {
     /// The other nodes, in ascending order.
     fn peers(&self) -> Vec<NodeId>;
 
-    /// How a peer is reached at the moment; `None` for a node that is no peer.
+    /// A peer's connection state; `None` for an unknown node.
     fn state(&self, peer: NodeId) -> Option<PeerState>;
 
-    /// The version of the protocol in which messages and answers to a peer are to be encoded. Where
-    /// nothing was negotiated, all are of this release.
+    /// The protocol version for encoding messages to a peer. Defaults to this release's newest if none was negotiated.
     fn protocol(&self, _peer: NodeId) -> u32 {
         PROTOCOL_MAX
     }
@@ -32,17 +31,17 @@ pub trait Peers: Debug + Send + Sync + 'static {
         self.is_connected(peer).then(|| self.protocol(peer))
     }
 
-    /// For how long a peer elects nobody else after it has heard from a leader, if it has said so.
+    /// A peer's lease duration, if announced.
     fn lease(&self, _peer: NodeId) -> Option<Duration> {
         None
     }
 
-    /// How many copies of each shard a peer wants, if it has said so.
+    /// A peer's replication factor, if announced.
     fn copies_wanted_by(&self, _peer: NodeId) -> Option<usize> {
         None
     }
 
-    /// Bytes of the requests on a lane to a peer that wait for their answers.
+    /// Request bytes in flight to a peer on a lane.
     fn backlog(&self, _peer: NodeId, _lane: Lane) -> usize {
         0
     }
@@ -61,7 +60,7 @@ pub trait Peers: Debug + Send + Sync + 'static {
         timeout: Duration,
     ) -> Result<Pending, CallError>;
 
-    /// Asks a peer. Safe to cancel: an answer that comes later is dropped.
+    /// Calls a peer. Safe to cancel: a late response is dropped.
     fn call(
         &self,
         to: NodeId,
@@ -74,8 +73,7 @@ pub trait Peers: Debug + Send + Sync + 'static {
         Box::pin(async move { begun?.answer().await })
     }
 
-    /// Connects to these peers and accepts them, and nobody else, from now on. Networks that know
-    /// all nodes beforehand need not care.
+    /// Replaces the set of peers to connect to and accept. Static networks may ignore this.
     fn follow(&self, _contacts: &PeerAddresses) {}
 
     /// Whether this node has learned that it was removed from the cluster.
@@ -83,23 +81,22 @@ pub trait Peers: Debug + Send + Sync + 'static {
         false
     }
 
-    /// Whether a peer has ever said that it does not know this node.
+    /// Whether a peer has ever refused this node as unknown.
     fn is_strange_to(&self, _peer: NodeId) -> bool {
         false
     }
 
-    /// Whether a peer has come with an emptied data directory, or this node was told that it has.
+    /// Whether a node, possibly this one, was refused for an emptied data directory.
     fn is_emptied(&self, _node: NodeId) -> bool {
         false
     }
 
-    /// Returns when this process must end because another one of its node is connected to others. Safe to
-    /// cancel.
+    /// Returns when this process must exit because peers are connected to a duplicate of this node. Safe to cancel.
     fn displaced(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }
 
-    /// Whether a peer can be asked now.
+    /// Whether a peer is connected.
     fn is_connected(&self, peer: NodeId) -> bool {
         matches!(self.state(peer), Some(PeerState::Connected))
     }

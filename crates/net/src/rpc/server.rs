@@ -51,12 +51,12 @@ use crate::tls::{Proof, SecurityError, Socket, refused_from};
 
 type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, Status>;
 
-/// What is logged when strangers come faster than they are seen off.
+/// Logged when an unauthenticated connection is evicted.
 const CROWD: &str = "too many unauthenticated connections; closing the oldest: only members should reach \
      cluster.listen";
 const TOO_LONG: &str =
     "a peer's message exceeds transport.max_message_bytes, which must be the same on every member";
-/// Characters of a refusal that are logged: whoever is not a peer may have written most of it.
+/// Limits a logged refusal, whose text may come from an unauthenticated client.
 const MAX_LOGGED_CHARS: usize = 1000;
 
 /// What every connection shares.
@@ -95,14 +95,14 @@ impl Lines {
 }
 
 impl Line {
-    /// Does something unless the peer has a newer connection, which waits meanwhile.
+    /// Runs `act` unless the peer has a newer connection; blocks new ones meanwhile.
     fn if_newest<T>(&self, act: impl FnOnce() -> T) -> Option<T> {
         let newest = self.newest.lock();
         (*newest == self.number).then(act)
     }
 }
 
-/// The beginning of a text that another one has written, in one line.
+/// Truncates untrusted text and flattens it to one line.
 fn brief(text: &str) -> String {
     let line = |c: char| if c.is_control() { ' ' } else { c };
     text.chars().take(MAX_LOGGED_CHARS).map(line).collect()
@@ -167,7 +167,7 @@ impl Server {
             Ok(Err(SecurityError::Refused(clause))) => {
                 let refusal = refused_from(address, &clause);
                 if self.told.is_news(&refusal) {
-                    phalanx_base::error!(%refusal, "no connection with a peer is allowed");
+                    phalanx_base::error!(%refusal, "a peer connection was refused during TLS setup");
                 }
             }
             Ok(Err(SecurityError::Broken(error))) => {
@@ -203,7 +203,7 @@ impl Server {
             let place = Arc::clone(&opened);
             async move { Ok::<_, Infallible>(this.open(request, proof, place)) }
         });
-        // Half a greeting, or a connection on which nobody asks for anything, would stay for ever.
+        // An incomplete handshake or unused connection would otherwise stay open for ever.
         let strange = async {
             tokio::time::sleep(options.connect_timeout * 2).await;
             if place.is_known() {
@@ -243,7 +243,7 @@ impl Server {
         let body = Guarded::new(request.into_body(), Arc::clone(&place));
         let frames = Streaming::new_request(FrameDecoder, body, None, limit);
         let (out, mut queue) = mpsc::channel(self.options.calls_in_flight + 2);
-        // Goes on whenever its answers are asked for: both in the connection's task.
+        // Polling the response body drives the exchange, in the connection's task.
         let mut exchange = Box::pin(self.exchange(frames, proof, founders, out, place).fuse());
         let answers = futures_util::stream::poll_fn(move |context| {
             let _goes_on = exchange.as_mut().poll(context);
@@ -277,7 +277,7 @@ impl Server {
                 _ => self.identity.receive(&[], 0, &proof),
             },
             Ok(Err(status)) => Err(Refusal::Unreadable(status.message().to_owned())),
-            // It ended, or says nothing.
+            // Closed or timed out.
             Ok(Ok(None)) | Err(_) => return,
         };
         let Caller {
@@ -302,7 +302,7 @@ impl Server {
         let welcome = match phalanx_actors::format::codec::to_bytes(&welcome) {
             Ok(welcome) => self.identity.introduction(Tag::Welcome, welcome.into()),
             Err(error) => {
-                phalanx_base::error!(%error, "failed to welcome a peer");
+                phalanx_base::error!(%error, "failed to encode the handshake response");
                 return;
             }
         };
@@ -316,8 +316,7 @@ impl Server {
             let message = tokio::select! {
                 biased;
                 Some(answer) = calls.next() => {
-                    // Nothing else meanwhile: a peer that does not read its answers must not pile
-                    // them up here.
+                    // Backpressure: responses must not pile up for a peer that does not read them.
                     let Some(answer) = answer else { continue };
                     if out.send(answer).await.is_err() {
                         return;
@@ -329,7 +328,7 @@ impl Server {
             match message {
                 Ok(Some(frame)) if frame.tag == Tag::Request => {
                     if let Err(refusal) = self.identity.admits(from) {
-                        return see_off(&refusal, frame.id, calls, &out).await;
+                        return drain_and_close(&refusal, frame.id, calls, &out).await;
                     }
                     match self.call(from, &line, frame, calls.len()).await {
                         Call::Said(answer) => {
@@ -359,7 +358,7 @@ impl Server {
                 }
                 Ok(Some(_)) | Ok(None) => return,
                 Err(status) => {
-                    // Nothing else of what it sends comes through either.
+                    // An oversized message also blocks the peer's other messages.
                     if status.code() == Code::OutOfRange && self.told.is_news(TOO_LONG) {
                         phalanx_base::error!(peer = from, reason = status.message(), "{TOO_LONG}");
                     }
@@ -381,7 +380,7 @@ impl Server {
         }
     }
 
-    /// Hands a call to its service, while so many others of the connection are in flight.
+    /// Dispatches a call to its service. `in_flight` counts the connection's other calls.
     async fn call(&self, from: NodeId, line: &Line, frame: Frame, in_flight: usize) -> Call {
         let id = frame.id;
         let busy = |reason: String| Call::Said(Frame::plain(Tag::Busy, id, reason));
@@ -421,7 +420,7 @@ impl Server {
         let timeout = Duration::from_millis(u64::from(frame.timeout_ms));
         let answer = async move {
             let answer = tokio::time::timeout(timeout, answer).await;
-            // Otherwise nobody waits any more.
+            // After the timeout, the caller has given up.
             answer.ok().map(|said| answered(id, said))
         };
         Call::Begun(if kind.is_brief() {
@@ -433,19 +432,19 @@ impl Server {
     }
 }
 
-/// What became of a request to call a service.
+/// The result of dispatching a call.
 enum Call {
-    /// There is an answer at once.
+    /// Answered immediately.
     Said(Frame),
-    /// It goes on; without an answer in the end if nobody waits for it any more.
+    /// Still running; yields `None` if the call times out.
     Begun(BoxFuture<'static, Option<Frame>>),
-    /// The peer has a newer connection: the call was not looked at.
+    /// Not dispatched: the peer has a newer connection.
     Late,
 }
 
-/// Ends the connection of a peer that is not admitted any more, so that it knows what became of every call: those
-/// from `first` on were not looked at, and the others are answered.
-async fn see_off(
+/// Closes the connection of a peer that is no longer admitted, reporting every call's outcome: those from `first` on
+/// were not dispatched, and the others are answered.
+async fn drain_and_close(
     refusal: &Refusal,
     first: u64,
     mut calls: FuturesUnordered<BoxFuture<'static, Option<Frame>>>,

@@ -43,7 +43,7 @@ pub enum Lane {
     Raft = 1,
     /// Commands and reads on their way to a leader, and the cluster's housekeeping.
     Command = 2,
-    /// Whatever is large and in no hurry: catching up, histories.
+    /// Large, non-urgent messages: catch-up and histories.
     Bulk = 3,
 }
 
@@ -57,7 +57,7 @@ pub enum CallKind {
     Read = 2,
     /// Read a stream's events.
     History = 3,
-    /// Read a state of the past.
+    /// Read a past state.
     Past = 4,
     /// How a node sees the cluster.
     Status = 5,
@@ -65,25 +65,25 @@ pub enum CallKind {
     Transfer = 6,
     /// Ask a node to hand all that it leads to others.
     Drain = 7,
-    /// Ask a shard's leader to give it other voters.
+    /// Ask a shard's leader to change its voters.
     Reshape = 8,
-    /// Which copies a node has, and how far they are; waits for news.
+    /// Long-poll a node's replicas and their positions.
     Copies = 9,
-    /// Read a shard's committed records from any copy.
+    /// Read a shard's committed records from any replica.
     Records = 10,
     /// Answer a client's request about read models.
     Query = 11,
-    /// Read an aggregate's records from any copy.
+    /// Read an aggregate's records from any replica.
     Stream = 12,
     /// Ask a node to lead again after a drain.
     Undrain = 13,
-    /// Whether a node answers at all, and the members if it has newer news of them.
+    /// Check liveness, and fetch the peer's membership if newer.
     Ping = 14,
-    /// Put a question about leaders or voters to a node that whoever asks does not reach.
+    /// Relay a leadership or membership request to a node that the caller cannot reach.
     Relay = 15,
     /// Raft: a vote.
     Vote = 32,
-    /// Raft: whether a vote would be given.
+    /// Raft: a pre-vote.
     PreVote = 33,
     /// Raft: log entries, or a heartbeat.
     Append = 34,
@@ -119,8 +119,8 @@ impl CallKind {
         kinds.into_iter().find(|kind| *kind as u8 == byte)
     }
 
-    /// Whether all that it does between two waits is brief, and nothing is left half done if its
-    /// connection ends: it need not run on its own.
+    /// Whether the call needs no task of its own: it runs only briefly between awaits, and is safe to cancel when its
+    /// connection closes.
     #[must_use]
     pub fn is_brief(self) -> bool {
         matches!(
@@ -139,7 +139,7 @@ impl CallKind {
 /// Why a call has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It certainly never reached the peer's service: there is no connection on its lane.
+    /// The call never reached the peer's service: its lane has no connection.
     #[error("not sent to node {to}: {reason}")]
     NotSent {
         /// The peer.
@@ -147,15 +147,15 @@ pub enum CallError {
         /// Why.
         reason: String,
     },
-    /// It certainly never reached the peer's service: there is a connection, and too much on it.
+    /// The call never reached the peer's service: the connection is overloaded.
     #[error("node {to} is busy: {reason}")]
     Busy {
         /// The peer.
         to: NodeId,
-        /// With what.
+        /// The cause.
         reason: String,
     },
-    /// It was on its way when the time was up or the connection broke.
+    /// Outcome unknown: the call timed out, or the connection broke in flight.
     #[error("no answer from node {to}: {reason}")]
     Unknown {
         /// The peer.
@@ -168,7 +168,7 @@ pub enum CallError {
     Refused(String),
 }
 
-/// How a peer is reached at the moment.
+/// A peer's connection state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerState {
     /// The handshake has succeeded on the lanes for raft and commands.
@@ -196,7 +196,7 @@ pub trait Service: fmt::Debug + Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, String>>;
 }
 
-/// Who answers what.
+/// The call handlers.
 #[derive(Debug, Clone)]
 pub struct Services {
     /// Calls for which [`CallKind::is_raft`] holds.
@@ -205,7 +205,7 @@ pub struct Services {
     pub command: Arc<dyn Service>,
 }
 
-/// Why a process keeps silent for the moment.
+/// Why a suspected duplicate process refuses calls.
 pub(crate) const TWIN_WAITS: &str =
     "a member says that another process of this node is connected to it, so this one waits";
 
@@ -215,21 +215,21 @@ pub(crate) const PATH: &str = "/phalanx.Node/Exchange";
 /// Bounds on connections and calls.
 #[derive(Debug, Clone, Copy)]
 pub struct TransportOptions {
-    /// For a connection and its handshake.
+    /// The timeout for connecting and for the handshake.
     pub connect_timeout: Duration,
     /// The longest pause between two attempts.
     pub reconnect_max: Duration,
-    /// Between two signs of life on a connection.
+    /// The interval between keepalive pings.
     pub keepalive_interval: Duration,
-    /// Silence after one of them that ends the connection.
+    /// An unanswered ping closes the connection after this long.
     pub keepalive_timeout: Duration,
-    /// Calls to one peer on one lane that wait for an answer.
+    /// The limit on concurrent calls per peer and lane.
     pub calls_in_flight: usize,
-    /// The largest message that is sent or taken.
+    /// The largest message sent or accepted.
     pub max_message_bytes: usize,
 }
 
-/// Who this node is, towards its peers.
+/// This node's identity, as presented to peers.
 #[derive(Debug, Clone)]
 pub struct TransportIdentity {
     /// This node.
@@ -238,23 +238,23 @@ pub struct TransportIdentity {
     pub cluster: String,
     /// The cluster's shards.
     pub shards: u32,
-    /// Of its data directory.
+    /// Its data directory's incarnation.
     pub incarnation: Uuid,
-    /// Of this process: a number that no other has, and not 0.
+    /// This process's unique, nonzero number.
     pub process: u64,
-    /// Where the incarnations of peers are noted.
+    /// Where peers' incarnations are stored.
     pub data_dir: PathBuf,
     /// The other members as they are known at the start.
     pub contacts: PeerAddresses,
-    /// What it shows them, and asks of them, before the first word.
+    /// How connections are secured before the handshake.
     pub security: Security,
-    /// For how long it elects nobody else after it has heard from a leader.
+    /// The duration of the leases it grants.
     pub lease: Duration,
-    /// How many copies of each shard it wants.
+    /// Its replication factor.
     pub copies: usize,
 }
 
-/// The way to the other nodes. Cheap to clone; the last clone closes the connections.
+/// The connections to all peers. Cheap to clone; dropping the last clone closes them.
 #[derive(Debug, Clone)]
 pub struct Transport(Arc<Inner>);
 
@@ -299,7 +299,7 @@ impl Transport {
     /// Begins to connect to every peer. Needs a runtime.
     ///
     /// # Errors
-    /// When the note of the peers' incarnations cannot be read.
+    /// When the stored peer incarnations cannot be read.
     pub fn start(who: TransportIdentity, options: TransportOptions) -> io::Result<Self> {
         Self::start_gated(who, options, Arc::default(), Timeline::default())
     }
@@ -348,7 +348,7 @@ impl Transport {
         self.0.links.read().keys().copied().collect()
     }
 
-    /// Where a peer is looked for.
+    /// A peer's address.
     #[must_use]
     pub fn address_of(&self, peer: NodeId) -> Option<String> {
         self.0.identity.members.read().get(&peer).cloned()
@@ -360,7 +360,7 @@ impl Transport {
         self.0.identity.pins.of(peer)
     }
 
-    /// Connects to these peers and accepts them, and nobody else, from now on.
+    /// Replaces the set of peers to connect to and accept.
     pub fn follow(&self, contacts: &PeerAddresses) {
         (*self.0.identity.removed.write()).clone_from(&contacts.removed);
         self.0.identity.set_founders(contacts.founders);
@@ -385,7 +385,7 @@ impl Transport {
         self.0.identity.is_cast_out()
     }
 
-    /// Whether a peer has ever said that it does not know this node.
+    /// Whether a peer has ever refused this node as unknown.
     #[must_use]
     pub fn is_strange_to(&self, peer: NodeId) -> bool {
         self.0.identity.is_strange_to(peer)
@@ -398,19 +398,19 @@ impl Transport {
         link.probe(identity, address, &self.0.options).await
     }
 
-    /// From now on, answers [`Self::has_other_cluster`] of strangers with yes.
+    /// From now on, answers non-members' [`Self::has_other_cluster`] with yes.
     pub fn note_history(&self) {
         self.0.identity.note_history();
     }
 
-    /// Whether a peer has come with an emptied data directory, or this node was told that it has.
+    /// Whether a node, possibly this one, was refused for an emptied data directory.
     #[must_use]
     pub fn is_emptied(&self, node: NodeId) -> bool {
         self.0.identity.is_emptied(node)
     }
 
-    /// Returns when members have said, for longer than it can be a mistake, that another process of this
-    /// node is connected to them: this one must end. Safe to cancel.
+    /// Returns once members have reported a duplicate of this node for long enough to exclude a dead predecessor. This
+    /// process must then exit. Safe to cancel.
     pub async fn displaced(&self) {
         let options = &self.0.options;
         // By then the connections of a dead predecessor have timed out, so a duplicate that remains is alive.
@@ -418,27 +418,25 @@ impl Transport {
         self.0.identity.duplicates.displaced(patience).await;
     }
 
-    /// The version of the protocol in which a peer is spoken to, and answered; `None` before the
-    /// first contact.
+    /// The protocol version negotiated with a peer; `None` before the first contact.
     #[must_use]
     pub fn protocol_of(&self, peer: NodeId) -> Option<u32> {
         self.0.identity.spoken.read().get(&peer).copied()
     }
 
-    /// For how long a peer elects nobody else after it has heard from a leader, as it said when it was
-    /// connected last.
+    /// A peer's lease duration, from its latest handshake.
     #[must_use]
     pub fn lease_of(&self, peer: NodeId) -> Option<Duration> {
         self.0.identity.lease_of(peer)
     }
 
-    /// How many copies of each shard a peer wants, as it said when it was connected last.
+    /// A peer's replication factor, from its latest handshake.
     #[must_use]
     pub fn copies_wanted_by(&self, peer: NodeId) -> Option<usize> {
         self.0.identity.copies_wanted_by(peer)
     }
 
-    /// Accepts a new member, or follows one to a new address.
+    /// Adds a member, or updates its address.
     pub fn add_peer(&self, peer: NodeId, address: String) {
         if peer == self.me() {
             return;
@@ -470,7 +468,7 @@ impl Transport {
         self.0.links.write().remove(&peer);
     }
 
-    /// How a peer is reached at the moment; `None` for a node that is no peer.
+    /// A peer's connection state; `None` for an unknown node.
     #[must_use]
     pub fn peer_state(&self, peer: NodeId) -> Option<PeerState> {
         let links = self.0.links.read();
@@ -536,7 +534,7 @@ impl Transport {
         }
     }
 
-    /// Asks a peer. Safe to cancel: an answer that comes later is dropped.
+    /// Calls a peer. Safe to cancel: a late response is dropped.
     ///
     /// # Errors
     /// See [`CallError`].

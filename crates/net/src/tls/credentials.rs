@@ -22,22 +22,22 @@ use super::diagnostics;
 use super::files::{CA, CERTIFICATE, Contents, KEY, TlsError, TlsFiles};
 use super::names::names;
 
-/// What is spoken inside.
+/// The ALPN protocol.
 const HTTP2: &[u8] = b"h2";
-/// Before the first second of every certificate.
+/// Before every certificate's validity period.
 const BEGINNING: UnixTime = UnixTime::since_unix_epoch(Duration::ZERO);
-/// Behind the last one.
+/// After every certificate's validity period.
 const END: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
 
 /// A certificate, its key and the CA, ready for use as client and as server.
 pub(crate) struct Credentials {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
-    /// Of the files that they were made from.
+    /// The hash of the source files.
     pub(super) mark: u64,
-    /// The first second of the certificate, since 1970.
+    /// The start of validity, in Unix seconds.
     pub(super) not_before: u64,
-    /// The last one.
+    /// The expiry, in Unix seconds.
     pub(super) not_after: u64,
     chain: Vec<CertificateDer<'static>>,
     clients: Arc<dyn ClientCertVerifier>,
@@ -45,7 +45,7 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Takes the contents of the files.
+    /// Parses the files' contents.
     pub(super) fn new(files: &TlsFiles, contents: &Contents) -> Result<Self, TlsError> {
         let provider = Arc::new(ring::default_provider());
         let roots = Arc::new(files.roots(&contents.ca)?);
@@ -59,7 +59,7 @@ impl Credentials {
         let pair = Arc::new(SingleCertAndKey::from(pair));
         let clients =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-                // Whom this node trusts is nobody's business.
+                // Do not reveal the trusted CAs.
                 .clear_root_hint_subjects()
                 .build()
                 .map_err(|error| files.unusable(CA, Error::General(error.to_string())))?;
@@ -78,7 +78,7 @@ impl Credentials {
         })
     }
 
-    /// Judges this node's own certificate as the other members would, now and by its own CA file.
+    /// Validates this node's certificate as peers would, against the current time and its own CA file.
     pub(super) fn check(&self, name: &str, files: &TlsFiles) -> Result<(), TlsError> {
         let unfit = |clause| TlsError::Unfit {
             file: files.certificate.clone(),
@@ -139,8 +139,8 @@ fn server(
     Ok(Arc::new(config))
 }
 
-/// The first and the last second of a certificate. The verifier is the one reader of dates here:
-/// asked about a moment outside of them, it names them before it looks at anything else.
+/// A certificate's validity period. Only the verifier parses dates: given a time outside the period, it reports the
+/// violated bound before checking anything else.
 fn dates(
     chain: &[CertificateDer<'static>],
     verifier: &dyn ClientCertVerifier,

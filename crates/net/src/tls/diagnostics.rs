@@ -10,14 +10,14 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
 use super::SecurityError;
 
-/// Of a peer that opened TLS on a node without.
+/// For a TLS peer of a plaintext node.
 pub(crate) const SPEAKS_TLS: &str = "speaks TLS, and this node does not: \
      set the section transport.tls on every member or on none";
-/// Of a peer that did not, on a node with TLS.
+/// For a plaintext peer of a TLS node.
 pub(crate) const SPEAKS_PLAINTEXT: &str = "does not speak TLS, and this node speaks nothing else: \
      set the section transport.tls on every member or on none";
 
-/// Whether a failed connection is a refusal, of the peer by this node or the other way round.
+/// Classifies a connection error as a refusal, by either side, or a failure.
 pub(crate) fn judge(error: io::Error) -> SecurityError {
     match refusal(&error) {
         Some(clause) => SecurityError::Refused(clause),
@@ -51,7 +51,7 @@ pub(crate) fn certificate(error: &Error) -> String {
         return format!("cannot be accepted: {error}");
     };
     match why {
-        // A signature that does not fit comes of another CA of the same name.
+        // A bad signature indicates another CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is signed by no CA in `transport.tls.ca_file`: sign \
              the certificates of all members by one CA, or add the other CA to that file"
@@ -73,7 +73,7 @@ pub(crate) fn certificate(error: &Error) -> String {
     }
 }
 
-/// A certificate without the name that it needs.
+/// Describes a certificate that lacks the required name.
 pub(crate) fn lacks(name: &str, carried: &[String]) -> String {
     let wildcard = carried.iter().any(|name| name.starts_with('*'));
     let carried = match carried {
@@ -110,7 +110,7 @@ fn alert_of_peer(alert: AlertDescription) -> Option<&'static str> {
     })
 }
 
-/// Seconds since 1970 as people write a time.
+/// Formats Unix seconds as a timestamp.
 pub(crate) fn moment(seconds: u64) -> String {
     let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
     Timestamp::from_second(seconds).map_or_else(|_| "the end of time".to_owned(), |t| t.to_string())

@@ -40,10 +40,10 @@ pub enum TlsError {
         key: &'static str,
         /// The file.
         file: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A file holds something else.
+    /// A file is malformed.
     #[error("`{key}`: {} {what}", file.display())]
     Malformed {
         /// The key of the settings.
@@ -53,17 +53,17 @@ pub enum TlsError {
         /// What is wrong with it.
         what: &'static str,
     },
-    /// The library does not take what a file holds.
+    /// rustls rejects a file's contents.
     #[error("`{key}`: {} cannot be used: {source}", file.display())]
     Unusable {
         /// The key of the settings.
         key: &'static str,
         /// The file.
         file: PathBuf,
-        /// What the library said.
+        /// The rustls error.
         source: Box<Error>,
     },
-    /// The other members would refuse it.
+    /// Peers would refuse the certificate.
     #[error("`{CERTIFICATE}`: the certificate in {} {clause}", file.display())]
     Unfit {
         /// The file.
@@ -97,8 +97,7 @@ impl TlsFiles {
         })
     }
 
-    /// Everything that keeps a node from using the files: of each by itself, and if there is nothing
-    /// of that sort, of all three together.
+    /// The errors of each file or, if there are none, of the three combined.
     #[must_use]
     pub fn problems(&self) -> Vec<TlsError> {
         let of_certificate = read(CERTIFICATE, &self.certificate)
@@ -137,7 +136,7 @@ impl TlsFiles {
         certificates(CERTIFICATE, &self.certificate, bytes)
     }
 
-    /// The CAs that members are trusted by.
+    /// The trusted CAs.
     pub(super) fn roots(&self, bytes: &[u8]) -> Result<RootCertStore, TlsError> {
         let mut roots = RootCertStore::empty();
         for root in certificates(CA, &self.ca, bytes)? {
@@ -152,7 +151,7 @@ impl TlsFiles {
             .map_err(|error| malformed(KEY, &self.private_key, &error))
     }
 
-    /// What the library said of one of the files.
+    /// Attributes a rustls error to a file.
     pub(super) fn unusable(&self, key: &'static str, error: Error) -> TlsError {
         let file = match key {
             KEY => &self.private_key,
@@ -176,7 +175,7 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// Tells these contents from others without keeping them.
+    /// A hash, to detect changes without keeping the contents.
     pub(super) fn mark(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.hash(&mut hasher);
@@ -205,7 +204,7 @@ pub(super) fn certificates(
     }
 }
 
-/// In words of ours: the library's show the line that it does not understand.
+/// Replaces the PEM parser's message, which would quote the offending line.
 pub(super) fn malformed(key: &'static str, file: &Path, error: &pem::Error) -> TlsError {
     let what = match error {
         pem::Error::NoItemsFound if key.ends_with("private_key_file") => {

@@ -2,8 +2,7 @@
 
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 
-/// The DNS names that a certificate carries, as they are: a wildcard is a name that begins with a
-/// star, and no node is called so. The common name is none of them.
+/// A certificate's DNS names, verbatim: wildcards are not expanded, so they match no node. The common name is excluded.
 pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok(parsed) = webpki::EndEntityCert::try_from(certificate) else {
         return Vec::new();
@@ -17,8 +16,8 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     names
 }
 
-/// The wildcards among the names. The library gives those of at least three labels as names, and
-/// shows others, such as `*.phalanx`, only where it tells what does not fit.
+/// The wildcard names. webpki lists those with at least three labels, and exposes others, such as `*.phalanx`, only in
+/// a name-mismatch error.
 fn wildcards(certificate: &webpki::EndEntityCert<'_>) -> Vec<String> {
     let Ok(nobody) = ServerName::try_from("nobody.invalid") else {
         return Vec::new();

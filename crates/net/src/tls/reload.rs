@@ -16,25 +16,23 @@ use super::files::{Contents, TlsError};
 use super::{Tls, diagnostics};
 use crate::metrics;
 
-/// Between two looks at the files. What is found must be there at the second look as well.
+/// Changed files are loaded once two consecutive polls agree.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Time before the end of a certificate from which it is warned of, in seconds; for a certificate
-/// of a short life, a quarter of that.
+/// How long before expiry warnings begin, capped at a quarter of the certificate's lifetime.
 const WARN_BEFORE_S: u64 = 14 * 24 * 3600;
-/// Between two warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// What a look found: a mark of the contents, or why there are none.
-type Sight = Result<u64, String>;
+/// A poll's result: the contents' hash, or the read error.
+type PollResult = Result<u64, String>;
 
-/// How far the watching is.
+/// The state between polls.
 #[derive(Debug)]
 struct Watched {
-    seen: Sight,
-    /// What is in use.
-    settled: Sight,
-    /// Why the files that were seen last cannot be used. They may yet: a certificate whose time has not
-    /// come, or a clock that is set right.
+    seen: PollResult,
+    /// The hash of the files in use.
+    settled: PollResult,
+    /// Why the latest files are unusable. They are retried, because a certificate may become valid or the clock be
+    /// corrected.
     complaint: Option<String>,
     warned: Option<Instant>,
 }
@@ -59,14 +57,14 @@ impl Tls {
             looks.tick().await;
             let this = Arc::clone(&self);
             let looked = blocking::run(move || {
-                this.look(&mut watched);
+                this.poll_files(&mut watched);
                 watched
             });
             watched = looked.await;
         }
     }
 
-    fn look(&self, watched: &mut Watched) {
+    fn poll_files(&self, watched: &mut Watched) {
         let read = self.files.read();
         let sight = read
             .as_ref()
@@ -95,7 +93,7 @@ impl Tls {
         self.warn(watched);
     }
 
-    /// Puts the files into use, if they can be.
+    /// Validates and installs the new credentials.
     fn take(&self, read: Result<Contents, TlsError>) -> Result<(), TlsError> {
         let credentials = Credentials::new(&self.files, &read?)?;
         credentials.check(&self.name, &self.files)?;

@@ -51,7 +51,7 @@ impl Socket {
         Self::new(Stream::Plain(stream), true)
     }
 
-    /// A plain connection whose first byte was looked at.
+    /// An inbound plaintext connection, its first byte already checked.
     pub(super) fn accepted(stream: TcpStream) -> Self {
         Self::new(Stream::Plain(stream), false)
     }
@@ -80,7 +80,7 @@ impl Socket {
         }
     }
 
-    /// Where the other side's refusal will be found.
+    /// A handle to the peer's eventual refusal.
     pub(crate) fn refusal(&self) -> Refusal {
         self.refusal.clone()
     }
