@@ -2,6 +2,7 @@
 //! the restart that rebuilds an index.
 
 pub(super) mod ballast;
+pub(super) mod clock_file;
 pub(super) mod copied;
 pub(super) mod expired_keys;
 pub(super) mod lease;

@@ -44,6 +44,7 @@ fn the_tasks_of_a_single_node_stop_it() {
         "backup-gauges",
         "ballast",
         "clock",
+        "clock-file",
         "damage-watch",
         "effects",
         "expired-keys",

@@ -128,5 +128,50 @@ fn a_single_node_keeps_its_time_after_a_forward_step_and_says_so() {
         scenario(&clock, &node);
     }
     a_short_timer_fires_at_the_true_time(&node);
-    assert!(node.log().contains("the clock has stepped forward"));
+    assert!(node.log().contains("the clock has stepped"));
+}
+
+#[test]
+fn a_single_node_holds_a_step_in_either_direction_across_a_kill() {
+    let Some(clock) = FakeClock::create("a restart with a wrong clock") else {
+        return;
+    };
+    for offset_s in [STEP_S, -STEP_S] {
+        clock.set(0);
+        let directory = temp_dir();
+        let setup = clock.given_to(NodeSetup::new(directory.path()));
+        let mut node = setup.start();
+        clock.clean_up_after(&node);
+        deploy(&node);
+        clock.set(offset_s);
+        a_short_timer_fires_at_the_true_time(&node);
+        node.let_run(Duration::from_secs(1));
+        node.kill();
+        let node = setup.start();
+        clock.clean_up_after(&node);
+        a_short_timer_fires_at_the_true_time(&node);
+        clock.wait_skew(&node);
+    }
+}
+
+#[test]
+fn two_members_of_three_that_restart_do_not_believe_a_slow_clock() {
+    let Some(clock) = FakeClock::create("a slow clock without a majority") else {
+        return;
+    };
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.setups[0] = clock.given_to(cluster.setups[0].clone());
+    cluster.start_all();
+    clock.clean_up_after(cluster.node(1));
+    deploy(cluster.node(1));
+    // For every member to record the time.
+    cluster.node(1).let_run(Duration::from_secs(3));
+    (1..=3).for_each(|node| cluster.kill(node));
+    clock.set(-STEP_S);
+    (1..=2).for_each(|node| cluster.start(node));
+    cluster.wait_ready(1);
+    clock.clean_up_after(cluster.node(1));
+    a_short_timer_fires_at_the_true_time(cluster.node(1));
+    clock.wait_skew(cluster.node(1));
 }

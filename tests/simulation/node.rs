@@ -226,7 +226,7 @@ impl Node {
     pub(crate) async fn start(&mut self) {
         assert!(!self.is_up());
         self.trace.note(&format!("node {} starts", self.id));
-        // A node that starts and hears only one other clock believes the slower one.
+        // Without the file `clock`, a node that starts and hears only one other clock believes the slower one.
         self.clock.error_us.fetch_max(0, Ordering::Relaxed);
         let journal = self.open();
         let disk = tokio::spawn(work(

@@ -4,7 +4,7 @@
 //! is described by its *origin*: the time that it implies for the zero of this node's monotonic clock.
 //!
 //! Invariant: a member's time moves only as far as most of the clocks that it hears have moved, and never for a
-//! single one. A node without peers follows a large forward step only after [`STEP_HOLD_US`].
+//! single one. A node without peers follows a large step only after [`STEP_HOLD_US`].
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -31,7 +31,7 @@ const SECOND_US: i64 = 1_000_000;
 const TOLERANCE_US: i64 = SECOND_US;
 /// A peer that has been silent for longer may have been corrected since.
 const READING_LIFETIME_US: i64 = 10 * SECOND_US;
-/// The largest forward step that a node without peers follows at once.
+/// The largest step that a node without peers follows at once.
 const MAX_STEP_US: i64 = 3600 * SECOND_US;
 const STEP_HOLD_US: i64 = 3600 * SECOND_US;
 
@@ -52,6 +52,20 @@ pub struct ClusterClock {
 struct State {
     peers: BTreeMap<NodeId, Reading>,
     step: Option<Step>,
+    /// The origin at which this process would have started when the previous one ended.
+    earliest_us: Option<i64>,
+}
+
+impl State {
+    /// Decides between two origins without a majority. The earlier one fires no pending timer, so it wins unless
+    /// time would have run backwards since the previous process.
+    fn break_tie(&self, one_us: i64, other_us: i64) -> i64 {
+        let (early_us, late_us) = (one_us.min(other_us), one_us.max(other_us));
+        match self.earliest_us {
+            Some(earliest_us) if (early_us..late_us).contains(&earliest_us) => late_us,
+            _ => early_us,
+        }
+    }
 }
 
 /// Bounds on a wall clock's origin. They differ by the time that the reading took.
@@ -72,10 +86,9 @@ impl Reading {
     }
 }
 
-/// A large step of the only wall clock, from one origin to another.
+/// A large step of the only wall clock, to this origin.
 #[derive(Debug, Clone, Copy)]
 struct Step {
-    from_us: i64,
     to_us: i64,
     since_us: i64,
 }
@@ -91,6 +104,17 @@ impl ClusterClock {
         };
         clock.set_origin(clock.own_reading().min_us);
         Arc::new(clock)
+    }
+
+    /// Takes up the last time and skew of the previous process, so that a restart does not accept a wrong clock.
+    pub fn resume(&self, time: Timestamp, skew: SignedDuration) {
+        let mut state = self.state.lock();
+        state.earliest_us = Some(time.as_microsecond() - self.monotonic_us() - TOLERANCE_US);
+        let skew_us = skew.as_secs().saturating_mul(SECOND_US);
+        if skew_us.saturating_abs() > MAX_STEP_US {
+            let own_us = self.origin_us();
+            self.set_origin(state.break_tie(own_us, own_us.saturating_sub(skew_us)));
+        }
     }
 
     /// How far the wall clock is ahead of the cluster's time.
@@ -116,8 +140,8 @@ impl ClusterClock {
             match (was_skewed, is_skewed) {
                 (false, true) if is_alone => phalanx_base::warn!(
                     skew_s,
-                    "the clock has stepped forward; events, timers and purges keep the former time for an \
-                     hour. Correct the clock, or restart the node if it is right"
+                    "the clock has stepped; events, timers and purges keep the former time for an \
+                     hour. If the new time is wrong, correct it by then"
                 ),
                 (false, true) => phalanx_base::warn!(
                     skew_s,
@@ -151,16 +175,17 @@ impl ClusterClock {
             self.set_origin(self.origin_us().clamp(min_us, max_us));
             return;
         }
-        let has_majority = max_us - min_us <= TOLERANCE_US;
-        let is_right = has_majority && (min_us..=max_us).contains(&own.min_us);
-        // In doubt the earlier time, which delays timers rather than firing them.
-        self.set_origin(if is_right { own.min_us } else { min_us });
-        if has_majority {
-            self.accept_estimate();
+        if max_us - min_us > TOLERANCE_US {
+            self.set_origin(state.break_tie(min_us, max_us));
+            return;
         }
+        // The upper bound is ahead by a ping's latency, which would make timers early.
+        let is_right = (min_us..=max_us).contains(&own.min_us);
+        self.set_origin(if is_right { own.min_us } else { min_us });
+        self.accept_estimate();
     }
 
-    pub(crate) fn is_synchronized(&self) -> bool {
+    pub fn is_synchronized(&self) -> bool {
         *self.is_synchronized.borrow()
     }
 
@@ -173,27 +198,24 @@ impl ClusterClock {
         self.is_synchronized.send_replace(true);
     }
 
-    /// A backward step is followed at once, but remembered, so that its correction is not held back.
     fn follow_own(&self) {
         let mut state = self.state.lock();
         let own = self.own_reading();
         let is_near = |origin_us: i64| (own.min_us - origin_us).abs() <= MAX_STEP_US;
-        let from_us = state.step.map_or(self.origin_us(), |step| step.from_us);
+        let from_us = self.origin_us();
         state.step = match state.step {
             _ if is_near(from_us) => None,
             Some(step) if is_near(step.to_us) => {
                 (own.taken_us - step.since_us < STEP_HOLD_US).then_some(step)
             }
             _ => Some(Step {
-                from_us,
                 to_us: own.min_us,
                 since_us: own.taken_us,
             }),
         };
-        self.set_origin(match state.step {
-            Some(_) => from_us.min(own.min_us),
-            None => from_us.clamp(own.min_us, own.max_us),
-        });
+        if state.step.is_none() {
+            self.set_origin(from_us.clamp(own.min_us, own.max_us));
+        }
         self.accept_estimate();
     }
 

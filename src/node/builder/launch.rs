@@ -39,7 +39,7 @@ use super::application::RunningApplication;
 use crate::client::Client;
 use crate::node::access::Access;
 use crate::node::care::scrub::Scrubber;
-use crate::node::care::{ballast, expired_keys, lease, reclaim, restart};
+use crate::node::care::{ballast, clock_file, expired_keys, lease, reclaim, restart};
 use crate::node::core::{Core, CoreDeps};
 use crate::node::members::other_clusters::{self, Outsiders};
 use crate::node::members::{Members, founding};
@@ -86,7 +86,7 @@ impl NodeBuilder {
         let routes = application.protected_prefixes();
         let access = Access::load(&settings, deployer)?;
         let inboxes = Inboxes::new(types.inboxes(), &extra.inboxes)?;
-        let clock = ClusterClock::new(Arc::new(MachineClock::new()));
+        let clock = start_clock(&settings);
         let backup_store = Store::configured(&settings.backup)?;
         let journal = open_journal(&settings, Arc::clone(&clock) as _).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
@@ -382,6 +382,8 @@ impl<'a> Launch<'a> {
             self.spawn("reclaim", reclaim::run(journal));
         }
         let data_dir = settings.node.data_dir.clone();
+        let recording = clock_file::keep(data_dir.clone(), Arc::clone(&self.clock));
+        self.spawn("clock-file", recording);
         let ballast = ballast::keep(data_dir, settings.journal.reserve_free_bytes);
         self.spawn("ballast", ballast);
     }
@@ -416,6 +418,14 @@ impl<'a> Launch<'a> {
         app.max_wait = Duration::from_millis(settings.projections.max_wait_ms);
         app
     }
+}
+
+fn start_clock(settings: &Settings) -> Arc<ClusterClock> {
+    let clock = ClusterClock::new(Arc::new(MachineClock::new()));
+    if let Some((time, skew)) = clock_file::read(&settings.node.data_dir) {
+        clock.resume(time, skew);
+    }
+    clock
 }
 
 /// The program's views, with those of the active modules.

@@ -100,9 +100,28 @@ fn a_single_node_holds_each_large_forward_step_for_an_hour() {
 }
 
 #[test]
-fn a_single_node_follows_a_correction_at_once() {
+fn a_single_node_never_follows_a_step_that_is_corrected_in_time() {
     let node = Member::starting_with(0);
-    assert_eq!([node.alone(1, -DAY), node.alone(60, 0)], [-DAY, 0]);
+    assert_eq!([node.alone(1, -DAY), node.alone(60, 0)], [0, 0]);
     assert_eq!([node.alone(1, DAY), node.alone(60, 0)], [0, 0]);
     assert_eq!(node.alone(3600, DAY), 0, "a new step has its own hour");
+}
+
+#[test]
+fn the_time_of_the_previous_process_breaks_a_tie() {
+    for (own, peer) in [(DAY, 0), (-DAY, 0), (0, DAY), (0, -DAY)] {
+        let member = Member::starting_with(own);
+        member.1.resume(member.0.showing(-60), SignedDuration::ZERO);
+        assert_eq!(member.hear(2, peer), 0);
+    }
+}
+
+#[test]
+fn a_hold_outlasts_a_restart_unless_the_clock_was_corrected() {
+    for (skew, error) in [(DAY, DAY), (DAY, 0), (-DAY, -DAY), (-DAY, 0)] {
+        let node = Member::starting_with(error);
+        node.1
+            .resume(node.0.showing(-60), SignedDuration::from_secs(skew));
+        assert_eq!([node.alone(0, error), node.alone(3600, error)], [0, error]);
+    }
 }

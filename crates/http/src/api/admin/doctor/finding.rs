@@ -203,7 +203,7 @@ pub(super) const DISK_NEARLY_FULL: Kind = Kind(
 );
 pub(super) const CLOCK_SKEW: Kind = Kind(
     "clock-skew",
-    "Correct the clock with NTP. A single node accepts the new time an hour after the step, or at a restart.",
+    "Correct the clock with NTP. A single node accepts the new time an hour after the step.",
 );
 pub(super) const CERTIFICATE_EXPIRING: Kind = Kind(
     "certificate-expiring",
