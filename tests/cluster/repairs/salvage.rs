@@ -23,10 +23,10 @@ fn export(setup: &NodeSetup, more: &[&str]) -> Ran {
 }
 
 fn exported_ids(ran: &Ran) -> BTreeSet<String> {
-    let event = |line| serde_json::from_str::<Value>(line).unwrap();
+    let event = |line| serde_json::from_str::<Value>(line).expect("an event");
     ran.out
         .lines()
-        .map(|line| event(line)["id"].as_str().unwrap().to_owned())
+        .map(|line| event(line)["id"].as_str().expect("an id").to_owned())
         .collect()
 }
 
@@ -39,7 +39,8 @@ fn named_ids(ran: &Ran) -> BTreeSet<String> {
     {
         for range in ranges.split(", ") {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
-            let sequences = first.parse::<u64>().unwrap()..=last.parse().unwrap();
+            let sequences =
+                first.parse::<u64>().expect("a number")..=last.parse().expect("a number");
             ids.extend(sequences.map(|it| format!("{stream}/{it}")));
         }
     }

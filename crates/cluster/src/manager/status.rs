@@ -92,6 +92,7 @@ impl StatusReporter {
                 .and_then(|heard| heard.members.nodes.get(id));
             if let Some(own) = noted.map(|noted| &noted.address)
                 && own != address
+                && standing != Some(MembershipStatus::Joining)
                 && state == MemberState::Unreachable
             {
                 let before = reason.map_or_else(String::new, |reason| reason + "; ");

@@ -19,7 +19,9 @@ pub(super) fn export(
 ) -> Result<Missing, Failed> {
     let mut losses = Vec::new();
     let (journal, identity) = Journal::open_read_only(data_dir).or_else(|error| {
-        losses.push(error.to_string());
+        losses.push(format!(
+            "skipped a file or part of it, which may have held events: {error}"
+        ));
         Journal::open_damaged(data_dir)
     })?;
     let catalog = shapes::in_damaged_directory(data_dir, &journal, identity.shards)?;
