@@ -14,13 +14,14 @@ use phalanx_journal::Journal;
 use super::{DirectoryError, FORMAT, LOCK, io_error};
 
 /// What a node writes before it has a log, without the endings of spares, drafts and SQLite's logs.
-const OWN_FILES: [&str; 14] = [
+const OWN_FILES: [&str; 15] = [
     "ballast",
     "builds",
     "db",
     "fingerprint",
     FORMAT,
     "issuer-keys",
+    "clock",
     "lease",
     "mark",
     "members",
