@@ -100,6 +100,7 @@ pub(crate) async fn join_when_full(world: &mut World, mischief: &mut Mischief) {
         .nodes
         .iter()
         .for_each(|it| it.fill_disk(it.id != newcomer));
+    // Simulated time: the seed decides whether the members already know that their peers are full.
     tokio::time::sleep(world.dice.millis(200, 3_000)).await;
     let core = world.nodes[0].core().unwrap();
     let address = format!("node-{newcomer}:7080");

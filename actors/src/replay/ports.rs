@@ -24,7 +24,7 @@ pub type PastSnapshot = (u64, Vec<u8>);
 /// Why the journal could not answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum JournalError {
-    /// Stored bytes are damaged. The shard must not be served.
+    /// Stored bytes are damaged. The shard is usually refused, unless this is its only replica.
     #[error("shard {shard}: {what} is damaged: {reason}")]
     Corrupt {
         /// The shard.

@@ -100,7 +100,7 @@ pub trait Groups: Debug + Send + Sync + 'static {
         false
     }
 
-    /// What this node's wall clock says.
+    /// The time that [`Self::set_clock_lead`] is relative to. On a node, that is the cluster's time.
     fn time_of_day(&self) -> Timestamp;
 
     /// Notes how far that clock is ahead of the slowest one among the members that have told the time, and whether

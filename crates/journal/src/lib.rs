@@ -522,7 +522,7 @@ impl Journal {
         }
     }
 
-    /// What the wall clock says.
+    /// The time of the clock that the journal was opened with.
     #[must_use]
     pub fn time_of_day(&self) -> Timestamp {
         self.0.shared.clock.time_of_day()

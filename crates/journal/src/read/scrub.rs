@@ -1,6 +1,6 @@
 //! Reads stored rows back only to verify their checksums.
 //!
-//! Invariant: unlike other reads, a scrub refuses a damaged shard only while other replicas can stand in
+//! Invariant: a scrub refuses a damaged shard only while other replicas can stand in
 //! for it. Otherwise it would turn one unreadable row into an outage that nothing can repair.
 
 use std::ops::{ControlFlow, Range};

@@ -52,7 +52,7 @@ impl ExpiryClock {
         }
     }
 
-    /// What the wall clock says.
+    /// The time of the underlying clock, without any delay.
     pub(crate) fn time_of_day(&self) -> Timestamp {
         self.clock.now()
     }
