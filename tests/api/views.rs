@@ -8,6 +8,7 @@ mod postgres_history;
 mod postgres_login;
 mod postgres_urls;
 mod slow_lists;
+mod sql_tools;
 mod words;
 
 use std::time::{Duration, Instant};

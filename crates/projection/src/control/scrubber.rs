@@ -19,7 +19,7 @@ use crate::store::database::{Connection, Database};
 use crate::store::fields::Fields;
 use crate::store::list;
 use crate::store::sqlite::check::{check_build, check_trees};
-use crate::store::sqlite::file::{check_header, connect_options, log_length, log_of};
+use crate::store::sqlite::file::{connect_options, log_length, log_of};
 
 /// The WAL size limit. A WAL file keeps its length, so an already longer one may be reused.
 pub(crate) const LOG_BYTES: u64 = 256 << 20;
@@ -80,7 +80,6 @@ pub(crate) async fn scrub_within(
     log_bytes: u64,
     steps: i32,
 ) -> Result<Option<u64>, StoreError> {
-    check_header(path)?;
     let limits = Arc::new(Limits::of(path, log_bytes));
     let scrubbing = Scrubbing(Arc::clone(&limits));
     let options = connect_options(path).pragma("query_only", "ON");

@@ -15,7 +15,7 @@ use sqlx::ConnectOptions as _;
 
 use super::checksums::{RowChecksums, TableDigest};
 use super::commit_digest;
-use super::file::{check_header, connect_options};
+use super::file::connect_options;
 use crate::state::build::stored_as;
 use crate::state::error::StoreError;
 use crate::state::stored::{BuildState, StoredBuild};
@@ -29,7 +29,6 @@ use crate::store::{dead_letters, list};
 /// # Errors
 /// If the file is corrupt or unreadable.
 pub(crate) async fn check(path: &Path) -> Result<u64, StoreError> {
-    check_header(path)?;
     let options = connect_options(path).pragma("query_only", "ON");
     let mut database = Database::Sqlite(options.connect().await?);
     let checked = check_all(&mut database.connection()).await;

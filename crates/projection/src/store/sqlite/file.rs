@@ -199,7 +199,10 @@ pub(crate) async fn reopen(path: &Path) -> Result<Database, StoreError> {
 
 /// Fails unless the header is as this program writes it. SQLite would treat such a file as read-only, or ignore its
 /// WAL.
-pub(crate) fn check_header(path: &Path) -> Result<(), StoreError> {
+///
+/// Call it only before connecting: closing any descriptor of a file drops the process's POSIX locks on it. An SQL tool
+/// would then take itself for the last user, and delete the WAL.
+fn check_header(path: &Path) -> Result<(), StoreError> {
     let mut header = [0_u8; 20];
     let Ok(mut file) = std::fs::File::open(path) else {
         // The next open reports the error.
