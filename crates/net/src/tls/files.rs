@@ -183,12 +183,17 @@ impl Contents {
     }
 }
 
+/// Drops a byte order mark, which would hide the first PEM section.
 pub(super) fn read(key: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(file).map_err(|source| TlsError::Unreadable {
+    let bytes = std::fs::read(file).map_err(|source| TlsError::Unreadable {
         key,
         file: file.to_owned(),
         source,
-    })
+    })?;
+    Ok(bytes
+        .strip_prefix(b"\xef\xbb\xbf")
+        .unwrap_or(&bytes)
+        .to_vec())
 }
 
 pub(super) fn certificates(

@@ -93,8 +93,8 @@ impl HttpsCertificate {
 fn load(files: &HttpTlsSettings, allow_http2: bool) -> Result<Loaded, TlsError> {
     let (certificate_file, key_file) = (&files.certificate_file, &files.private_key_file);
     let pem = read(CERTIFICATE, certificate_file)?;
-    let chain = certificates(CERTIFICATE, certificate_file, without_bom(&pem))?;
-    let key = PrivateKeyDer::from_pem_slice(without_bom(&read(KEY, key_file)?))
+    let chain = certificates(CERTIFICATE, certificate_file, &pem)?;
+    let key = PrivateKeyDer::from_pem_slice(&read(KEY, key_file)?)
         .map_err(|error| malformed(KEY, key_file, &error))?;
     let not_after = chain.first().and_then(not_after);
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -126,10 +126,6 @@ fn load(files: &HttpTlsSettings, allow_http2: bool) -> Result<Loaded, TlsError> 
         config: Arc::new(config),
         not_after,
     })
-}
-
-fn without_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
 /// webpki shows a certificate's dates only in the error of a verification outside of them.

@@ -29,6 +29,17 @@ fn judged(ca: &Authority, wish: &Wish) -> Result<(), String> {
 }
 
 #[test]
+fn files_may_begin_with_a_byte_order_mark() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = Authority::new("ca").issue(dir.path(), &Wish::node(2));
+    for file in [&files.certificate, &files.private_key, &files.ca] {
+        let text = fs::read_to_string(file).unwrap();
+        fs::write(file, format!("\u{feff}{text}")).unwrap();
+    }
+    Tls::check(2, "phalanx", &files.into()).unwrap();
+}
+
+#[test]
 fn only_the_exact_name_of_the_node_fits() {
     let ca = Authority::new("ca");
     judged(&ca, &Wish::node(2)).unwrap();

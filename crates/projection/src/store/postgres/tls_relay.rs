@@ -202,7 +202,12 @@ impl Pem {
             return Ok(self.0.clone().into_bytes());
         };
         let read = tokio::fs::read(path).await;
-        read.map_err(|error| io::Error::other(format!("failed to read `{parameter}`: {error}")))
+        let bytes = read
+            .map_err(|error| io::Error::other(format!("failed to read `{parameter}`: {error}")))?;
+        Ok(bytes
+            .strip_prefix(b"\xef\xbb\xbf")
+            .unwrap_or(&bytes)
+            .to_vec())
     }
 
     async fn certificates(&self, parameter: &str) -> io::Result<Vec<CertificateDer<'static>>> {
