@@ -25,5 +25,6 @@ mod resume;
 pub mod schedule;
 mod service;
 pub mod steps;
+mod undeliverable;
 
 pub use self::service::{EffectsDeps, start};

@@ -38,7 +38,8 @@ use self::holds::{Holds, Scope};
 use self::outcomes::Outcomes;
 use self::provider::{Claim, Provider, Slot};
 use self::status::CallStatus;
-use super::delivery::{ATTEMPT_TIMEOUT, Undeliverable};
+use super::delivery::ATTEMPT_TIMEOUT;
+use super::undeliverable::Undeliverable;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// Holds are polled: a deployment may change the call's endpoint, and the breaker's age gauge needs refreshing.

@@ -20,12 +20,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::backlog::{Backlog, Entry};
-use super::delivery::Undeliverable;
 use super::loops::Loops;
 use super::metrics::ShardGauges;
 use super::outcome::{Step, record_of};
 use super::parked;
 use super::service::Effects;
+use super::undeliverable::Undeliverable;
 
 /// How far ahead timers are looked for. It also bounds how late a change of the clock is noticed.
 const TIMER_HORIZON: Duration = Duration::from_secs(1);

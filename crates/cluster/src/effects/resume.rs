@@ -15,9 +15,10 @@ use phalanx_journal::EffectRange;
 
 use super::backlog::hash;
 use super::client::unreadable;
-use super::delivery::{Deliverer, Undeliverable};
+use super::delivery::Deliverer;
 use super::parked;
 use super::service::Effects;
+use super::undeliverable::Undeliverable;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Parked effects that one round looks at.

@@ -1,0 +1,190 @@
+//! Why an effect is parked, and what its stored reason says about resuming it.
+
+use phalanx_actors::evolution::needs_newer_build;
+use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::request::FailureKind;
+
+use crate::protocol::RequestError;
+
+/// Prefix of the parking reason of an effect that resumes by itself. Stored: never change it.
+const AWAITS_DEPLOYMENT: &str = "it waits for a deployment, and then resumes by itself: ";
+/// Prefix of the parking reason after a module failure; a revision follows. Stored: never change it.
+const AWAITS_REVISION: &str = "it is tried again once the modules are newer than revision ";
+
+/// Why an effect is parked.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Undeliverable {
+    #[error("it is effect {0} in a row, more than effects.max_depth allows: this may be a loop")]
+    TooDeep(u32),
+    #[error(
+        "its cause keeps sending this command, and more of it waited than effects.max_loop_width allows: \
+         this may be a loop"
+    )]
+    TooWide,
+    #[error("its target cannot take it: {0}")]
+    Target(RequestError),
+    #[error("it has its outcome, but its source cannot take the reply: {0}")]
+    Reply(RequestError),
+    #[error("an earlier effect for the same target is parked")]
+    Behind,
+    /// Omits the handler's error, because readers of the source's history can see this text.
+    #[error(
+        "the call has no outcome: it is older than its give_up_after_s. Ask its provider whether it took \
+         effect; the log has the handler's errors"
+    )]
+    Overdue,
+    #[error("the handler of the call has returned what cannot be stored: {0}")]
+    Unstorable(String),
+    #[error("the call has no outcome, and may have taken effect: {0}")]
+    ModuleCall(String),
+    #[error("it has fired, but this build lacks its time zone; retry it after the upgrade")]
+    UnknownZone,
+    /// Module code of this revision or later failed.
+    #[error("{AWAITS_REVISION}{0}: {1}")]
+    UnderRevision(u64, Box<Self>),
+}
+
+/// A parked effect keeps only its failure's text, so these texts are a stored format.
+impl Undeliverable {
+    pub(super) fn reason(&self) -> String {
+        match self {
+            Self::Target(error) | Self::Reply(error) if is_undeployed(error) => {
+                format!("{AWAITS_DEPLOYMENT}{self}")
+            }
+            _ => self.to_string(),
+        }
+    }
+
+    /// The reason without the failure's text, which may quote a body or a state: logs cannot be purged.
+    pub(super) fn summary(&self) -> String {
+        match self {
+            Self::Target(error) => format!("its target cannot take it: {:?}", error.kind()),
+            Self::Reply(error) => format!("its source cannot take the reply: {:?}", error.kind()),
+            Self::UnderRevision(_, failure) => failure.summary(),
+            Self::ModuleCall(_) => "a module has failed on the call".to_owned(),
+            Self::Unstorable(_) => "the result of the call cannot be stored".to_owned(),
+            Self::TooDeep(_) | Self::TooWide | Self::Behind | Self::Overdue | Self::UnknownZone => {
+                self.to_string()
+            }
+        }
+    }
+
+    pub(super) fn is_behind(reason: &str) -> bool {
+        reason == Self::Behind.to_string()
+    }
+
+    /// The revision of [`Self::UnderRevision`]. Release 0.3.0 stored such failures without one.
+    pub(super) fn failed_revision(reason: &str) -> Option<u64> {
+        match reason.split_once(": ")?.0 {
+            "its target cannot take it"
+            | "it has its outcome, but its source cannot take the reply" => Some(0),
+            start => start.strip_prefix(AWAITS_REVISION)?.parse().ok(),
+        }
+    }
+
+    pub(super) fn awaits_deployment(source_type: &str, reason: &str) -> bool {
+        // Release 0.2.0 stored only what failed, and how.
+        let failure = reason.split_once(": ").map_or("", |(_, failure)| failure);
+        reason.starts_with(AWAITS_DEPLOYMENT)
+            || failure.starts_with("there is no aggregate type `")
+            || (failure.starts_with('`') && failure.contains("` has no command `"))
+            || (failure.starts_with("this aggregate is quarantined") && needs_newer_build(failure))
+            || (source_type == SCHEDULE_TYPE
+                && failure.starts_with("nothing was stored: an effect is invalid: ")
+                && failure.ends_with("is not registered on this node"))
+    }
+}
+
+/// Whether a failure says that a node's build does not know a type, a command or a stored event.
+pub(super) fn is_undeployed(error: &RequestError) -> bool {
+    let is_unknown = matches!(
+        error.kind(),
+        FailureKind::UnknownAggregateType
+            | FailureKind::UnknownCommand
+            | FailureKind::MalformedBody
+    );
+    is_unknown
+        || (error.kind() == FailureKind::Quarantined && needs_newer_build(&error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_gets_no_text_of_a_failure() {
+        let error = || RequestError::new(FailureKind::MalformedBody, "invalid type: \"Ada\"");
+        for parked in [
+            Undeliverable::Target(error()),
+            Undeliverable::Reply(error()),
+            Undeliverable::Unstorable("Ada".to_owned()),
+        ] {
+            assert!(parked.reason().contains("Ada") && !parked.summary().contains("Ada"));
+        }
+    }
+
+    #[test]
+    fn stored_reasons_tell_which_revision_has_failed() {
+        for (reason, revision) in [
+            (
+                "it is tried again once the modules are newer than revision 7: a: b",
+                Some(7),
+            ),
+            ("its target cannot take it: a.js:1: b", Some(0)),
+            (
+                "it has its outcome, but its source cannot take the reply: a",
+                Some(0),
+            ),
+            (&Undeliverable::TooWide.reason(), None),
+        ] {
+            assert_eq!(Undeliverable::failed_revision(reason), revision, "{reason}");
+        }
+    }
+
+    #[test]
+    fn reasons_of_release_0_2_0_tell_what_waits_for_a_deployment() {
+        let unregistered = "nothing was stored: an effect is invalid: the target type `a` is not \
+                            registered on this node";
+        for (source, failure, waits) in [
+            (
+                "s",
+                "there is no aggregate type `a`; GET /v1/types lists them",
+                true,
+            ),
+            ("s", "`a` has no command `B`; it has C", true),
+            (
+                "s",
+                "this aggregate is quarantined: `a` has no command `B`",
+                false,
+            ),
+            (
+                "s",
+                "this aggregate is quarantined: event 2 cannot be folded: `E` is stored in version 2, and this \
+                 build knows versions 1 to 1: a newer build wrote it",
+                true,
+            ),
+            ("s", unregistered, false),
+            (SCHEDULE_TYPE, unregistered, true),
+            (
+                SCHEDULE_TYPE,
+                "a.js:1: Error: Ada is not registered on this node",
+                false,
+            ),
+        ] {
+            for what in [
+                "its target cannot take it",
+                "it has its outcome, but its source cannot take the reply",
+            ] {
+                let reason = format!("{what}: {failure}");
+                assert_eq!(
+                    Undeliverable::awaits_deployment(source, &reason),
+                    waits,
+                    "{reason}"
+                );
+            }
+        }
+        assert!(Undeliverable::is_behind(
+            "an earlier effect for the same target is parked"
+        ));
+    }
+}
