@@ -126,7 +126,7 @@ pub(super) const VIEW_KEEPS_ERASED_ROWS: Kind = Kind(
 pub(super) const ERASURE_REFUSED: Kind = Kind(
     "erasure-refused",
     "`phalanx erase TYPE/ID --dry-run` gives the reason. Remove the cause, and erase it. If there is none, \
-     whoever scheduled the erasure may have lost the permission: check first that it is still wanted.",
+     the caller who scheduled the erasure may have lost the permission: check first that it is still wanted.",
 );
 pub(super) const CLAIM_OF_ERASED: Kind = Kind(
     "claim-of-erased",

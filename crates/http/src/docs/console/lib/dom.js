@@ -66,3 +66,12 @@ function patchElement(present, fresh) {
   if (present instanceof HTMLElement && fresh instanceof HTMLElement) present.onclick = fresh.onclick;
   patch(present, [...fresh.childNodes]);
 }
+
+const KEEP_FILE_MS = 60_000;
+
+/** Has the browser download a file. @param {string} name @param {Blob} content */
+export function saveFile(name, content) {
+  const address = URL.createObjectURL(content);
+  h("a", { href: address, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(address), KEEP_FILE_MS);
+}

@@ -1,10 +1,8 @@
 // Saves a query's rows or groups as a CSV file for spreadsheets. A plain link could not carry the token.
 
 import { path, send } from "../lib/api.js";
-import { h } from "../lib/dom.js";
+import { saveFile } from "../lib/dom.js";
 import { action } from "../lib/feedback.js";
-
-const KEEP_FILE_MS = 60_000;
 
 /** Leaving the page cancels the download. @param {string} view @param {URLSearchParams} query @param {AbortSignal} signal */
 export function downloadButton(view, query, signal) {
@@ -17,9 +15,7 @@ export function downloadButton(view, query, signal) {
     const file = await response.blob().catch(() => {
       throw new Error("The download broke off, so nothing was saved.");
     });
-    const address = URL.createObjectURL(file);
-    h("a", { href: address, download: `${view}.csv` }).click();
-    setTimeout(() => URL.revokeObjectURL(address), KEEP_FILE_MS);
+    saveFile(`${view}.csv`, file);
     if (/dead_letters=[1-9]/.test(response.headers.get("Phalanx-Lag") ?? "")) {
       throw new Error(`${view}.csv is downloaded, but lacks the events of the view's dead letters.`);
     }

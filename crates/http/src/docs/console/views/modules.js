@@ -3,7 +3,7 @@
 import { href } from "../app/router.js";
 import { may, mayOpen, typeNamed, viewNames } from "../app/session.js";
 import { ApiError, call, path, post, send } from "../lib/api.js";
-import { h } from "../lib/dom.js";
+import { h, saveFile } from "../lib/dom.js";
 import { action, confirm } from "../lib/feedback.js";
 import { count } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -22,7 +22,6 @@ import { alarm, badge, card, empty, heading, notice, stats, table, tabs, time } 
 const LOG_ENTRIES = 100;
 /** A longer source is usually a bundle, mostly of libraries. */
 const MAX_SOURCE_CHARACTERS = 100_000;
-const KEEP_FILE_MS = 60_000;
 /** @type {Record<string, Tone>} */
 const TONES = { done: "good", unknown: "warn", warn: "warn", error: "bad", failure: "bad" };
 const SOURCE_MAP = /^(\/\/# sourceMappingURL=data:)[^\n]*/m;
@@ -71,9 +70,7 @@ function listing(source) {
 /** @param {string} file @param {string} source */
 function sourceDownload(file, source) {
   return action("Download", async () => {
-    const address = URL.createObjectURL(new Blob([source], { type: "text/javascript" }));
-    h("a", { href: address, download: file }).click();
-    setTimeout(() => URL.revokeObjectURL(address), KEEP_FILE_MS);
+    saveFile(file, new Blob([source], { type: "text/javascript" }));
     return `${file} is downloaded.`;
   });
 }
