@@ -20,8 +20,10 @@ use super::Modules;
 use super::error::{LoadError, not_ready};
 use super::loader::Installed;
 
-/// Records that are folded at once.
-const CHUNK: usize = 256;
+/// Records that are folded at once. The count doubles with each step, so that slow code overruns a deadline by no more
+/// than it has already taken.
+const FIRST_CHUNK: usize = 4;
+const MAX_CHUNK: usize = 256;
 /// A view whose rows exceed this counts as differing, because a rebuild needs less memory.
 const MAX_PREVIEW_BYTES: usize = 32 << 20;
 
@@ -207,10 +209,12 @@ impl Comparison {
             .each_ref()
             .map(|it| Replay::new(&it.types, &changed?.name));
         let (mut replays, mut sequence, mut verdict) = (old.zip(new), 0, Verdict::Expected);
+        let mut chunk = FIRST_CHUNK;
         while sequence < *length && (replays.is_some() || !previews.is_empty()) {
             let mut records = journal
-                .peek_stream(shard, stream, sequence + 1, CHUNK)
+                .peek_stream(shard, stream, sequence + 1, chunk)
                 .map_err(not_ready)?;
+            chunk = MAX_CHUNK.min(2 * chunk);
             records.truncate(
                 records
                     .iter()

@@ -7,7 +7,7 @@ use rand::Rng as _;
 use serde_json::{Value, json};
 
 use super::engines::kill_engines;
-use super::{Modules as _, command, each, fixture, item, transaction, two_shards};
+use super::{Modules as _, command, each, fixture, item, tally, transaction, two_shards};
 use crate::cases::{Fixture, assert_problem};
 
 /// The items that each shelf starts with: about 12 kB, 100 kB, and little.
@@ -144,4 +144,17 @@ fn a_large_state_with_many_events_blocks_no_deployment() {
         site.run("shelf/a", "Put", json!({"numbers": []}));
     }
     assert_eq!(site.deploy("shelf", &format!("{source}\n"))["sampled"], 1);
+}
+
+#[test]
+fn a_slow_evolve_blocks_no_deployment() {
+    let site = Fixture::with(|setup| setup.set("MODULES__CPU_LIMIT_MS", 2000));
+    site.deploy("tally", &tally("tally", ""));
+    for _ in 0..256 {
+        site.add("tally/a", 1);
+    }
+    let slow = "const {evolve} = t.events.Added;
+        t.events.Added.evolve = (...all) => { for (let i = 0; i < 3e6; i++); return evolve(...all); };";
+    let reply = site.deploy("tally?dry_run=true", &tally("tally", slow));
+    assert_eq!(reply["sampled"], 1);
 }
