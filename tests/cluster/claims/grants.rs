@@ -151,5 +151,9 @@ fn values_are_text_and_their_number_is_limited() {
     for _ in 0..17 {
         root.ok(&change("same", "Add", "bob"));
     }
-    assert_refused(&bob.send(&write("same!plan")), 403, "more than 4096 rows");
+    // A reading from between those commands grants `same` for up to two seconds.
+    let refused = wait::until("the limit applies", SOON, || {
+        Some(bob.send(&write("same!plan"))).filter(|it| it.status >= 300)
+    });
+    assert_refused(&refused, 403, "more than 4096 rows");
 }

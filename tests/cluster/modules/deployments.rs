@@ -159,8 +159,12 @@ fn looping_commands_cause_no_election() {
     let cluster = &cluster;
     let terms =
         || [1, 2, 3].map(|node| get(cluster, node, "/v1/shards")["shards"][0]["term"].take());
+    let failures = || -> f64 {
+        let of_node = |id| cluster.node(id).metric("phalanx_module_failures_total");
+        (1..=3).filter_map(of_node).sum()
+    };
     let round = || {
-        let before = terms();
+        let (before, failed) = (terms(), failures());
         let codes = std::thread::scope(|scope| {
             let loops = [(1, "Loop"), (2, "Loop"), (3, "Sort")].map(|(node, name)| {
                 let request = Request::command("faulty", &node.to_string(), name, "{}");
@@ -168,10 +172,16 @@ fn looping_commands_cause_no_election() {
             });
             loops.map(|it| it.join().expect("it is answered"))
         });
-        json!({"is_calm": terms() == before, "codes": codes})
+        // The limit counts CPU time, so on a busy machine a loop can outlast its request.
+        let mut unexpected = codes.to_vec();
+        unexpected.retain(|it| it != "module-failed" && it != "outcome-unknown");
+        let ended = harness::wait::poll(harness::cluster::SOON, || {
+            (failures() >= failed + 3.0).then_some(())
+        });
+        json!({"is_calm": terms() == before, "have_failed": ended.is_some(), "unexpected": unexpected})
     };
     // A busy machine may cause an election too, but not in every round.
-    let expected = json!({"is_calm": true, "codes": (["module-failed"; 3])});
+    let expected = json!({"is_calm": true, "have_failed": true, "unexpected": []});
     let mut rounds: Vec<Value> = Vec::new();
     while rounds.last() != Some(&expected) {
         assert!(rounds.len() < 3, "{rounds:?}\n{}", cluster.logs());
