@@ -69,7 +69,7 @@ function patchElement(present, fresh) {
 
 const KEEP_FILE_MS = 60_000;
 
-/** Has the browser download a file. @param {string} name @param {Blob} content */
+/** Starts a download in the browser. @param {string} name @param {Blob} content */
 export function saveFile(name, content) {
   const address = URL.createObjectURL(content);
   h("a", { href: address, download: name }).click();
