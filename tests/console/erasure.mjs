@@ -39,10 +39,11 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
     await ask("POST", "/v1/aggregates/account/bob/erase");
     await see("aggregate-erased", card("State"));
     assert.equal(await page.getByText("Owner of bob").count(), 0);
-  });
 
-  await open("purges");
-  await see(/Awaiting the next purge\s*1/, card("Pending purges"));
+    // The erased aggregate's page polls until it is left.
+    await open("purges");
+    await see(/Awaiting the next purge\s*1/, card("Pending purges"));
+  });
   await look("purges");
   await press("Purge now");
   await confirm("Purge");

@@ -245,10 +245,17 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
     await see("One transaction stored events of account/acme!a, account/acme!b.", card("Chain of causes"));
   }
   await look("participants");
+
+  // A chain that is still being read ends with the sign-out, and so provokes no 401.
+  const searches = [];
+  await page.route(/\/v1\/events\/search/, (route) => searches.push(route));
+  const held = await until("the chain is read again", () => searches[0]);
   await follow("Audit");
+  await press("Sign out");
+  await held.continue();
+  await held.request().response();
 
   // A teller is offered only what the role allows, and so provokes no 403.
-  await press("Sign out");
   await signIn(token("teller"));
   await see("Audit is not available");
   assert.equal(await page.locator(".toasts > *").count(), 0);

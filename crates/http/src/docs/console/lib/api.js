@@ -22,6 +22,8 @@ export class ApiError extends Error {
 /** Fires `unauthenticated` when the node refuses the token. */
 export const authentication = new EventTarget();
 
+/** Aborted while signed out, so that one user's requests do not continue without a token or with the next user's. */
+let requests = new AbortController();
 let token = "";
 try {
   token = sessionStorage.getItem(TOKEN_KEY) ?? "";
@@ -35,6 +37,8 @@ export function hasToken() {
 
 /** Keeps the token until the tab is closed; an empty one signs out. @param {string} value */
 export function setToken(value) {
+  requests.abort();
+  if (value) requests = new AbortController();
   token = value;
   try {
     if (value) sessionStorage.setItem(TOKEN_KEY, value);
@@ -61,7 +65,7 @@ export async function send(target, { method = "GET", body, headers = {}, signal 
       ...(body !== undefined && { "Content-Type": "application/json" }),
       ...headers,
     },
-    signal: signal ?? AbortSignal.timeout(TIMEOUT_MS),
+    signal: AbortSignal.any([requests.signal, signal ?? AbortSignal.timeout(TIMEOUT_MS)]),
   };
   const response = await fetch(BASE + target, request).catch(() => {
     throw new ApiError(0, "The node does not answer.");
