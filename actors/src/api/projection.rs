@@ -45,8 +45,7 @@ pub use self::event::DecodedEvent;
 pub(crate) use self::event::{Batcher, Body, Handler, Origin};
 #[doc(hidden)]
 pub use self::extras::{
-    ColumnKind, Link, ROW_COLUMN, TERM_COLUMN, float_text_column, same_but_for_indexes,
-    same_for_handlers, terms_table,
+    ColumnKind, Link, ROW_COLUMN, TERM_COLUMN, float_text_column, same_for_handlers, terms_table,
 };
 #[doc(hidden)]
 pub use self::matches::Scan;

@@ -275,16 +275,7 @@ fn terms_tables(view: &Table) -> Vec<Table> {
 /// and in links.
 #[must_use]
 pub fn same_for_handlers(one: &[Table], other: &[Table]) -> bool {
-    same_without(one, other, &[Some(SEARCH), Some(LINK)])
-}
-
-/// Like [`same_for_handlers`], but also ignores indexes, which module handlers do not use.
-#[must_use]
-pub fn same_but_for_indexes(one: &[Table], other: &[Table]) -> bool {
-    same_without(one, other, &[Some(SEARCH), Some(LINK), None])
-}
-
-fn same_without(one: &[Table], other: &[Table], markers: &[Option<&str>]) -> bool {
+    let markers = [Some(SEARCH), Some(LINK)];
     let seen_by_handlers = |tables: &[Table]| -> Vec<Table> {
         let mut tables = tables.to_vec();
         tables.retain(|table| !is_derived(&table.name));

@@ -116,6 +116,7 @@ impl Borrower {
                 if let Some((session, loan)) = self.session.zip(seen.loan(build.id))
                     && loan.holders.iter().any(|it| it.session == session)
                     && loan.code == ViewCode::of(&entry.definition(), shared.program)
+                    && !build.is_outdated()
                     && !entry.is_withdrawn.load(Ordering::Relaxed)
                 {
                     let borrowed = Borrowed {

@@ -146,6 +146,10 @@ impl Lender {
         if entry.is_paused() || !build.definition.as_ref()?.is_scoped() {
             return None;
         }
+        // Offers name only the present code.
+        if build.is_outdated() {
+            return None;
+        }
         let can_fill = |offer: &Offer| {
             offer.views.get(entry.name) == Some(&code)
                 && !self

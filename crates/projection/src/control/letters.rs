@@ -108,7 +108,7 @@ impl Views {
         let entry = self.operated(name)?;
         self.0.begin_to_write().await?;
         let build = entry.live();
-        if build.definition.is_none() {
+        if !build.has_own_code() {
             // Its code is gone, and the build with the new one handles the events anyway.
             return Err(OperationError::Rebuilding);
         }

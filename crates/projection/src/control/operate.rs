@@ -198,8 +198,7 @@ impl Shared {
             version = build.version,
             "rebuilding"
         );
-        // A live build of an older version may have no projectors.
-        let is_beside = entry.live().definition.is_some();
+        let is_beside = !entry.live().is_frozen();
         build.beside.store(is_beside, Ordering::Relaxed);
         build.rebuild.store(true, Ordering::Relaxed);
         self.fill(entry, &build);

@@ -159,9 +159,7 @@ impl Views {
             Activity::Checking
         } else if *entry.paused.borrow() {
             Activity::Paused
-        } else if live.is_outdated()
-            || (live.notes.lock().as_ref()).is_some_and(|it| it.needs_rebuild)
-        {
+        } else if live.needs_rebuild() {
             Activity::Outdated
         } else if shards.iter().any(|shard| shard.failure.is_some())
             || self.standing().reason.is_some()

@@ -50,6 +50,12 @@ impl Shared {
     /// Begins what is due for each view, unless that is under way.
     pub(crate) fn begin_upkeep(self: &Arc<Self>) {
         for entry in self.entries.all() {
+            if entry.live().is_frozen() {
+                // Queries wait for the rebuild now.
+                for build in entry.builds() {
+                    build.beside.store(false, Ordering::Relaxed);
+                }
+            }
             if self.need(&entry).is_none() || entry.is_in_upkeep.swap(true, Ordering::AcqRel) {
                 continue;
             }
@@ -92,9 +98,12 @@ impl Shared {
         let definition = entry.definition();
         let needs_rebuild =
             notes.needs_rebuild || (definition.has_zones() && notes.has_older_zones());
+        // The rebuild gives the letters of outdated rows to the present code.
+        let may_retry = !build.is_outdated();
         let need = match definition.code() {
-            Some(code) if notes.code != Some(code) => Need::RetryAll { code },
-            _ if build.has_too_new_letters()
+            Some(code) if may_retry && notes.code != Some(code) => Need::RetryAll { code },
+            _ if may_retry
+                && build.has_too_new_letters()
                 && !build.too_new.is_retried.load(Ordering::Relaxed) =>
             {
                 Need::RetryTooNew

@@ -156,7 +156,7 @@ enum Cut {
     Full,
     /// The next one, at this position, is a retry of this view.
     Retry(Retry, Position),
-    /// It needs a newer build, and would come out of order later.
+    /// It needs newer code than made these rows, or a newer build and would come out of order later.
     TooNew(Position, String),
 }
 
@@ -215,11 +215,7 @@ impl Actor for Projector {
                 state.wake_for(Next::Continue, myself);
             }
             ProjectorMessage::Note { notes, reply } => {
-                state.set.update.notes.extend(notes);
-                state.set.update.is_urgent = true;
-                Box::pin(state.set.commit())
-                    .await
-                    .map_err(ProjectorError::Store)?;
+                Box::pin(state.store_notes(notes)).await?;
                 let _gone = reply.send(Ok(()));
             }
             ProjectorMessage::Flush { reply } => drop(reply.send(Ok(()))),
@@ -262,7 +258,7 @@ impl ProjectorState {
             match cut {
                 Some(Cut::TooNew(position, reason)) => {
                     self.commit(false).await?;
-                    self.stop_before(position, reason);
+                    Box::pin(self.stop_before(position, reason)).await?;
                     return Ok(Next::Stop);
                 }
                 Some(Cut::Retry(retry, position)) => Box::pin(self.repeat(retry, position)).await?,
@@ -286,11 +282,12 @@ impl ProjectorState {
     /// Decodes and handles the oldest events that are read.
     async fn handle_chunk(&mut self) -> Result<Option<Cut>, ProjectorError> {
         let (mut events, most, definition) = (Vec::new(), self.chunk_events, &*self.set.definition);
+        let is_outdated = self.set.build.is_outdated();
         let taken = self.inputs.take(|shard, records| {
             if events.len() >= most {
                 return Err(Cut::Full);
             }
-            decode(definition, shard, records, &mut events)?;
+            decode(definition, is_outdated, shard, records, &mut events)?;
             for record in records {
                 self.picks.offer(definition.compiled_sources(), record);
             }
@@ -392,13 +389,30 @@ impl ProjectorState {
         Ok(())
     }
 
-    fn stop_before(&self, position: Position, reason: String) {
-        let build = &self.set.build;
-        phalanx_base::warn!(projection = build.name, %position, reason, "a view waits for a newer build");
+    async fn store_notes(&mut self, notes: Vec<Note>) -> Result<(), ProjectorError> {
+        self.set.update.notes.extend(notes);
+        self.set.update.is_urgent = true;
+        self.set.commit().await.map_err(ProjectorError::Store)
+    }
+
+    async fn stop_before(
+        &mut self,
+        position: Position,
+        reason: String,
+    ) -> Result<(), ProjectorError> {
+        let build = Arc::clone(&self.set.build);
+        if build.is_outdated() {
+            // The note tells the other nodes of a shared store.
+            self.store_notes(vec![Note::Frozen]).await?;
+            phalanx_base::info!(projection = build.name, %position, reason, "an outdated view is frozen");
+        } else {
+            phalanx_base::warn!(projection = build.name, %position, reason, "a view waits for a newer build");
+        }
         *build.too_new.stop.lock() = Some(position);
         if let Some(progress) = build.progress(position.shard) {
             progress.set_failure(Some(reason));
         }
+        Ok(())
     }
 
     /// Schedules the actor's next wake-up.
@@ -433,23 +447,30 @@ impl ProjectorState {
 /// Appends the wanted events of one record or group, or none of them.
 fn decode(
     definition: &ProjectionDefinition,
+    is_outdated: bool,
     shard: ShardId,
     records: &[Record],
     events: &mut Vec<DecodedEvent>,
 ) -> Result<(), Cut> {
     let before = events.len();
+    let may_stop = is_outdated || definition.is_in_time_order();
     for record in records {
         let (number, first) = (record.first_position, events.len());
         if let Some(retry) = Retry::of(record).filter(|retry| retry.view == definition.name) {
             return Err(Cut::Retry(retry, Position { shard, number }));
         }
         definition.decode(shard, record, 1, events);
-        let stops = |event: &&DecodedEvent| definition.is_in_time_order() && event.is_too_new();
-        let stop = events.get(first).filter(stops);
+        let stop = (events.iter().skip(first)).find(|event| may_stop && event.is_too_new());
         if let Some(error) = stop.and_then(DecodedEvent::decode_error) {
             let (stream, sequence) = (&record.stream, record.first_sequence);
-            let reason =
-                format!("it waits for a build that reads event {sequence} of {stream}: {error}");
+            let reason = match is_outdated {
+                true => format!(
+                    "its rows wait for the rebuild, because their code cannot read event {sequence} of {stream}"
+                ),
+                false => {
+                    format!("it waits for a build that reads event {sequence} of {stream}: {error}")
+                }
+            };
             events.truncate(before);
             return Err(Cut::TooNew(Position { shard, number }, reason));
         }

@@ -40,8 +40,10 @@ pub(crate) struct Build {
     pub(crate) version: u32,
     /// The tables as they were made.
     pub(crate) tables: Vec<Table>,
-    /// How to fill it; `None` when its code is gone, and the present code cannot continue it.
+    /// How to fill it; `None` when the code of its version is gone.
     pub(crate) definition: Option<Arc<ProjectionDefinition>>,
+    /// Whether the view's present definition has another version, or other columns.
+    is_former: bool,
     pub(crate) shards: Vec<Progress>,
     /// Which rows have changed lately.
     pub(crate) changes: Arc<Changes>,
@@ -96,21 +98,30 @@ impl Build {
         change.table == 0 && view.is_some_and(|table| table.shows(change.columns))
     }
 
-    /// Loads a stored build, with `definition` if that can fill it. `attempts` counts the dead-letter retries that
-    /// changed its rows.
+    /// Loads a stored build, with `definition` or a former version of it, whichever made its rows. `attempts` counts
+    /// the dead-letter retries that changed them.
     pub(crate) fn stored(
         stored: StoredBuild,
         definition: &Arc<ProjectionDefinition>,
         offsets: Vec<u64>,
         attempts: u64,
     ) -> Self {
-        let is_filled = stored.is_filled_by(definition) || stored.is_continued_by(definition);
+        let is_former = !stored.is_filled_by(definition);
+        let definition = if !is_former {
+            Some(Arc::clone(definition))
+        } else if stored.state == BuildState::Live && stored.version < definition.version {
+            let former = definition.former(stored.version);
+            former.filter(|it| stored.is_filled_by(it))
+        } else {
+            None
+        };
         Self {
             id: stored.id,
             name: stored.name,
             version: stored.version,
             tables: stored.tables,
-            definition: is_filled.then(|| Arc::clone(definition)),
+            definition,
+            is_former,
             changes: Arc::new(Changes::new(offsets.clone(), attempts)),
             shards: offsets.into_iter().map(Progress::new).collect(),
             handled: AtomicU64::new(0),
@@ -153,9 +164,24 @@ impl Build {
         build
     }
 
-    /// Whether another version of the view has made any of its rows.
+    /// Whether other code than the view's present one has made its rows.
     pub(crate) fn is_outdated(&self) -> bool {
-        (self.definition.as_ref()).is_none_or(|it| it.version != self.version)
+        self.is_former || self.is_frozen()
+    }
+
+    /// Whether a replay may give other rows. Statuses and answers then call it outdated.
+    pub(crate) fn needs_rebuild(&self) -> bool {
+        self.is_former || (self.notes.lock().as_ref()).is_some_and(|it| it.needs_rebuild)
+    }
+
+    /// Whether it stands still, in at least one shard, until a rebuild replaces it.
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.definition.is_none() || (self.notes.lock().as_ref()).is_some_and(|it| it.is_frozen)
+    }
+
+    /// Whether its definition has the code that made its rows. No other may handle an event for it.
+    pub(crate) fn has_own_code(&self) -> bool {
+        self.definition.is_some() && (self.is_former || !self.is_frozen())
     }
 
     /// Whether it is filled alongside a running live build, so no query needs it yet.

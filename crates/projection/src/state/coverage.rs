@@ -18,7 +18,7 @@ impl Coverage {
     /// Of the first build that a node finds. Rows that cannot advance would otherwise never answer again.
     pub(crate) fn at_start(build: &Build, is_paused: bool) -> Self {
         let has_begun = build.shards.iter().any(|progress| progress.reached() > 0);
-        if has_begun && (is_paused || build.definition.is_none()) {
+        if has_begun && (is_paused || build.is_outdated()) {
             Self::Stale
         } else {
             Self::Partial

@@ -179,9 +179,13 @@ impl Entry {
         let coverage = *self.coverage.borrow();
         let live = self.live();
         // The rows of an older version may stand still while those of this one are built.
-        let stands_still = || live.definition.is_none() && self.rebuild.lock().is_some();
+        let stands_still = || live.is_frozen() && self.rebuild.lock().is_some();
         match coverage {
             Some(_) if live.has_stopped() => Coverage::Stale,
+            // It has frozen since the start, and will never catch up.
+            Some(Coverage::Partial) if live.definition.is_some() && live.is_frozen() => {
+                Coverage::Stale
+            }
             Some(Coverage::Whole) if stands_still() || live.has_too_new_letters() => {
                 Coverage::Stale
             }

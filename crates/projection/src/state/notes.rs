@@ -20,6 +20,9 @@ pub(crate) struct BuildNotes {
     pub(crate) passed_us: Option<i64>,
     /// A replay would give other rows.
     pub(crate) needs_rebuild: bool,
+    /// The code that made its rows is gone, or has met an event that it cannot read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_frozen: bool,
     /// Of a scoped build: it has deleted the rows of the aggregates that are purged up to here.
     pub(crate) erased: Positions,
     /// The code under which it was begun.
@@ -41,6 +44,8 @@ pub(crate) enum Note {
     HasRetries,
     Passed(Option<i64>),
     NeedsRebuild,
+    /// Never in a report, since an outdated build is not lent.
+    Frozen,
     Erased(Position),
     /// Void if there were further erasures while it was taken: it may hold their aggregates.
     Sample {
@@ -63,6 +68,7 @@ impl BuildNotes {
             Note::HasRetries => self.has_retries = true,
             Note::Passed(time_us) => self.passed_us = time_us,
             Note::NeedsRebuild => self.needs_rebuild = true,
+            Note::Frozen => (self.is_frozen, self.needs_rebuild) = (true, true),
             Note::Erased(Position { shard, number }) => self.erased.raise(shard, number),
             Note::Sample { sample, erasures } if erasures == self.erasures => {
                 self.sample = Some(sample)

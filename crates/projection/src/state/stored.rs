@@ -2,9 +2,7 @@
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::{
-    ProjectionDefinition, Table, same_but_for_indexes, same_for_handlers,
-};
+use phalanx_actors::projection::{ProjectionDefinition, Table, same_for_handlers};
 use serde::{Deserialize, Serialize};
 
 use super::build::BuildId;
@@ -53,14 +51,6 @@ impl StoredBuild {
     /// Whether this definition's handlers are the ones that fill it.
     pub(crate) fn is_filled_by(&self, definition: &ProjectionDefinition) -> bool {
         self.version == definition.version && same_for_handlers(&self.tables, &definition.tables)
-    }
-
-    /// Whether a later version of a module's view keeps it current, until that version's own build takes over.
-    /// It keeps its version, which a module's view never returns to.
-    pub(crate) fn is_continued_by(&self, definition: &ProjectionDefinition) -> bool {
-        definition.is_of_module()
-            && self.version < definition.version
-            && same_but_for_indexes(&self.tables, &definition.tables)
     }
 }
 
