@@ -45,6 +45,7 @@ use phalanx_actors::runtime::tasks::Tasks;
 use ractor::Actor;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::sqlite::SqlitePoolOptions;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 pub use self::control::bulk_retry::RetryCursor;
@@ -283,7 +284,10 @@ impl Projections {
         let tasks = Tasks::current();
         let writing_task = tasks.spawn("view-writer", writer.run());
         let room = Arc::new(DiskQuota::new(Arc::clone(&deps.journal), &options.path));
+        let upkeep_due = Arc::new(Notify::new());
         let context = ProjectorContext {
+            program,
+            upkeep_due: Arc::clone(&upkeep_due),
             feed: Arc::clone(&deps.feed),
             streams: Arc::clone(&deps.streams),
             recorder: node.recorder,
@@ -346,7 +350,7 @@ impl Projections {
         }
         // An alert sees a counter's first increase only if the first scrape has it at zero.
         show_gauges(&views, &node.store);
-        let gauges = tasks.spawn("view-gauges", gauges(views.clone(), node.store));
+        let gauges = tasks.spawn("view-gauges", gauges(views.clone(), node.store, upkeep_due));
         Ok(Self {
             views,
             writer: handle,
@@ -532,12 +536,18 @@ fn corruption_recovery(
 }
 
 /// Sets the gauges and begins the upkeep that is due, until the task is aborted.
-async fn gauges(views: Views, store: String) {
+async fn gauges(views: Views, store: String, upkeep_due: Arc<Notify>) {
     let mut rounds = tokio::time::interval(GAUGE_INTERVAL);
     let mut last = tokio::time::Instant::now();
     let mut before: BTreeMap<&str, u64> = BTreeMap::new();
     loop {
-        rounds.tick().await;
+        tokio::select! {
+            _ = rounds.tick() => {}
+            () = upkeep_due.notified() => {
+                views.0.begin_upkeep();
+                continue;
+            }
+        }
         let seconds = last.elapsed().as_secs_f64().max(0.001);
         last = tokio::time::Instant::now();
         views.0.begin_upkeep();

@@ -146,8 +146,9 @@ impl Lender {
         if entry.is_paused() || !build.definition.as_ref()?.is_scoped() {
             return None;
         }
-        // Offers name only the present code.
-        if build.is_outdated() {
+        // Holders run the present code, which must be known to have made the rows.
+        let has_notes = build.notes.lock().is_some();
+        if !has_notes || build.awaits_comparison(self.shared.program) || build.is_outdated() {
             return None;
         }
         let can_fill = |offer: &Offer| {

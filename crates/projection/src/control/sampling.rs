@@ -2,6 +2,7 @@
 //!
 //! The former program's code is gone by then. So the writing node runs a sample of its events through the view
 //! in memory, and stores the digests. Another program runs the same events, and a difference rebuilds the view.
+//! The rows take no events during that comparison, nor after a difference.
 //!
 //! Invariant: the sample of another program is replaced only together with the result of that comparison.
 
@@ -84,8 +85,8 @@ impl Shared {
             heads: HashMap::new(),
         };
         let differs = match former {
-            Some(former) if !notes.needs_rebuild => sampler.differs(former).await?,
-            _ => false,
+            Some(former) => sampler.differs(former).await?,
+            None => false,
         };
         if differs {
             self.distrust_rebuild(build).await?;
@@ -97,7 +98,16 @@ impl Shared {
             sample: Arc::new(sampler.take(picks).await?),
             erasures: notes.erasures,
         }];
-        changes.extend(differs.then_some(Note::NeedsRebuild));
+        if differs {
+            // A frozen rebuild would never end.
+            let is_live =
+                (self.entries.get(&build.name)).is_some_and(|it| it.live().id == build.id);
+            changes.push(if is_live {
+                Note::Frozen
+            } else {
+                Note::NeedsRebuild
+            });
+        }
         self.store_notes(build, changes).await?;
         if differs {
             metrics::differed(sampler.definition.name);

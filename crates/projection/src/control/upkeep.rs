@@ -83,6 +83,11 @@ impl Shared {
         if !is_filled {
             return None;
         }
+        // A retry would run this program's code on the rows.
+        let live = entry.live();
+        if live.awaits_comparison(self.program) {
+            return Some((live, Need::Sample));
+        }
         Self::need_of_live(entry).or_else(|| {
             let (definition, mut builds) = (entry.definition(), entry.builds().into_iter());
             Some((

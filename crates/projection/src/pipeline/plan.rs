@@ -131,7 +131,8 @@ async fn plan_builds<'d>(
     Ok(planned)
 }
 
-/// A rebuild that other code has begun goes on only if a sample can show whether its rows are right.
+/// The rebuild of a view in Rust starts over in another program, whose handlers may differ. A module's goes on if a
+/// sample can show whether its sources in Rust have changed.
 async fn can_resume(
     store: &mut Store,
     build: &StoredBuild,
@@ -139,7 +140,9 @@ async fn can_resume(
 ) -> Result<bool, StoreError> {
     let notes = store.build_notes(build.id).await?;
     let is_sampled = notes.sample.is_some_and(|it| !it.probes.is_empty());
-    Ok(is_sampled || notes.code == definition.code() || definition.compiled_sources().is_empty())
+    Ok((is_sampled && definition.is_of_module())
+        || notes.code == definition.code()
+        || definition.compiled_sources().is_empty())
 }
 
 /// Removes and returns the matching items.

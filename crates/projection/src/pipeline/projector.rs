@@ -20,7 +20,7 @@ use phalanx_actors::replay::ports::{Clock, Feed, Streams};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::tasks::Tasks;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -44,6 +44,9 @@ const UNSTORED: u64 = 2_000;
 
 /// How often to recheck for free disk space.
 const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often to recheck whether another program's sample is compared.
+const COMPARISON_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A batch takes no further events after this time, or after one read of each of so many shards.
 const BATCH_TIME: Duration = Duration::from_millis(50);
@@ -120,6 +123,10 @@ pub(crate) struct ProjectorContext {
     pub(crate) unread_interval: Duration,
     /// Whether views have readers.
     pub(crate) reader_activity: ReaderActivity,
+    /// Stands for the code of the views in Rust.
+    pub(crate) program: u64,
+    /// Begins the upkeep before its next round.
+    pub(crate) upkeep_due: Arc<Notify>,
     pub(crate) tasks: Tasks,
 }
 
@@ -147,6 +154,7 @@ enum Next {
     /// Waits for more events; the last turn began at this time.
     AwaitEvents(Instant),
     AwaitRoom,
+    AwaitComparison,
     /// Nothing: this process will never read the next event.
     Stop,
 }
@@ -240,6 +248,14 @@ impl ProjectorState {
             .is_some_and(|it| !build.is_below(it, self.shard))
         {
             return Ok(Next::Continue);
+        }
+        if build.awaits_comparison(self.set.context.program) {
+            self.set.context.upkeep_due.notify_one();
+            return Ok(Next::AwaitComparison);
+        }
+        // Second, since the comparison may end between the two checks.
+        if !build.has_own_code() {
+            return Ok(Next::Stop);
         }
         if self.inputs.lacks_room() {
             return Ok(Next::AwaitRoom);
@@ -425,6 +441,7 @@ impl ProjectorState {
                 Next::Continue => {}
                 Next::Stop => return,
                 Next::AwaitRoom => tokio::time::sleep(QUOTA_POLL_INTERVAL).await,
+                Next::AwaitComparison => tokio::time::sleep(COMPARISON_POLL_INTERVAL).await,
                 Next::AwaitShards => drop(tokio::time::timeout(RETRY_INTERVAL, readable).await),
                 Next::AwaitEvents(began) => {
                     readable.await;

@@ -5,8 +5,8 @@
 //! never moves backwards while the process runs.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,6 +14,7 @@ use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::projection::{Change, ProjectionDefinition, Table};
 use phalanx_actors::replay::ports::Feed;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::changes::Changes;
 use super::loan::Sharing;
@@ -27,6 +28,9 @@ pub(crate) type BuildId = i64;
 
 /// How often to check whether the ends of all shards are known.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a build waits for the comparison of another program's sample, whose streams may be unreadable.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// No build has this number.
 const UNKNOWN: BuildId = 0;
@@ -57,6 +61,8 @@ pub(crate) struct Build {
     /// As committed. They are loaded with the offsets, before a projector starts.
     pub(crate) notes: Mutex<Option<BuildNotes>>,
     pub(crate) candidates: Mutex<Candidates>,
+    /// See [`Build::awaits_comparison`].
+    awaiting_since: OnceLock<Instant>,
     /// See [`Build::is_beside`].
     pub(crate) beside: AtomicBool,
     /// See [`Build::is_rebuild`].
@@ -131,6 +137,7 @@ impl Build {
             sharing: Sharing::default(),
             notes: Mutex::default(),
             candidates: Mutex::default(),
+            awaiting_since: OnceLock::new(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
@@ -182,6 +189,16 @@ impl Build {
     /// Whether its definition has the code that made its rows. No other may handle an event for it.
     pub(crate) fn has_own_code(&self) -> bool {
         self.definition.is_some() && (self.is_former || !self.is_frozen())
+    }
+
+    /// Whether it must take no events yet, because another program has made its rows and this one may differ. The
+    /// first call that says so starts the timeout.
+    pub(crate) fn awaits_comparison(&self, program: u64) -> bool {
+        let sample = self.notes.lock().as_ref().and_then(|it| it.sample.clone());
+        sample.is_some_and(|it| it.program != program)
+            && !self.is_outdated()
+            && self.sharing.borrowed.is_none()
+            && self.awaiting_since.get_or_init(Instant::now).elapsed() < COMPARISON_TIMEOUT
     }
 
     /// Whether it is filled alongside a running live build, so no query needs it yet.

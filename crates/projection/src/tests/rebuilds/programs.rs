@@ -11,8 +11,8 @@ use phalanx_domain::{Account, AccountEvent, Order};
 use super::purges::{MARKER, erase, holds_marker, purge, purged};
 use super::registry;
 use crate::state::sample::Sample;
-use crate::tests::kit::{World, all, on_both_stores, until, writes};
-use crate::{Activity, NodeOptions, Projections};
+use crate::tests::kit::{World, all, on_both_stores, rows, until, writes};
+use crate::{Activity, Freshness, NodeOptions, Projections};
 
 on_both_stores!(
     each_change_rebuilds_the_view_and_the_same_code_does_not,
@@ -193,6 +193,37 @@ async fn a_changed_private_state_rebuilds_the_view_and_the_order_of_a_set_does_n
     assert_eq!(run::<Balances<0>>(&world, 1).await, (1, vec![5050]));
     assert_eq!(run::<Balances<0>>(&world, 2).await, (1, vec![5050]));
     assert_eq!(run::<Balances<1>>(&world, 3).await, (2, vec![5050]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_that_differs_adds_nothing_to_the_former_rows() {
+    let mut world = World::new();
+    world.open("a", "ada", "EUR");
+    world.open("b", "bob", "EUR");
+    let former = start::<Total<1>>(&world, 1).await;
+    settle(&former, &world).await;
+    former.views().set_paused("view", true).await.unwrap();
+    former.stop().await;
+    world.open("c", "cy", "EUR");
+
+    // The pause lets the test block the rebuild first.
+    let projections = start::<Total<3>>(&world, 2).await;
+    let views = projections.views();
+    let planning = views.0.planning.lock().await;
+    views.set_paused("view", false).await.unwrap();
+    until("the difference", async || {
+        views.status("view").unwrap().state == Activity::Outdated
+    })
+    .await;
+    let page = views
+        .list("view", &[], &Freshness::default())
+        .await
+        .unwrap();
+    assert_eq!(rows(&page)[0]["n"], 2);
+    assert_eq!(page.lag.events, 1);
+    drop(planning);
+    assert_eq!(all(views, "view", &world).await[0]["n"], 111);
+    projections.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
