@@ -155,7 +155,7 @@ fn a_list_is_filtered_sorted_and_paged() {
     );
     assert_eq!(
         page["lag"],
-        json!({"events": 0, "seconds": 0.0, "dead_letters": 0})
+        json!({"events": 0, "seconds": 0.0, "dead_letters": 0, "outdated": false})
     );
     let cursor = page["next_cursor"].as_str().expect("there is more");
     let next = read(

@@ -144,6 +144,9 @@ pub struct ViewLag {
     pub seconds: f64,
     /// Aggregates whose newest events the rows lack, because a handler has failed.
     pub dead_letters: u64,
+    /// Whether a rebuild will replace the rows, usually because earlier code made them.
+    #[serde(default)]
+    pub outdated: bool,
 }
 
 impl ViewQuery<'_> {

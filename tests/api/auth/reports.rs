@@ -330,7 +330,7 @@ fn a_bound_on_the_lag_refuses_old_rows_and_those_with_dead_letters() {
         http.send(&csv("root", total))
             .header("Phalanx-Lag")
             .unwrap()
-            .ends_with("dead_letters=1")
+            .ends_with("dead_letters=1, outdated=false")
     );
     assert_problem(
         &http.send_once(&within("1h", edges("root", total))),

@@ -16,6 +16,7 @@ mod erasure;
 mod evolution;
 mod failures;
 mod followers;
+mod frozen;
 mod growth;
 mod inboxes;
 mod isolation;

@@ -113,5 +113,5 @@ def _essence(snapshot: Snapshot[Any]) -> object:
     """The parts whose change is reported."""
     lag = snapshot.lag or {}
     result = snapshot.result and replace(snapshot.result, lag={})
-    behind = lag if snapshot.status == "behind" else lag.get("dead_letters")
+    behind = lag if snapshot.status == "behind" else (lag.get("dead_letters"), lag.get("outdated"))
     return snapshot.status, result, behind, snapshot.error and snapshot.error.code

@@ -10,8 +10,11 @@ import type { Hub } from "./hub.js";
 export interface Page<R> {
   rows: R[];
   next_cursor: string | null;
-  /** `dead_letters` counts the aggregates whose events the view has set aside; nodes before 0.4 omit it. */
-  lag: { events: number; seconds: number; dead_letters?: number };
+  /**
+   * `dead_letters` counts the aggregates whose events the view has set aside; nodes before 0.4 omit it.
+   * `outdated` rows will be replaced by a rebuild, usually because earlier code made them; nodes before 0.5 omit it.
+   */
+  lag: { events: number; seconds: number; dead_letters?: number; outdated?: boolean };
   /** With `"page[count]": true`. */
   total?: number;
   total_capped?: boolean;

@@ -84,7 +84,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             // CSV is not declared as a media type: generated clients would type every response as page or string.
             .response(
                 tagged(200, "A page of rows, groups or edges; as `text/csv` if `Accept` prefers that.")
-                    .header("Phalanx-Lag", "With CSV: `events=N, seconds=N, dead_letters=N`.")
+                    .header("Phalanx-Lag", "With CSV: `events=N, seconds=N, dead_letters=N, outdated=BOOLEAN`.")
                     .header("Phalanx-Truncated", "With CSV: `true` if `limit` has left something out.")
                     .content(JSON, page),
             )
@@ -189,7 +189,8 @@ async fn list(
     });
     let listed = tokio::time::timeout(limit, page).await;
     let listed = listed.map_err(|_| crate::response::answers::timed_out(false, limit))?;
-    let page = listed.map_err(|error| problem(error, views.count_letters(&view)))?;
+    let page = listed
+        .map_err(|error| problem(error, views.count_letters(&view), views.is_outdated(&view)))?;
     Ok(rendered(page, applied))
 }
 
@@ -212,12 +213,15 @@ async fn row(
     let found = tokio::time::timeout(limit, views.look_up(&view, &key, &fresh)).await;
     let found = found.map_err(|_| crate::response::answers::timed_out(false, limit))?;
     let letters = views.count_letters(&view);
-    let found = found.map_err(|error| problem(error, letters))?;
-    let mut body = Vec::with_capacity(found.members.len() + 64);
+    let found = found.map_err(|error| problem(error, letters, views.is_outdated(&view)))?;
+    let (lag, is_outdated) = (found.lag, found.is_outdated);
+    let missing = || problem(ViewError::NoRow { lag }, letters, is_outdated);
+    let members = found.members.ok_or_else(missing)?;
+    let mut body = Vec::with_capacity(members.len() + 96);
     body.push(b'{');
-    body.extend_from_slice(&found.members);
+    body.extend_from_slice(&members);
     body.extend_from_slice(b",\"lag\":");
-    body.extend_from_slice(found.lag.to_json(letters).to_string().as_bytes());
+    body.extend_from_slice(lag.to_json(letters, is_outdated).to_string().as_bytes());
     body.push(b'}');
     Ok(rendered(body, applied))
 }
@@ -328,10 +332,11 @@ fn rendered(body: Vec<u8>, applied: Option<u64>) -> Reply {
 }
 
 /// Maps a view error to a problem. `letters` is the view's dead-letter count.
-fn problem(error: ViewError, letters: u64) -> Problem {
+fn problem(error: ViewError, letters: u64, is_outdated: bool) -> Problem {
     let detail = error.to_string();
-    let with_lag =
-        |code, lag: Lag| Problem::new(code, detail.clone()).with("lag", lag.to_json(letters));
+    let with_lag = |code, lag: Lag| {
+        Problem::new(code, detail.clone()).with("lag", lag.to_json(letters, is_outdated))
+    };
     match error {
         ViewError::Unknown => Problem::new(Code::UnknownView, detail),
         ViewError::Query { parameter, .. } => Problem::query(&parameter, detail),
@@ -349,7 +354,7 @@ fn problem(error: ViewError, letters: u64) -> Problem {
 
 impl From<ViewError> for Problem {
     fn from(error: ViewError) -> Self {
-        problem(error, 0)
+        problem(error, 0, false)
     }
 }
 

@@ -30,6 +30,12 @@ impl Views {
             || self.0.on_demand.get(view).is_some()
     }
 
+    /// `lag.outdated` of an answer that has read no rows.
+    #[doc(hidden)]
+    pub fn is_outdated(&self, view: &str) -> bool {
+        (self.0.entries.get(view)).is_some_and(|entry| entry.live().needs_rebuild())
+    }
+
     /// Waits while a view is partial. Even a query without a wait gives it a moment, which is all that a view with
     /// few events needs after a start.
     #[doc(hidden)]

@@ -46,6 +46,9 @@ pub struct LiveResult {
     pub body: Vec<u8>,
     pub cursor: LiveCursor,
     pub interest: Interest,
+    /// Release 0.4.0 does not send it.
+    #[serde(default)]
+    pub is_outdated: bool,
 }
 
 /// The share of a store's read connections that live queries may use.
@@ -90,14 +93,19 @@ impl Views {
             false => slots.all.acquire().await.ok(),
         };
         let read = tokio::time::timeout(timeout, Box::pin(self.read_live(query))).await;
-        Ok(read.ok().transpose()?.map(|(body, cursor)| LiveResult {
-            body,
-            cursor,
-            interest,
-        }))
+        Ok(read
+            .ok()
+            .transpose()?
+            .map(|(body, cursor, is_outdated)| LiveResult {
+                body,
+                cursor,
+                interest,
+                is_outdated,
+            }))
     }
 
-    async fn read_live(&self, query: &LiveQuery) -> Result<(Vec<u8>, LiveCursor), ViewError> {
+    /// The body, its cursor, and whether its rows are outdated.
+    async fn read_live(&self, query: &LiveQuery) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
         let LiveQuery { view, pairs, .. } = query;
         let (fresh, rows) = (&Freshness::default(), query.rows.as_ref());
         match (&query.key, self.0.on_demand.get(view)) {
@@ -112,7 +120,7 @@ impl Views {
                     Layout::of(table).append_members(&mut members, &row);
                     row_body(&members)
                 });
-                Ok((body, LiveCursor::spanning([offsets])))
+                Ok((body, LiveCursor::spanning([offsets]), false))
             }
             (Some(key), None) => Box::pin(self.read_live_row(query, key)).await,
             (None, _) if ReportKind::of(pairs).is_some() => {
@@ -122,7 +130,7 @@ impl Views {
                 let links = query.links.as_ref();
                 let page = self.read_page(view, pairs, fresh, Access { rows, links }, true);
                 let (page, cursor) = Box::pin(page).await?;
-                Ok((page.to_json(), cursor))
+                Ok((page.to_json(), cursor, page.is_outdated))
             }
         }
     }
@@ -131,7 +139,7 @@ impl Views {
         &self,
         query: &LiveQuery,
         key: &str,
-    ) -> Result<(Vec<u8>, LiveCursor), ViewError> {
+    ) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
         let (entry, fresh) = (&self.entry(&query.view)?, &Freshness::default());
         let is_stale = || entry.coverage() == Coverage::Stale;
         let was_stale = is_stale();
@@ -146,7 +154,11 @@ impl Views {
         if body.is_empty() && (was_stale || is_stale()) {
             return Err(ViewError::stale(&query.view));
         }
-        Ok((body, LiveCursor::spanning([found.offsets])))
+        Ok((
+            body,
+            LiveCursor::spanning([found.offsets]),
+            found.is_outdated,
+        ))
     }
 
     fn committed(&self) -> Offsets {

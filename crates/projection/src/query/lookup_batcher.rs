@@ -26,10 +26,11 @@ const MAX_BATCH_ROWS: usize = 128;
 pub(crate) type Answer = Result<LookedUp, ViewError>;
 
 #[derive(Debug)]
-pub(crate) struct LookedUp {
+pub struct LookedUp {
     /// The members of the row's JSON object, if the reader has such a row.
-    pub(super) members: Option<Vec<u8>>,
-    pub(super) lag: Lag,
+    pub members: Option<Vec<u8>>,
+    pub lag: Lag,
+    pub is_outdated: bool,
     /// Empty unless they were wanted.
     pub(super) offsets: Offsets,
 }

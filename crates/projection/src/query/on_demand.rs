@@ -14,7 +14,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::json::Layout;
-use super::views::{FoundRow, Freshness, Views};
+use super::live::Offsets;
+use super::lookup_batcher::LookedUp;
+use super::views::{Freshness, Views};
 use crate::pipeline::retry::StreamPage;
 use crate::pipeline::workers::{Job, Workers};
 use crate::state::error::ViewError;
@@ -127,7 +129,7 @@ impl Views {
         definition: &ProjectionDefinition,
         key: &str,
         fresh: &Freshness,
-    ) -> Result<FoundRow, ViewError> {
+    ) -> Result<LookedUp, ViewError> {
         fresh
             .after
             .iter()
@@ -135,10 +137,17 @@ impl Views {
         let lag = self.lag_of_log();
         let (values, _) = self.fold_values(definition, key, fresh).await?;
         let found = values.zip(definition.tables.first());
-        let (values, table) = found.ok_or(ViewError::NoRow { lag })?;
-        let mut members = Vec::with_capacity(256);
-        Layout::of(table).append_members(&mut members, &values);
-        Ok(FoundRow { members, lag })
+        let members = found.map(|(values, table)| {
+            let mut members = Vec::with_capacity(256);
+            Layout::of(table).append_members(&mut members, &values);
+            members
+        });
+        Ok(LookedUp {
+            members,
+            lag,
+            is_outdated: false,
+            offsets: Offsets::default(),
+        })
     }
 
     /// The row, and the position up to which its aggregate was read, if the key can be an aggregate's.

@@ -45,12 +45,14 @@ pub struct CountedPage {
     counted: Option<i64>,
     /// Summed over the view and its linked views.
     dead_letters: u64,
+    pub(super) is_outdated: bool,
 }
 
 impl CountedPage {
     /// The body of an answer.
     pub fn to_json(&self) -> Vec<u8> {
-        let mut tail = json!({"next_cursor": self.page.next_cursor, "lag": self.page.lag.to_json(self.dead_letters)});
+        let lag = self.page.lag.to_json(self.dead_letters, self.is_outdated);
+        let mut tail = json!({"next_cursor": self.page.next_cursor, "lag": lag});
         if let Some(counted) = self.counted {
             tail["total"] = counted.min(i64::from(MAX_TOTAL)).into();
             tail["total_capped"] = (counted > i64::from(MAX_TOTAL)).into();
@@ -150,6 +152,7 @@ impl Views {
             page,
             counted,
             dead_letters,
+            is_outdated: builds.is_outdated(),
         };
         Ok((page, cursor))
     }
@@ -396,6 +399,7 @@ mod tests {
                 page,
                 counted,
                 dead_letters: 0,
+                is_outdated: false,
             }
             .to_json();
             let body: serde_json::Value = serde_json::from_slice(&body).unwrap();

@@ -154,13 +154,14 @@ impl Views {
         Ok(self.read_report(view, pairs, fresh, rows).await?.0)
     }
 
+    /// The body, its cursor, and whether its rows are outdated.
     pub(super) async fn read_report(
         &self,
         view: &str,
         pairs: &Pairs<'_>,
         fresh: &Freshness,
         rows: Option<&RowFilter>,
-    ) -> Result<(Vec<u8>, LiveCursor), ViewError> {
+    ) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
         let entry = &self.entry(view)?;
         let deadlines = self.deadlines(fresh);
         self.wait_until_available(entry, &deadlines).await;
@@ -229,9 +230,10 @@ impl Views {
             );
             return Err(refused("limit", reason));
         }
-        let lag = session.builds.lag(self).to_json(letters);
+        let is_outdated = session.builds.is_outdated();
+        let lag = session.builds.lag(self).to_json(letters, is_outdated);
         let tail = format!(r#"],"next_cursor":null,"truncated":{truncated},"lag":{lag}}}"#);
         let body = [head.as_bytes(), &items.json, tail.as_bytes()].concat();
-        Ok((body, cursor))
+        Ok((body, cursor, is_outdated))
     }
 }

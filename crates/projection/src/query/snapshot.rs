@@ -59,6 +59,11 @@ impl Builds {
         Ok(LiveCursor::spanning(all))
     }
 
+    /// `lag.outdated` of an answer from these builds.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.iter().any(Build::needs_rebuild)
+    }
+
     /// The lag of the view that is furthest behind.
     pub(super) fn lag(&self, views: &Views) -> Lag {
         let lags = self.0.iter().map(|(build, at)| views.lag(build, at));

@@ -152,20 +152,22 @@ impl Views {
     ) -> Result<FoundRow, ViewError> {
         let is_stale = || self.coverage(view) == Some(Coverage::Stale);
         let was_stale = is_stale();
-        match self.look_up(view, key, fresh).await {
-            Err(ViewError::NoRow { .. }) if was_stale || is_stale() => Err(ViewError::stale(view)),
-            found => found,
+        let LookedUp { members, lag, .. } = self.look_up(view, key, fresh).await?;
+        match members {
+            Some(members) => Ok(FoundRow { members, lag }),
+            None if was_stale || is_stale() => Err(ViewError::stale(view)),
+            None => Err(ViewError::NoRow { lag }),
         }
     }
 
-    /// [`Self::row`], but reports a missing row even if the view is stale.
+    /// [`Self::row`], but a missing row is no error, even if the view is stale.
     #[doc(hidden)]
     pub async fn look_up(
         &self,
         view: &str,
         key: &str,
         fresh: &Freshness,
-    ) -> Result<FoundRow, ViewError> {
+    ) -> Result<LookedUp, ViewError> {
         if let Some(definition) = self.0.on_demand.get(view) {
             return Box::pin(self.fold_row(&definition, key, fresh)).await;
         }
@@ -178,9 +180,7 @@ impl Views {
             after: fresh.after.clone(),
             ..LookupOptions::default()
         };
-        let LookedUp { members, lag, .. } = entry.rows.row(self, entry, key, options).await?;
-        let members = members.ok_or(ViewError::NoRow { lag })?;
-        Ok(FoundRow { members, lag })
+        entry.rows.row(self, entry, key, options).await
     }
 
     /// The rows of these keys, in order, at least as recent as earlier reads.
@@ -230,6 +230,7 @@ impl Views {
         let offsets = offsets?;
         drop(reader);
         let lag = self.lag(&build, &reached);
+        let is_outdated = build.needs_rebuild();
         let loaded = loaded.into_iter();
         let found: HashMap<Key, Vec<Value>> = loaded
             .filter_map(|row| Some((row.key, row.values?)))
@@ -249,6 +250,7 @@ impl Views {
             Ok(LookedUp {
                 members,
                 lag,
+                is_outdated,
                 offsets: offsets.clone(),
             })
         };

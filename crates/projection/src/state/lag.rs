@@ -22,8 +22,8 @@ impl Lag {
     /// As an answer shows it.
     #[doc(hidden)]
     #[must_use]
-    pub fn to_json(self, dead_letters: u64) -> serde_json::Value {
-        serde_json::json!({"events": self.events, "seconds": self.seconds, "dead_letters": dead_letters})
+    pub fn to_json(self, dead_letters: u64, is_outdated: bool) -> serde_json::Value {
+        serde_json::json!({"events": self.events, "seconds": self.seconds, "dead_letters": dead_letters, "outdated": is_outdated})
     }
 }
 

@@ -203,7 +203,7 @@ fn describe(headers: &mut HeaderMap, form: Form, lag: &Object<'_>, is_truncated:
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.append(VARY, HeaderValue::from_static("Accept"));
     let member = |name: &str| Some(format!("{name}={}", lag.get(name)?));
-    let lag: Vec<String> = ["events", "seconds", "dead_letters"]
+    let lag: Vec<String> = ["events", "seconds", "dead_letters", "outdated"]
         .into_iter()
         .filter_map(member)
         .collect();

@@ -52,6 +52,7 @@ fn add_projections(components: &mut Components) {
         "events": described(integer(), "Committed events that are not in the rows yet."),
         "seconds": described(number.clone(), age),
         "dead_letters": described(integer(), "In a view's answer: the aggregates whose newest events its rows lack."),
+        "outdated": {"type": "boolean", "description": "In a view's answer: whether a rebuild will replace its rows, usually because earlier code made them."},
     });
     components.add(
         "Lag",

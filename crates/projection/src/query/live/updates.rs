@@ -39,6 +39,9 @@ pub struct Health {
     pub dead_letters: u64,
     pub is_paused: bool,
     pub is_stale: bool,
+    /// Release 0.4.0 does not send it.
+    #[serde(default)]
+    pub is_outdated: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -101,8 +104,13 @@ impl Views {
             health.dead_letters += build.letters.load(Ordering::Relaxed);
             health.is_paused |= entry.is_paused();
             health.is_stale |= is_stale;
+            health.is_outdated |= build.needs_rebuild();
             offsets.push(Offsets(reached.into_offsets()));
-            epoch.extend([recent.epoch, u64::from(is_stale)]);
+            epoch.extend([
+                recent.epoch,
+                u64::from(is_stale),
+                u64::from(health.is_outdated),
+            ]);
             match own {
                 Some(_) => epoch.push(recent.next),
                 None => own = Some((build, recent)),

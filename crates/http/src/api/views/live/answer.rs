@@ -15,6 +15,7 @@ pub(super) struct Answer {
     pub(super) around_lag: Option<(Bytes, Bytes)>,
     pub(super) hash: u128,
     pub(super) cursor: LiveCursor,
+    pub(super) is_outdated: bool,
 }
 
 impl Answer {
@@ -23,6 +24,7 @@ impl Answer {
     pub(super) fn new(
         mut body: Vec<u8>,
         cursor: LiveCursor,
+        is_outdated: bool,
         buffers: &Arc<Buffers>,
     ) -> Result<Self, Problem> {
         // A JSON column may have line breaks between its tokens, which would end the message.
@@ -33,6 +35,7 @@ impl Answer {
                 .map(|lag| (body.slice(..lag.start), body.slice(lag.end..))),
             hash: etag::hash(&body),
             cursor,
+            is_outdated,
         })
     }
 }

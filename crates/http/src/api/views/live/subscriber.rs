@@ -85,7 +85,9 @@ impl Subscriber {
     /// The chunks of the next message; empty if the client is up to date.
     pub(super) fn next_message(&mut self, app: &App, claims: Option<&ClaimWatch>) -> Vec<Bytes> {
         let may_send_status = std::mem::take(&mut self.may_send_status);
-        let Snapshot { answer, health, .. } = match self.snapshot() {
+        let Snapshot {
+            answer, mut health, ..
+        } = match self.snapshot() {
             Ok(snapshot) => snapshot,
             Err(problem) if self.sent == Sent::Problem(problem.code()) => return Vec::new(),
             Err(problem) => {
@@ -101,6 +103,9 @@ impl Subscriber {
             true => None,
             false => self.waiting_since.or_else(|| Some(Instant::now())),
         };
+        // It describes the result that the client has, which may be from before a swap.
+        health.is_outdated =
+            (answer.as_ref()).map_or(self.sent_health.is_outdated, |it| it.is_outdated);
         match answer {
             Some(answer) if !is_known => self.result(app, answer, health),
             _ if may_send_status => {
@@ -198,5 +203,5 @@ fn error_message(app: &App, members: &str, path: &str, problem: Problem) -> Byte
 
 fn lag_of(health: Health) -> Value {
     let (events, seconds) = (health.lag_events, health.lag_seconds);
-    Lag { events, seconds }.to_json(health.dead_letters)
+    Lag { events, seconds }.to_json(health.dead_letters, health.is_outdated)
 }

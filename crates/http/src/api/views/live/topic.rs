@@ -182,7 +182,12 @@ impl Topic {
             let detail = "the view's rows were replaced by ones that have yet to catch up";
             return Err(Box::new(Problem::new(Code::NotReady, detail)));
         }
-        let answer = Answer::new(result.body, result.cursor, &self.app.live.buffers)?;
+        let answer = Answer::new(
+            result.body,
+            result.cursor,
+            result.is_outdated,
+            &self.app.live.buffers,
+        )?;
         Ok((answer, result.interest))
     }
 }
