@@ -2,6 +2,7 @@
 
 pub(super) mod build;
 pub(super) mod changes;
+pub(super) mod claim_overlay;
 pub(super) mod coverage;
 pub(super) mod demand;
 pub(super) mod entry;

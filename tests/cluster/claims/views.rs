@@ -61,3 +61,40 @@ fn a_dead_letter_withdraws_the_rows_of_its_aggregate_until_the_view_is_mended() 
         (ada.teams() == json!(["red"])).then_some(())
     });
 }
+
+#[test]
+fn people_join_and_leave_while_outdated_rows_stand_still() {
+    let (_fixture, [root, ada, bob]) = single(example("toml"));
+    root.ok(&deployment(""));
+    bob.ok(&found("blue"));
+    ada.ok(&found("red"));
+    ada.ok(&change("red", "Add", "bob"));
+    assert_eq!(bob.teams(), json!(["blue", "red"]));
+
+    // The pause holds up both the old rows and the rebuild.
+    root.ok(&operate("pause"));
+    root.ok(&deployment(
+        "const {commands, events} = m.aggregates.team;
+        events.Expelled = events.Removed;
+        commands.Expel = {schema: person, decide: (_state, data) => [{type: 'Expelled', data}]};
+        m.views.teams.columns = {id: 'text', count: 'integer', members: 'list'};
+        m.views.teams.row = ({members}) => ({count: members.length, members})",
+    ));
+    for (command, teams) in [
+        ("Expel", json!(["blue"])),
+        ("Add", json!(["blue", "red"])),
+        ("Remove", json!(["blue"])),
+    ] {
+        ada.ok(&change("red", command, "bob"));
+        assert_eq!(bob.teams(), teams, "{command}");
+    }
+    bob.ok(&found("green"));
+    bob.ok(&write("green!plan"));
+
+    root.ok(&operate("resume"));
+    wait::until("the view is rebuilt", SOON, || {
+        let status = root.ok(&Request::get("/v1/projections/teams"));
+        assert_eq!(bob.teams(), json!(["blue", "green"]));
+        (status["state"] == "running").then_some(())
+    });
+}

@@ -2,18 +2,27 @@
 //!
 //! Invariant: rows and dead letters come from one snapshot, and a row whose aggregate has a letter grants nothing,
 //! because that letter may be blocking its removal.
+//!
+//! Outdated rows may stand still until their rebuild ends, so a lookup does not wait for them. It folds the aggregates
+//! that they lack events of with the present code, into an *overlay* that replaces those aggregates' rows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::projection::{ColumnKind, Value, owner_of};
-use phalanx_base::claim_source::{ClaimSource, MAX_VALUES, UnfitView};
+use phalanx_actors::projection::{ColumnKind, ProjectionDefinition, Table, Value, owner_of};
+use phalanx_actors::replay::ports::FeedCursor;
+use phalanx_base::claim_source::{ClaimSource, MAX_VALUES};
+use tokio::time::{Instant, timeout_at};
 
 use super::row_filter::{ColumnFilter, RowFilter, list_items};
 use super::selection::Selection;
 use super::views::{Freshness, Views, view_table};
 use crate::state::build::Build;
+use crate::state::claim_overlay::{Membership, Overlay, ShardOverlay};
 use crate::state::coverage::Coverage;
+use crate::state::entry::Entry;
 use crate::state::error::ViewError;
 use crate::store::database::Connection;
 use crate::store::dead_letters;
@@ -21,49 +30,223 @@ use crate::store::dead_letters;
 /// The most rows that are read for one principal, so that nobody holds up the others.
 pub const MAX_CLAIM_ROWS: u32 = 4096;
 
+/// An overlay stops growing at this many aggregates in a shard, and lookups fail until the rows advance.
+const MAX_OVERLAY_OWNERS: u32 = 10_000;
+/// Stored bytes per read of the search for them.
+const SEARCH_BYTES: usize = 256 << 10;
+
 /// By principal; `None` for one with too many values or rows.
 pub type ClaimValues = BTreeMap<String, Option<BTreeSet<String>>>;
 
-/// The values that a row grants to principals.
-struct Membership {
-    owner: Option<StreamName>,
-    principals: Vec<String>,
-    values: Vec<String>,
-}
-
-fn unfit(error: UnfitView) -> ViewError {
-    let reason = error.to_string();
+fn away(reason: impl ToString) -> ViewError {
+    let reason = reason.to_string();
     ViewError::Away { reason }
 }
 
+/// The type of the aggregates that own a scoped view's rows.
+fn owner_type(definition: &ProjectionDefinition) -> &'static str {
+    definition.aggregate_types().next().unwrap_or_default()
+}
+
+/// Whether the present definition can stand in for what a build lacks.
+fn takes_overlay(live: &Build, present: &ProjectionDefinition) -> bool {
+    live.is_outdated()
+        && live.version <= present.version
+        && (live.definition.as_deref()).is_none_or(|it| owner_type(it) == owner_type(present))
+}
+
 impl Views {
-    /// Answers for every one of the principals, from whole rows.
+    /// Whether this node can look up claims in a view for another member.
+    #[doc(hidden)]
+    pub fn serves_claims(&self, view: &str) -> bool {
+        let entry = self.0.entries.get(view);
+        self.is_current(view) || entry.is_some_and(|it| takes_overlay(&it.live(), &it.definition()))
+    }
+
+    /// Answers for every one of the principals. `fresh` has the head of each shard.
     #[doc(hidden)]
     pub async fn claim_values(
         &self,
         source: &ClaimSource,
         principals: &[String],
-        mut fresh: Freshness,
+        fresh: Freshness,
     ) -> Result<ClaimValues, ViewError> {
-        let entries = [self.entry(&source.view)?];
-        let [entry] = &entries;
-        let kind = entry
-            .definition()
-            .aggregate_types()
-            .next()
-            .ok_or(ViewError::Unknown)?;
+        let entry = self.entry(&source.view)?;
+        let (mut swaps, until) = (entry.swaps(), Instant::now() + fresh.wait);
+        loop {
+            let read = Box::pin(self.claim_at(&entry, source, principals, &fresh.after, until));
+            tokio::select! {
+                found = read => return found,
+                // After a deployment, the awaited rows may stand still. The sender lives as long as `entry`.
+                _swapped = swaps.changed() => {}
+            }
+        }
+    }
+
+    async fn claim_at(
+        &self,
+        entry: &Arc<Entry>,
+        source: &ClaimSource,
+        principals: &[String],
+        heads: &[Position],
+        until: Instant,
+    ) -> Result<ClaimValues, ViewError> {
+        let fresh = |after: Vec<Position>| Freshness {
+            after,
+            wait: until.saturating_duration_since(Instant::now()),
+        };
+        let live = entry.live();
+        if !takes_overlay(&live, &entry.definition()) {
+            return Box::pin(self.read_claim(
+                entry,
+                source,
+                principals,
+                fresh(heads.to_vec()),
+                None,
+            ))
+            .await;
+        }
+        self.shown(entry)?;
+        let mut overlays = live.overlays.lock().await;
+        let overlay = overlays.entry(source.clone()).or_default();
+        let updated = Box::pin(self.update_overlay(entry, &live, source, heads, overlay));
+        let late = |_| away("the view is outdated, and its newer events are still being folded");
+        let offsets = timeout_at(until, updated).await.map_err(late)??;
+        Box::pin(self.read_claim(entry, source, principals, fresh(offsets), Some(&*overlay))).await
+    }
+
+    /// Brings an overlay up to `heads`. Returns the offsets that the stored rows must have reached.
+    async fn update_overlay(
+        &self,
+        entry: &Entry,
+        live: &Build,
+        source: &ClaimSource,
+        heads: &[Position],
+        overlay: &mut Overlay,
+    ) -> Result<Vec<Position>, ViewError> {
+        let definition = entry.definition();
+        if overlay.code != definition.code() {
+            overlay.code = definition.code();
+            overlay.shards.clear();
+        }
+        overlay
+            .shards
+            .resize_with(live.shards.len(), ShardOverlay::default);
+        // The offsets come first, so a later letter is that of an event which the search finds.
+        let reached = live.positions();
+        let set_aside = Box::pin(self.set_aside_owners(entry, live)).await?;
+        let mut offsets = Vec::new();
+        for head in heads {
+            let (shard, number) = (head.shard, reached.get(head.shard));
+            let part = overlay
+                .shards
+                .get_mut(shard as usize)
+                .ok_or(ViewError::Unknown)?;
+            // Rows that have overtaken the overlay replace it, unless their letters would be folded again and again.
+            if part.searched < number && !set_aside.iter().any(|it| part.owners.contains_key(it)) {
+                part.searched = number;
+                part.owners.clear();
+            }
+            for owner in &set_aside {
+                if owner.shard(self.0.shards) == shard {
+                    part.owners.entry(owner.clone()).or_default();
+                }
+            }
+            Box::pin(self.search_owners(owner_type(&definition), number, *head, part)).await?;
+            let end = Position {
+                shard,
+                number: part.searched,
+            };
+            for (owner, rows) in &mut part.owners {
+                if rows.is_none() {
+                    *rows = Some(
+                        Box::pin(self.fold_memberships(&definition, source, owner, end)).await?,
+                    );
+                }
+            }
+            offsets.push(Position { shard, number });
+        }
+        Ok(offsets)
+    }
+
+    /// Marks the aggregates that must be folded, for rows that have `reached` a position before `head`.
+    async fn search_owners(
+        &self,
+        kind: &'static str,
+        reached: u64,
+        head: Position,
+        part: &mut ShardOverlay,
+    ) -> Result<(), ViewError> {
+        let (feed, types) = (&*self.0.feed, [kind]);
+        let mut cursor = FeedCursor::after(head.shard, part.searched);
+        while part.searched < head.number {
+            if part.owners.len() >= MAX_OVERLAY_OWNERS as usize {
+                return Err(away(
+                    "the view is outdated, and too many aggregates have changed since",
+                ));
+            }
+            let records = feed.fetch_types(&mut cursor, &types, SEARCH_BYTES).await;
+            for record in records.map_err(away)? {
+                let is_lacking =
+                    record.stream.aggregate_type() == kind && record.last_position() > reached;
+                if is_lacking || part.owners.contains_key(&record.stream) {
+                    part.owners.insert(record.stream.clone(), None);
+                }
+            }
+            if cursor.position() == part.searched {
+                // On their way from another node.
+                feed.wait_committed(head.shard, part.searched).await;
+            }
+            part.searched = cursor.position();
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn fold_memberships(
+        &self,
+        definition: &ProjectionDefinition,
+        source: &ClaimSource,
+        owner: &StreamName,
+        end: Position,
+    ) -> Result<Vec<Membership>, ViewError> {
+        let table = definition.tables.first().ok_or(ViewError::Unknown)?;
+        let columns = source.columns(table).map_err(away)?;
+        let workspace = match self.0.on_demand.fold(definition, owner, end).await {
+            // The code refuses an event, which the rebuild will make a dead letter.
+            Err(ViewError::Store(_)) => return Ok(Vec::new()),
+            folded => folded?,
+        };
+        let changes = workspace.changes().filter(|it| it.table == 0);
+        let rows = changes.filter_map(|it| it.values);
+        Ok(rows
+            .map(|row| membership(table, columns, owner.aggregate_type(), row))
+            .collect())
+    }
+
+    /// Without an overlay, the rows must be whole.
+    async fn read_claim(
+        &self,
+        entry: &Arc<Entry>,
+        source: &ClaimSource,
+        principals: &[String],
+        mut fresh: Freshness,
+        overlay: Option<&Overlay>,
+    ) -> Result<ClaimValues, ViewError> {
         // A single position would count as a client's own write, which fails if it is a dead letter.
         fresh.after.push(Position {
             shard: 0,
             number: 0,
         });
         let deadlines = self.deadlines(&fresh);
-        let mut session = Box::pin(self.session(&entries, &fresh, &deadlines)).await?;
-        if entry.coverage() != Coverage::Whole {
-            let reason = "the view is not whole".to_owned();
-            return Err(ViewError::Away { reason });
+        let mut session =
+            Box::pin(self.session(std::slice::from_ref(entry), &fresh, &deadlines)).await?;
+        if overlay.is_none() && entry.coverage() != Coverage::Whole {
+            return Err(away("the view is not whole"));
         }
         let (reader, build) = (&mut session.reader, session.builds.get(&source.view)?);
+        let present = entry.definition();
+        let kind = owner_type(build.definition.as_ref().unwrap_or(&present));
         // A session of PostgreSQL is in a transaction already.
         if !self.is_shared() {
             self.run(reader.connection(), "BEGIN").await?;
@@ -77,7 +260,7 @@ impl Views {
             if rows.len() <= MAX_CLAIM_ROWS as usize {
                 self.drop_set_aside(reader.connection(), build, &mut rows)
                     .await?;
-                found.extend(group.iter().map(|it| (it.clone(), values_of(it, &rows))));
+                found.extend(granted(group, &rows, overlay));
             } else if let [principal] = group {
                 found.insert(principal.clone(), None);
             } else {
@@ -101,29 +284,39 @@ impl Views {
         principals: &[String],
     ) -> Result<Vec<Membership>, ViewError> {
         let table = view_table(build)?;
-        let (principal, value) = source.columns(table).map_err(unfit)?;
-        let is_list = |name: &str| table.kind(name) == ColumnKind::List;
+        let columns = source.columns(table).map_err(away)?;
         let filter = RowFilter(vec![ColumnFilter {
             column: source.principal.clone(),
             values: principals.to_vec(),
             prefixes: Vec::new(),
-            is_list: is_list(&source.principal),
+            is_list: table.kind(&source.principal) == ColumnKind::List,
         }]);
         let mut selection = Selection::parse(table, build.version, &[])?;
         selection.visible = Some(filter.predicate(table));
         selection.limit = MAX_CLAIM_ROWS;
         let mut rows = Vec::new();
         let mut take = |row: Vec<Value>| {
-            let key = texts(row.get(table.key_at()), false).pop();
-            rows.push(Membership {
-                owner: key.and_then(|key| StreamName::new(kind, owner_of(&key)).ok()),
-                principals: texts(row.get(principal), is_list(&source.principal)),
-                values: texts(row.get(value), is_list(&source.value)),
-            });
+            rows.push(membership(table, columns, kind, &row));
             true
         };
         Box::pin(self.select(connection, build, &selection, &mut take)).await?;
         Ok(rows)
+    }
+
+    /// The aggregates that have dead letters, or as many as leave an overlay room for others.
+    async fn set_aside_owners(
+        &self,
+        entry: &Entry,
+        live: &Build,
+    ) -> Result<Vec<StreamName>, ViewError> {
+        if live.letters.load(Ordering::Relaxed) == 0 {
+            return Ok(Vec::new());
+        }
+        let (mut reader, ..) = self.snapshot(entry).await?;
+        let letters =
+            dead_letters::list(reader.connection(), live.id, 0, MAX_OVERLAY_OWNERS / 10).await;
+        let letters = letters.map_err(|error| self.failed(error))?;
+        Ok(letters.iter().filter_map(|it| it.stream_name()).collect())
     }
 
     async fn drop_set_aside(
@@ -144,6 +337,22 @@ impl Views {
     }
 }
 
+/// Reads a row, given the places of the claim's two columns.
+fn membership(
+    table: &Table,
+    (principal, value): (usize, usize),
+    kind: &str,
+    row: &[Value],
+) -> Membership {
+    let is_list = |at: usize| table.kind(&table.columns[at].name) == ColumnKind::List;
+    let key = texts(row.get(table.key_at()), false).pop();
+    Membership {
+        owner: key.and_then(|key| StreamName::new(kind, owner_of(&key)).ok()),
+        principals: texts(row.get(principal), is_list(principal)),
+        values: texts(row.get(value), is_list(value)),
+    }
+}
+
 fn texts(value: Option<&Value>, is_list: bool) -> Vec<String> {
     match value {
         Some(list) if is_list => list_items(list),
@@ -153,8 +362,21 @@ fn texts(value: Option<&Value>, is_list: bool) -> Vec<String> {
     }
 }
 
-fn values_of(principal: &String, rows: &[Membership]) -> Option<BTreeSet<String>> {
-    let own = rows.iter().filter(|row| row.principals.contains(principal));
-    let values: BTreeSet<String> = own.flat_map(|row| &row.values).cloned().collect();
-    (values.len() <= MAX_VALUES).then_some(values)
+fn granted(principals: &[String], stored: &[Membership], overlay: Option<&Overlay>) -> ClaimValues {
+    let none = |principal: &String| (principal.clone(), Some(BTreeSet::new()));
+    let mut found: ClaimValues = principals.iter().map(none).collect();
+    let kept = stored
+        .iter()
+        .filter(|row| overlay.is_none_or(|it| !it.replaces(row)));
+    for row in kept.chain(overlay.into_iter().flat_map(Overlay::rows)) {
+        for principal in &row.principals {
+            if let Some(Some(values)) = found.get_mut(principal) {
+                values.extend(row.values.iter().cloned());
+            }
+        }
+    }
+    for values in found.values_mut() {
+        values.take_if(|it| it.len() > MAX_VALUES);
+    }
+    found
 }

@@ -63,7 +63,7 @@ impl OnDemand {
     }
 
     /// All rows of an aggregate as of a position in its shard.
-    async fn fold(
+    pub(super) async fn fold(
         &self,
         definition: &ProjectionDefinition,
         stream: &StreamName,

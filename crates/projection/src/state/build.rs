@@ -4,6 +4,7 @@
 //! Invariant: a position is published only after the transaction with its rows has committed, and
 //! never moves backwards while the process runs.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,10 +14,12 @@ use parking_lot::Mutex;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::projection::{Change, ProjectionDefinition, Table};
 use phalanx_actors::replay::ports::Feed;
+use phalanx_base::claim_source::ClaimSource;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::changes::Changes;
+use super::claim_overlay::Overlay;
 use super::loan::Sharing;
 use super::notes::BuildNotes;
 use super::purges::Positions;
@@ -61,6 +64,8 @@ pub(crate) struct Build {
     /// As committed. They are loaded with the offsets, before a projector starts.
     pub(crate) notes: Mutex<Option<BuildNotes>>,
     pub(crate) candidates: Mutex<Candidates>,
+    /// Empty unless it is outdated.
+    pub(crate) overlays: tokio::sync::Mutex<HashMap<ClaimSource, Overlay>>,
     /// See [`Build::awaits_comparison`].
     awaiting_since: OnceLock<Instant>,
     /// See [`Build::is_beside`].
@@ -137,6 +142,7 @@ impl Build {
             sharing: Sharing::default(),
             notes: Mutex::default(),
             candidates: Mutex::default(),
+            overlays: tokio::sync::Mutex::default(),
             awaiting_since: OnceLock::new(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),

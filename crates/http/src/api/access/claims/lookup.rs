@@ -295,7 +295,8 @@ pub(crate) async fn answer_member(
         .find(|(name, _)| name == REQUEST_HEADER);
     let json = header.map_or(&[][..], |(_, value)| value);
     let lookup: LookupRequest = serde_json::from_slice(json).map_err(not_ready)?;
-    if !is_current(app, &lookup.source.view) {
+    let view = &lookup.source.view;
+    if !app.views.of(view).is_ok_and(|it| it.serves_claims(view)) {
         return Err(not_ready(
             "this node lacks the view, has paused it, or has not caught up",
         ));
