@@ -62,8 +62,24 @@ impl OnDemand {
         self.ends.send_replace(ends.map(<[u64]>::to_vec));
     }
 
-    /// All rows of an aggregate as of a position in its shard.
+    /// All rows of an aggregate as of a position in its shard, from one revision of the modules.
     pub(super) async fn fold(
+        &self,
+        definition: &ProjectionDefinition,
+        stream: &StreamName,
+        until: Position,
+    ) -> Result<Box<Workspace>, ViewError> {
+        loop {
+            let revision = definition.revision();
+            let folded = Box::pin(self.fold_once(definition, stream, until)).await;
+            if definition.revision() == revision {
+                return folded;
+            }
+        }
+    }
+
+    /// Each record gets the code that is installed when it is decoded.
+    async fn fold_once(
         &self,
         definition: &ProjectionDefinition,
         stream: &StreamName,
