@@ -2,10 +2,11 @@
 
 use harness::http::Request;
 use harness::live::Live;
+use harness::wait;
 use serde_json::{Value, json};
 
 use super::bills::{in_store, on_both_stores, send_all};
-use super::{Modules as _, item, post, tally, text};
+use super::{Modules as _, SOON, item, post, tally, text};
 use crate::cases::Fixture;
 
 const VIEW: &str = "/v1/views/tally_totals";
@@ -79,8 +80,9 @@ fn a_live_query_shows_the_old_code_until_it_cannot_read_an_event_and_then_the_ne
         site.run("tally/a", "Tip", json!({}));
         let last = site.add("tally/a", 1);
         site.wait_for(STATUS, "/whole", json!(false));
-        site.wait_for(ROW, "/lag/events", json!(2));
-        let row = site.get(ROW);
+        let row = wait::until("both events count as lag", SOON, || {
+            Some(site.get(ROW)).filter(|row| row["lag"]["events"].as_u64() >= Some(2))
+        });
         assert_eq!(row["total"], 101);
         assert_eq!(row["lag"]["dead_letters"], 0);
         let fresh = format!("{ROW}?after={}&wait=1ms", text(&last["position"]));

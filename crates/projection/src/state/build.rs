@@ -65,7 +65,7 @@ pub(crate) struct Build {
     pub(crate) notes: Mutex<Option<BuildNotes>>,
     pub(crate) candidates: Mutex<Candidates>,
     /// Empty unless it is outdated.
-    pub(crate) overlays: tokio::sync::Mutex<HashMap<ClaimSource, Overlay>>,
+    pub(crate) overlays: Box<tokio::sync::Mutex<HashMap<ClaimSource, Overlay>>>,
     /// See [`Build::awaits_comparison`].
     awaiting_since: OnceLock<Instant>,
     /// See [`Build::is_beside`].
@@ -142,7 +142,7 @@ impl Build {
             sharing: Sharing::default(),
             notes: Mutex::default(),
             candidates: Mutex::default(),
-            overlays: tokio::sync::Mutex::default(),
+            overlays: Box::default(),
             awaiting_since: OnceLock::new(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
