@@ -9,6 +9,7 @@ pub mod calls;
 mod commands;
 mod effects;
 mod fences;
+mod formers;
 mod inboxes;
 pub mod manifest;
 mod module;
@@ -23,6 +24,7 @@ mod transactions;
 
 pub(crate) use self::effects::check_targets;
 pub use self::fences::{EventFilter, Fences};
+pub use self::formers::Formers;
 pub(crate) use self::inboxes::InboxCode;
 pub use self::module::{Activation, InvalidModule, Module};
 pub use self::replay::Replay;

@@ -42,7 +42,7 @@ pub use self::ddl::{Dialect, SUM_COLUMN, create_table, index_name, quoted};
 pub use self::encoding::{float_from_stored, float_to_stored};
 pub use self::error::ProjectionError;
 pub use self::event::DecodedEvent;
-pub(crate) use self::event::{Batcher, Body, Handler, Origin};
+pub(crate) use self::event::{Batcher, Body, DifferenceReporter, Handler, Origin};
 #[doc(hidden)]
 pub use self::extras::{
     ColumnKind, Link, ROW_COLUMN, TERM_COLUMN, float_text_column, same_for_handlers, terms_table,

@@ -44,6 +44,8 @@ pub struct Activation {
     pub refolded: u64,
     /// Whether no state of another version is trusted, and each command may be repeated.
     pub is_development: bool,
+    /// Whether it only continues outdated rows, and so reads the events of later revisions that it knows.
+    pub is_former: bool,
 }
 
 impl Activation {
@@ -63,6 +65,7 @@ impl Activation {
             script,
             refolded: 0,
             is_development: false,
+is_former: false,
         }
     }
 }
@@ -81,6 +84,7 @@ pub(super) struct Code {
     pub(super) batches: Batches,
     pub(super) evictions: Evictions,
     pub(super) is_development: bool,
+    pub(super) is_former: bool,
 }
 
 impl Code {
@@ -151,6 +155,7 @@ impl Module {
             script,
             refolded,
             is_development,
+is_former,
         } = activation;
         let version = lineage.last().copied().unwrap_or(1);
         let lineage = Builds::after(&lineage, version);
@@ -165,6 +170,7 @@ impl Module {
             batches: Batches::default(),
             evictions: Evictions::default(),
             is_development,
+is_former,
         });
         let manifest = &code.manifest;
         let types = (manifest.aggregates.iter().enumerate()).map(|(index, it)| {

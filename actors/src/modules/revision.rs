@@ -14,6 +14,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 
 use super::calls::Endpoints;
 use super::fences::Fences;
+use super::formers::Formers;
 use super::module::Module;
 use super::readers::view::{CodeSource, ViewCode};
 
@@ -86,6 +87,8 @@ pub struct Revision {
     pub projections: ProjectionRegistry,
     /// Its publications.
     pub publications: PublicationRegistry,
+    /// The code that made the rows of its views.
+    pub formers: Formers,
     pub(super) views: BTreeMap<&'static str, Arc<ViewCode>>,
 }
 
@@ -251,6 +254,7 @@ impl Revisions {
             types: Arc::new(types),
             projections,
             publications,
+            formers: Formers::default(),
             views,
         })
     }

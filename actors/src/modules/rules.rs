@@ -129,7 +129,7 @@ impl Scripted {
             name,
             data,
         } = ModuleEvent::read(stored.bytes)?;
-        if revision > self.0.code.revision {
+        if revision > self.0.code.revision && !self.0.code.is_former {
             return Err(Unreadable::Newer(revision));
         }
         let (module, version) = (&self.0.code.name, stored.version);

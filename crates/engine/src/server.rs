@@ -14,8 +14,8 @@ use crate::instance::{Instance, LoadFailure, cpu_time};
 use crate::protocol::{self, EXIT_CPU_LIMIT, Limits, Loaded, Reply, Request, ScriptFailure};
 
 const STACK_BYTES: usize = 8 << 20;
-/// Loaded versions of one module: the active one, the one before, and a candidate.
-const MAX_VERSIONS: usize = 3;
+/// Loaded versions of one module: the active one, the one before, that of outdated rows, and a candidate.
+const MAX_VERSIONS: usize = 4;
 /// Total loaded modules. An evicted module is reloaded on its next call.
 const MAX_LOADED: usize = 256;
 /// From this size on, the watchdog leaves a call extra time to read its input.

@@ -24,7 +24,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// `None` if a text is missing or damaged.
+    /// `None` if an active text is missing or damaged.
     pub(super) fn gather(
         head: Content,
         mut text: impl FnMut(&str) -> Option<String>,
@@ -37,6 +37,7 @@ impl Stored {
         };
         let mut texts = Texts::from([intact(&head.text)?]);
         let index: Index = serde_json::from_str(texts.get(&head.text)?).ok()?;
+        texts.extend(index.former_texts().into_iter().filter_map(&mut intact));
         texts.extend(
             index
                 .active_texts()
@@ -104,7 +105,7 @@ impl Directory {
     /// Writes the texts, then the head, and only then removes obsolete texts.
     pub(super) fn write(&self, installed: &Installed) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
-        for (hash, text) in &installed.texts {
+        for (hash, text) in installed.texts.iter().chain(&installed.former_texts) {
             let path = self.0.join(hash);
             if !fs::read(&path).is_ok_and(|stored| stored == text.as_bytes()) {
                 replace_synced(&path, text.as_bytes())?;
@@ -115,7 +116,7 @@ impl Directory {
         for entry in fs::read_dir(&self.0)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.len() == installed.sha256.len() && !installed.texts.contains_key(&name) {
+            if name.len() == installed.sha256.len() && installed.any_text(&name).is_none() {
                 remove_if_present(&entry.path())?;
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{FutureExt as _, join_all};
+use futures_util::future::{FutureExt as _, join, join_all};
 use metrics::{describe_gauge, gauge};
 use phalanx_actors::CommandModel;
 use phalanx_actors::format::modules::{self, ModuleLog};
@@ -90,7 +90,8 @@ impl Modules {
             };
             if let Some(Stored { head, texts }) = blocking::run(read).await {
                 installed = loader.load(&head.text, &texts, &installed)?;
-                install(model.revisions(), installed.assemble(model.revisions())?);
+                let revision = loader.assemble_with_formers(&installed, model.revisions())?;
+install(model.revisions(), revision);
             }
         }
         let is_loopback = settings.http.listen.ip().to_canonical().is_loopback();
@@ -134,9 +135,14 @@ impl Modules {
                 (0..this.router.shards()).map(|shard| this.router.while_leading(shard, read));
             join_all(shards).map(drop).await;
         };
+        let this = Arc::clone(self);
+        let checks = async move {
+            let background = Box::pin(Arc::clone(&this).run_checks(feed));
+            join(background, this.run_cross_checks()).await;
+        };
         [
             tasks.spawn("module-markers", markers),
-            tasks.spawn("module-checks", Arc::clone(self).run_checks(feed)),
+            tasks.spawn("module-checks", checks),
             tasks.spawn("modules", Arc::clone(self).follow(views)),
         ]
     }
@@ -229,7 +235,7 @@ impl Modules {
             &self.fetch(&head.text, &before).await?,
             &before,
         )?);
-        let revision = next.assemble(revisions)?;
+        let revision = self.loader.assemble_with_formers(&next, revisions)?;
         let projections = revision.projections.clone();
         // Save before the revision's events become readable, so that a restart never loads older code.
         self.save(Arc::clone(&next)).await;
@@ -253,6 +259,14 @@ impl Modules {
         for hash in parsed.active_texts() {
             if !before.texts.contains_key(hash) {
                 texts.insert(hash.clone(), log::read_text(&self.router, hash).await?);
+            }
+        }
+        for hash in parsed.former_texts() {
+            if before.any_text(hash).is_none() && !texts.contains_key(hash) {
+                match log::read_text(&self.router, hash).await {
+                    Err(LoadError::Missing(_)) => {}
+                    text => texts.extend([(hash.clone(), text?)]),
+                }
             }
         }
         Ok(texts)

@@ -50,6 +50,20 @@ pub struct Index {
     /// The events whose stored data may hold more than their schemas describe, as after a rollback, by type and name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) narrowed: BTreeSet<(String, String)>,
+    /// Oldest first. Release 0.4.0 drops them, so rows stand still after a deployment that it has taken.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) formers: Vec<Former>,
+}
+
+/// An earlier revision whose code has made rows that a node may still serve.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Former {
+    /// The hash of its index.
+    pub(super) index: String,
+    /// The hashes of its sources and manifests.
+    pub(super) texts: Vec<String>,
+    /// The version of those rows, by view.
+    pub(super) views: BTreeMap<String, u32>,
 }
 
 /// An earlier revision whose code may have left states and rows.
@@ -180,6 +194,12 @@ impl Index {
     pub(super) fn active_texts(&self) -> impl Iterator<Item = &String> {
         let active = self.modules.values().filter_map(Entry::active);
         active.flat_map(|version| [&version.sha256, &version.manifest])
+    }
+
+    /// The hashes of the texts that former code needs. A node can do without them.
+    pub(super) fn former_texts(&self) -> BTreeSet<&String> {
+        let formers = self.formers.iter();
+        formers.flat_map(|it| it.texts.iter().chain([&it.index])).collect()
     }
 
     /// The newest revision that has activated code. A later one only rebuilds views.

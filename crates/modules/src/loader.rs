@@ -50,9 +50,16 @@ pub struct Installed {
     pub(super) active: BTreeMap<String, Arc<Module>>,
     /// The index, and the active sources and manifests.
     pub(super) texts: Texts,
+    /// Those of [`Index::former_texts`] that this node has.
+    pub(super) former_texts: Texts,
 }
 
 impl Installed {
+    /// A text of the active or of former code.
+    pub(super) fn any_text(&self, hash: &str) -> Option<&Arc<str>> {
+        self.texts.get(hash).or_else(|| self.former_texts.get(hash))
+    }
+
     pub fn module(&self, name: &str) -> Option<&Module> {
         self.active.get(name).map(|it| &**it)
     }
@@ -137,6 +144,7 @@ pub(super) struct Loader {
     pub(super) is_development: bool,
     pub(super) logs: Arc<LogBuffer>,
     is_quiet: bool,
+    is_former: bool,
 }
 
 impl Loader {
@@ -158,6 +166,7 @@ impl Loader {
             is_development,
             logs: Arc::default(),
             is_quiet: false,
+is_former: false,
         }
     }
 
@@ -167,6 +176,11 @@ impl Loader {
             is_quiet: true,
             ..self.clone()
         }
+    }
+
+    /// A quiet loader whose modules also read the events of later revisions.
+    pub(super) fn for_former_code(&self) -> Self {
+        Self { is_former: true, ..self.quiet() }
     }
 
     /// Runs a source's top level, which gives its manifest. It blocks.
@@ -288,10 +302,16 @@ impl Loader {
             activation.lineage.clone_from(&entry.lineage);
             activation.refolded = entry.refolded.unwrap_or(0);
             activation.is_development = self.is_development;
+activation.is_former = self.is_former;
             let module = Arc::new(Module::new(activation)?);
             active.insert(name.clone(), module);
         }
+        let former_texts = index.former_texts().into_iter().filter_map(|hash| {
+            let text = texts.get(hash).or_else(|| before.any_text(hash))?;
+            Some((hash.clone(), Arc::clone(text)))
+        });
         Ok(Installed {
+            former_texts: former_texts.collect(),
             index,
             sha256: sha256.to_owned(),
             active,

@@ -11,6 +11,7 @@ use super::{Modules, SOON, tally, two_shards};
 use crate::cases::Fixture;
 
 const STATUS: &str = "/v1/projections/tally_totals";
+const ROWS: &str = "/v1/views/tally_totals";
 
 /// A tally whose view adds each amount `factor` times, after the statements `first`.
 fn scaled(factor: i64, first: &str, change: &str) -> String {
@@ -37,7 +38,7 @@ fn add(site: &impl Modules) -> Value {
 }
 
 #[test]
-fn outdated_rows_follow_under_the_new_handlers_and_never_pass_for_the_new_version() {
+fn outdated_rows_follow_under_their_own_code_and_never_pass_for_the_new_version() {
     on_both_stores(|store| {
         let mut site = Fixture::with(|setup| {
             in_store(two_shards(setup), store).set("MODULES__VERIFY_SAMPLE", 0)
@@ -47,14 +48,15 @@ fn outdated_rows_follow_under_the_new_handlers_and_never_pass_for_the_new_versio
         add_zeros(&site);
 
         site.deploy("tally", &scaled(10, STALLS, "view.version = 2;"));
-        assert_eq!(add(&site), 11);
+        assert_eq!(add(&site), 2);
         site.stop_and_restart();
-        assert_eq!(add(&site), 21);
+        assert_eq!(add(&site), 3);
         site.deploy(
             "tally",
             &scaled(100, STALLS, "view.version = 3; view.indexes = [['total']];"),
         );
-        assert_eq!(add(&site), 121);
+        assert_eq!(add(&site), 4);
+assert_eq!(site.get(ROWS)["lag"]["outdated"], true);
         let status = site.get(STATUS);
         assert_eq!(
             json!([
@@ -73,7 +75,53 @@ fn outdated_rows_follow_under_the_new_handlers_and_never_pass_for_the_new_versio
         site.deploy("tally", &scaled(1, "", ""));
         site.wait_for(STATUS, "/state", json!("running"));
         assert_eq!(add(&site), 5);
+        assert_eq!(site.get(ROWS)["lag"]["outdated"], false);
     });
+}
+
+#[test]
+fn outdated_rows_stand_still_at_an_event_that_their_code_lacks() {
+    let site = Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", 0));
+    site.deploy("tally", &scaled(1, "", ""));
+    assert_eq!(add(&site), 1);
+    add_zeros(&site);
+    let upcast = "t.events.Added.version = 2; t.events.Added.upcast = {1: (old) => old};";
+    site.deploy("tally", &scaled(10, STALLS, upcast));
+    site.add("tally/a", 1);
+    wait::until("the view has met the event", SOON, || {
+        let status = site.get(STATUS);
+        let mut shards = status["shards"].as_array()?.iter();
+        shards.any(|it| it["failure"].is_string()).then_some(())
+    });
+    let page = site.get(&format!("{ROWS}?id=a"));
+    assert_eq!(page["rows"][0]["total"], 1);
+    assert_eq!(page["lag"]["dead_letters"], 0);
+    assert!(page["lag"]["events"].as_u64() > Some(0), "{page}");
+
+    site.deploy("tally", &scaled(10, "", upcast));
+    site.wait_for(STATUS, "/state", json!("running"));
+    assert_eq!(add(&site), 30);
+}
+
+#[test]
+fn a_changed_helper_gives_no_mixture_before_the_check_has_found_it() {
+    let site = Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", 0));
+    let version = |factor: u32, spins: u32| {
+        let helper = format!(
+            "const scale = (amount) => {{ for (let i = 0; i < {spins}; i++); return {factor} * amount; }};"
+        );
+        scaled(1, "data = {amount: scale(data.amount)};", &helper)
+    };
+    site.deploy("tally", &version(1, 0));
+    // They keep the check from reaching the event that shows the difference.
+    for _ in 0..200 {
+        site.add("tally/a", 0);
+    }
+    assert_eq!(add(&site), 1);
+    assert_eq!(site.deploy("tally", &version(10, 200_000))["rebuilds"], json!([]));
+    let total = add(&site);
+    assert!(total == 2 || total == 20, "{total}");
+    site.wait_for(&format!("{ROWS}/a"), "/total", json!(20));
 }
 
 #[test]
@@ -172,7 +220,7 @@ fn standby_nodes_serve_and_report_old_rows_and_abandoned_builds_are_dropped() {
         );
     }
     wait_for("/rebuild/version", json!(5));
-    assert_eq!(nodes.map(add), [10, 20, 30]);
+    assert_eq!(nodes.map(add), [2, 4, 6]);
     wait_for("/state", json!("outdated"));
     let tables = "SELECT count(*) FROM pg_tables WHERE tablename LIKE '%tally_totals'";
     wait::until("two builds are left", SOON, || {

@@ -1,15 +1,17 @@
 //! A decoded event for a projection, with its type-erased handler.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use tokio::sync::watch;
 
 use super::rows::Rows;
 use super::state_rows::StateEvent;
 use super::workspace::{Slice, Workspace};
-use super::{EventMeta, Handled, HandlerError};
+use super::{EventMeta, Handled, HandlerError, ProjectionDefinition};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::format::record::Record;
 use crate::replay::rules::RuleError;
@@ -28,6 +30,29 @@ pub(crate) trait Handler: Debug + Send + Sync {
     /// Whether its view declares that rows may outlast an erasure.
     fn keeps_erased(&self) -> bool {
         false
+    }
+
+    /// See [`ProjectionDefinition::revision`].
+    fn revision(&self) -> Option<u64> { None }
+
+    /// See [`ProjectionDefinition::former`].
+    fn former(&self, _version: u32) -> Option<Arc<ProjectionDefinition>> {
+        None
+    }
+}
+
+/// Asks for a new version of a view whose former and current code disagree on an event.
+#[derive(Debug, Clone)]
+pub(crate) struct DifferenceReporter {
+    pub(crate) view: &'static str,
+    pub(crate) differing: watch::Sender<BTreeSet<String>>,
+}
+
+impl DifferenceReporter {
+    /// Returns the error that keeps the event from being applied.
+    pub(crate) fn report(&self) -> RuleError {
+        self.differing.send_if_modified(|views| views.insert(self.view.to_owned()));
+        RuleError::Unavailable("the deployed code gives other rows, so a rebuild follows".to_owned())
     }
 }
 

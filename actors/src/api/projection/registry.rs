@@ -145,6 +145,18 @@ impl ProjectionDefinition {
         self.kept_rows
     }
 
+    /// A module's view under the code that made an earlier version; `None` if that code is gone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn former(&self, version: u32) -> Option<Arc<Self>> {
+        self.handlers.values().next()?.former(version)
+    }
+
+    /// The revision of the modules whose code [`Self::decode`] would use now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> { self.handlers.values().next()?.revision() }
+
     /// Sets [`Self::kept_rows`].
     pub(crate) fn with_kept_rows(mut self, revision: Option<u64>) -> Self {
         self.kept_rows = revision;

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
-use super::event::{Body, DecodedEvent, Handler, Origin};
+use super::event::{Body, DecodedEvent, DifferenceReporter, Handler, Origin};
 use super::extras::ColumnKind;
 use super::row::{Row, Value};
 use super::rows::Rows;
@@ -90,6 +90,8 @@ pub(crate) struct StateHandler {
     row: Option<Arc<dyn RowOfState>>,
     /// Whether JSON columns keep the state's key order instead of sorting.
     pub(crate) keeps_key_order: bool,
+    /// Former code that must give the same state and row.
+    pub(crate) cross_check: Option<Arc<(Self, DifferenceReporter)>>,
 }
 
 impl StateHandler {
@@ -98,6 +100,7 @@ impl StateHandler {
             rules,
             row,
             keeps_key_order: false,
+cross_check: None,
         }
     }
 }
@@ -165,8 +168,17 @@ impl Body for StateEvent {
         let stored = stored.unwrap_or_else(|| Row::default().with("state", Value::Null));
         let stored = stored.with("id", id);
         rows.delete_at(0, id.into())?;
-        let (state, snapshot) = match catch_panic(|| self.fold(&stored)) {
-            Ok(folded) => folded,
+        let tables = rows.tables();
+        let derived = self.derive(&stored, &tables[0], meta);
+        if let Some((handler, reporter)) = self.handler.cross_check.as_deref() {
+            let former = Self { handler: handler.clone(), records: self.records.clone() };
+            let expected = former.derive(&stored, &tables[0], meta);
+            if former.outcome(&expected, &tables[0])? != self.outcome(&derived, &tables[0])? {
+                return Err(reporter.report().into());
+            }
+        }
+        let Derived { snapshot, row, .. } = match derived {
+            Ok(derived) => derived,
             Err(HandlerError(Stop::Refused(reason))) => {
                 rows.put_at(states, stored.with("failure", &reason))?;
                 return Err(Stop::Refused(reason).into());
@@ -175,11 +187,6 @@ impl Body for StateEvent {
         };
         let stored = stored.with("state", snapshot).with("failure", Value::Null);
         rows.put_at(states, stored)?;
-        let tables = rows.tables();
-        let row = catch_panic(|| match &self.handler.row {
-            Some(row) => row.row(&state, meta),
-            None => self.fields(&tables[0], &state).map(Some),
-        });
         row?.map_or(Ok(()), |row| rows.put_at(0, keyed(row, &tables[0], id)?))
     }
 
@@ -190,7 +197,50 @@ impl Body for StateEvent {
     }
 }
 
+/// What one version of the code makes of an aggregate's records.
+struct Derived {
+    state: DynState,
+    snapshot: String,
+    row: Result<Option<Row>, HandlerError>,
+}
+
+/// What a cross-check compares. It omits the reasons of refusals, which name lines of the source.
+#[derive(PartialEq)]
+enum Outcome {
+    FoldRefused,
+    RowRefused(Json),
+    Row(Json, Option<Vec<Option<Value>>>),
+}
+
 impl StateEvent {
+    fn derive(&self, stored: &Row, table: &Table, meta: &EventMeta<'_>) -> Result<Derived, HandlerError> {
+        let (state, snapshot) = catch_panic(|| self.fold(stored))?;
+        let row = catch_panic(|| match &self.handler.row {
+            Some(row) => row.row(&state, meta),
+            None => self.fields(table, &state).map(Some),
+        });
+        Ok(Derived { state, snapshot, row })
+    }
+
+    /// Fails if the code could not be run.
+    fn outcome(&self, derived: &Result<Derived, HandlerError>, table: &Table) -> Result<Outcome, HandlerError> {
+        let Derived { state, row, .. } = match derived {
+            Ok(derived) => derived,
+            Err(HandlerError(Stop::Refused(_))) => return Ok(Outcome::FoldRefused),
+            Err(error) => return Err(error.clone()),
+        };
+        let state = self.handler.rules.state_value(state).unwrap_or_default();
+        let values = |row: &Row| {
+            let columns = table.columns.iter();
+            columns.map(|it| row.get(&it.name).cloned()).collect()
+        };
+        match row {
+            Ok(row) => Ok(Outcome::Row(state, row.as_ref().map(values))),
+            Err(HandlerError(Stop::Refused(_))) => Ok(Outcome::RowRefused(state)),
+            Err(error) => Err(error.clone()),
+        }
+    }
+
     /// The state after the records, and its stored form. Skips already folded records, which a retry repeats.
     fn fold(&self, stored: &Row) -> Result<(DynState, String), HandlerError> {
         let rules = &self.handler.rules;

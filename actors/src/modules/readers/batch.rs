@@ -17,7 +17,7 @@ use super::prefetch::Prefetch;
 use super::rows::Fields;
 use super::view::ViewCode;
 use crate::api::projection::{
-    Batcher, Body, DecodedEvent, EventMeta, Halt, Handled, HandlerError, Rows, Slice, Workspace,
+    Batcher, Body, DecodedEvent, DifferenceReporter, EventMeta, Halt, Handled, HandlerError, Rows, Slice, Workspace,
 };
 use crate::format::erasure::ERASED_EVENT;
 use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewInput, read_reply};
@@ -53,6 +53,43 @@ pub(super) enum Change<'a> {
 type Part = (&'static str, Box<RawValue>);
 type KnownRows = Vec<(Json, Option<Box<RawValue>>)>;
 
+/// Former code that must make the same changes.
+#[derive(Debug, Clone)]
+pub(super) struct CrossCheck {
+    pub(super) view: Arc<ViewCode>,
+    pub(super) reporter: DifferenceReporter,
+}
+
+type Replied = Result<(String, usize), ScriptError>;
+
+impl CrossCheck {
+    /// For how many of the request's events both codes make the same changes. `None` if they differ on the first.
+    fn agreed(&self, request: &Request<'_>, current: &Replied) -> Result<Option<usize>, ScriptError> {
+        let former = request.exchange(&*self.view.code.script, None);
+        let (old, new) = (changes(&former)?, changes(current)?);
+        let agreed = old.iter().zip(&new).take_while(|(old, new)| old == new);
+        let agrees = former.is_ok() == current.is_ok() && old.first() == new.first();
+        Ok(agrees.then_some(agreed.count()))
+    }
+}
+
+/// [`Projected::done`] as JSON. Fails if the code could not be run.
+fn changes(replied: &Replied) -> Result<Vec<&str>, ScriptError> {
+    #[derive(Deserialize)]
+    struct Changes<'a> {
+        #[serde(borrow)]
+        done: Vec<&'a RawValue>,
+    }
+    match replied {
+        Ok((output, _)) => {
+            let Changes { done } = read_reply(output)?;
+            Ok(done.into_iter().map(RawValue::get).collect())
+        }
+        Err(ScriptError::Failed { .. }) => Ok(Vec::new()),
+        Err(error) => Err(error.clone()),
+    }
+}
+
 /// One stored event after upcasting. Without parts, it is an erasure.
 #[derive(Debug)]
 pub(super) struct ViewEvent {
@@ -60,6 +97,7 @@ pub(super) struct ViewEvent {
     parts: Vec<Part>,
     /// Why it cannot be given to the module.
     refusal: Option<ScriptError>,
+    cross_check: Option<CrossCheck>,
     learned: Mutex<Learned>,
 }
 
@@ -74,11 +112,12 @@ struct Learned {
 }
 
 impl ViewEvent {
-    pub(super) fn new(view: Arc<ViewCode>, parts: Vec<Part>) -> Self {
+    pub(super) fn new(view: Arc<ViewCode>, parts: Vec<Part>, cross_check: Option<CrossCheck>) -> Self {
         Self {
             view,
             parts,
             refusal: None,
+cross_check,
             learned: Mutex::default(),
         }
     }
@@ -86,7 +125,7 @@ impl ViewEvent {
     pub(super) fn refused(view: Arc<ViewCode>, parts: Vec<Part>, error: ScriptError) -> Self {
         Self {
             refusal: Some(error),
-            ..Self::new(view, parts)
+            ..Self::new(view, parts, None)
         }
     }
 
@@ -207,6 +246,15 @@ impl Batcher for ViewEvent {
             rows: &rows,
         };
         let replied = request.exchange(&*self.view.code.script, None);
+        let mut agreed = batch.len();
+        if let Some(check) = &self.cross_check {
+            match check.agreed(&request, &replied) {
+                Ok(Some(count)) => agreed = count,
+                Ok(None) if batch.len() > 1 => return run_alone(&batch),
+                Ok(None) => return halt(0, check.reporter.report().into()),
+                Err(error) => return halt(0, error.into()),
+            }
+        }
         let replied = replied.as_ref().map_err(ScriptError::clone);
         let Projected {
             done,
@@ -215,23 +263,18 @@ impl Batcher for ViewEvent {
         } = match replied.and_then(|(output, _)| read_reply(output)) {
             Ok(projected) => projected,
             // Any of the events may have exceeded a limit.
-            Err(ScriptError::Failed { .. }) if batch.len() > 1 => {
-                batch
-                    .iter()
-                    .for_each(|(_, body)| body.learned.lock().runs_alone = true);
-                return Slice::new(0, None);
-            }
+            Err(ScriptError::Failed { .. }) if batch.len() > 1 => return run_alone(&batch),
             Err(error) => return halt(0, error.into()),
         };
-        for (at, ((event, _), changes)) in batch.iter().zip(&done).enumerate() {
+        for (at, ((event, _), changes)) in batch.iter().zip(&done).take(agreed).enumerate() {
             if let Err(error) = workspace.apply(event, |rows| self.write(changes, rows)) {
                 workspace.spend(batch.len() - at);
                 return halt(at, error);
             }
         }
-        let applied = done.len().min(batch.len());
+        let applied = done.len().min(agreed);
         workspace.spend(batch.len() - applied);
-        if let Some((_, body)) = batch.get(applied).filter(|_| failed) {
+        if let Some((_, body)) = batch.get(done.len()).filter(|_| failed) {
             body.learned.lock().runs_alone = true;
         }
         for (at, key) in needs {
@@ -243,6 +286,14 @@ impl Batcher for ViewEvent {
         }
         Slice::new(applied, None)
     }
+}
+
+/// Gives each event a call of its own.
+fn run_alone(batch: &[(&DecodedEvent, &ViewEvent)]) -> Slice {
+    for (_, body) in batch {
+        body.learned.lock().runs_alone = true;
+    }
+    Slice::new(0, None)
 }
 
 impl Body for ViewEvent {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use serde::Deserialize;
 
-use super::batch::ViewEvent;
+use super::batch::{CrossCheck, ViewEvent};
 use super::check_exact;
 use super::prefetch::Prefetch;
 use super::rows::{self, Fields, Layouts};
@@ -14,6 +14,7 @@ use crate::api::projection::{
     Body, DecodedEvent, EventMeta, Handled, Handler, HandlerError, Origin, ProjectionDefinition,
     Row, RowOfState, Rows, Scope, StateHandler, missing_field, state_identity,
 };
+use crate::format::modules::revision_of;
 use crate::format::record::Record;
 use crate::modules::manifest::ViewManifest;
 use crate::modules::module::{Code, InvalidModule};
@@ -21,7 +22,7 @@ use crate::modules::names::intern;
 use crate::modules::request::{Request, ScriptMeta, read_reply};
 use crate::modules::revision::{Conflict, Revision, Revisions};
 use crate::replay::history::RecordedEvent;
-use crate::replay::rules::{DynState, Rules};
+use crate::replay::rules::{DynState, RuleError, Rules};
 use crate::runtime::types::TypeRegistry;
 
 /// One view of one version of a module.
@@ -87,6 +88,28 @@ impl ViewCode {
             view: self.name().to_owned(),
             kind: kind.to_owned(),
         })
+    }
+
+    /// `None` unless it shows a state.
+    fn state_handler(self: &Arc<Self>, types: &TypeRegistry) -> Option<StateHandler> {
+        let known = types.erased(self.state_type()?)?;
+        let rules = Arc::clone(&known.rules) as Arc<dyn Rules>;
+        let row = self.manifest().has_row.then(|| {
+            let (view, rules) = (Arc::clone(self), Arc::clone(&rules));
+            Arc::new(ScriptedRow { view, rules }) as Arc<dyn RowOfState>
+        });
+        let mut handler = StateHandler::new(rules, row);
+        // A state in Rust may have a `HashMap`, whose order differs between nodes.
+        handler.keeps_key_order = self.code.manifest.api > 1 && known.rules.revision().is_some();
+        Some(handler)
+    }
+
+    /// The record's events that it has handlers for, after upcasting.
+    fn events(&self, types: &TypeRegistry, shard: ShardId, record: &Record) -> Result<Vec<RecordedEvent>, RuleError> {
+        let source = self.manifest().reader.source(record.stream.aggregate_type());
+        let mut events = types.read_events(shard, record)?;
+        events.retain(|it| source.is_some_and(|source| source.handles(&it.event_type)));
+        Ok(events)
     }
 
     fn scoped(&self, state: Option<String>) -> Result<ProjectionDefinition, InvalidModule> {
@@ -171,40 +194,44 @@ impl ViewHandler {
         (revision.projections.get(self.view)?.version == self.version)
             .then_some((&*revision.types, code))
     }
-}
 
-impl Handler for ViewHandler {
-    fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
-        let revision = self.source.get();
-        let kind = record.stream.aggregate_type();
-        let failed = |body| {
-            let sequence = record.first_sequence.max(from);
-            DecodedEvent::new(shard, record, sequence, Origin::default(), body)
-        };
-        let Some((types, code)) = revision.as_deref().and_then(|it| self.current(it)) else {
-            return out.push(failed(Ok(Box::new(Replaced))));
-        };
-        if let Some(known) = code.state_type().and_then(|kind| types.erased(kind)) {
-            let rules = Arc::clone(&known.rules) as Arc<dyn Rules>;
-            let row = code.manifest().has_row.then(|| {
-                let (view, rules) = (Arc::clone(code), Arc::clone(&rules));
-                Arc::new(ScriptedRow { view, rules }) as Arc<dyn RowOfState>
-            });
-            let mut handler = StateHandler::new(rules, row);
-            // A state in Rust may have a `HashMap`, whose order differs between nodes.
-            handler.keeps_key_order =
-                code.code.manifest.api > 1 && known.rules.revision().is_some();
-            return handler.decode(shard, record, from, out);
+    fn cross_check<'a>(&self, revision: &'a Revision) -> Option<(&'a Revision, CrossCheck)> {
+        let (former, reporter) = revision.formers.cross_check(self.view, self.version)?;
+        let view = Arc::clone(self.current(former)?.1);
+        Some((former, CrossCheck { view, reporter }))
+    }
+
+    /// Fails, before it appends anything, if the record cannot be handled.
+    fn try_decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) -> Result<(), RuleError> {
+        let revision = self.source.get().ok_or_else(replaced)?;
+        let (types, code) = self.current(&revision).ok_or_else(replaced)?;
+        let written_by = revision_of(record);
+        if written_by > Some(revision.number) {
+            types.read_events(shard, record).map_err(|error| match error {
+                RuleError::Failed(reason) => RuleError::TooNew(reason),
+                error => error,
+            })?;
         }
-        let mut events = match types.read_events(shard, record) {
-            Ok(events) => events,
-            Err(error) => return out.push(failed(Err(error))),
-        };
-        let source = code.manifest().reader.source(kind);
-        events.retain(|it| {
-            it.sequence_number >= from
-                && source.is_some_and(|source| source.handles(&it.event_type))
-        });
+        let cross_check = self.cross_check(&revision);
+        if let Some(mut handler) = code.state_handler(types) {
+            handler.cross_check = cross_check.and_then(|(former, check)| {
+                let handler = check.view.state_handler(&former.types)?;
+                Some(Arc::new((handler, check.reporter)))
+            });
+            handler.decode(shard, record, from, out);
+            return Ok(());
+        }
+        let events = code.events(types, shard, record);
+        // Later events pass through no upcaster, and those of a type in Rust through the same.
+        if let Some((former, check)) = &cross_check
+            && written_by.is_some_and(|it| it <= former.number)
+            && contents(&check.view.events(&former.types, shard, record))? != contents(&events)?
+        {
+            return Err(check.reporter.report());
+        }
+        let cross_check = cross_check.map(|(_, check)| check);
+        let mut events = events?;
+        events.retain(|it| it.sequence_number >= from);
         let mut events = events.into_iter().peekable();
         while let Some(first) = events.next() {
             let (sequence, origin) = (
@@ -215,7 +242,7 @@ impl Handler for ViewHandler {
             let part = |event: RecordedEvent| (intern(&event.event_type), event.data);
             let parts: Vec<_> = std::iter::once(first).chain(rest).map(part).collect();
             let body = match parts.iter().try_for_each(|(_, data)| check_exact(data)) {
-                Ok(()) => ViewEvent::new(Arc::clone(code), parts),
+                Ok(()) => ViewEvent::new(Arc::clone(code), parts, cross_check.clone()),
                 Err(error) => ViewEvent::refused(Arc::clone(code), parts, error),
             };
             out.push(DecodedEvent::new(
@@ -226,7 +253,37 @@ impl Handler for ViewHandler {
                 Ok(Box::new(body)),
             ));
         }
+        Ok(())
     }
+}
+
+/// The names and data of events; `None` if an upcaster has refused them. Fails if it could not be run.
+fn contents(events: &Result<Vec<RecordedEvent>, RuleError>) -> Result<Option<Vec<[&str; 2]>>, RuleError> {
+    match events {
+        Ok(events) => Ok(Some(events.iter().map(|it| [&*it.event_type, it.data.get()]).collect())),
+        Err(error @ RuleError::Unavailable(_)) => Err(error.clone()),
+        Err(_) => Ok(None),
+    }
+}
+
+fn replaced() -> RuleError {
+    RuleError::Unavailable("a deployment has replaced the view".to_owned())
+}
+
+impl Handler for ViewHandler {
+    fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
+        if let Err(error) = self.try_decode(shard, record, from, out) {
+            let (sequence, origin) = (record.first_sequence.max(from), Origin::default());
+            out.push(DecodedEvent::new(shard, record, sequence, origin, Err(error)));
+        }
+    }
+
+    fn former(&self, version: u32) -> Option<Arc<ProjectionDefinition>> {
+        let revision = self.source.get()?;
+        revision.formers.maker_of(self.view, version)?.fixed_view(self.view)
+    }
+
+    fn revision(&self) -> Option<u64> { Some(self.source.get()?.number) }
 
     fn only(&self) -> Option<&[&'static str]> {
         None
@@ -238,8 +295,10 @@ impl Handler for ViewHandler {
             return Some(Box::new(Replaced));
         };
         let source = code.manifest().reader.source(aggregate_type)?;
-        let body = || Box::new(ViewEvent::new(Arc::clone(code), Vec::new())) as Box<dyn Body>;
-        source.handles_erasure.then(body)
+        source.handles_erasure.then(|| {
+            let check = revision.as_deref().and_then(|it| Some(self.cross_check(it)?.1));
+            Box::new(ViewEvent::new(Arc::clone(code), Vec::new(), check)) as Box<dyn Body>
+        })
     }
 
     fn keeps_erased(&self) -> bool {
@@ -247,15 +306,13 @@ impl Handler for ViewHandler {
     }
 }
 
-/// An event for a view whose code is gone.
+/// An erasure for a view whose code is gone.
 #[derive(Debug)]
 struct Replaced;
 
 impl Body for Replaced {
     fn apply(&self, _: &EventMeta<'_>, _: &mut Rows<'_>) -> Handled {
-        Err(HandlerError::unavailable(
-            "a deployment has replaced the view",
-        ))
+        Err(replaced().into())
     }
 
     fn name(&self) -> Option<&'static str> {

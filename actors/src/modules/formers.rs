@@ -1,0 +1,74 @@
+//! The earlier revisions whose code has made rows that a node may still serve.
+//!
+//! Rows of a replaced version follow under that code. Rows of the current version are *cross-checked* until the
+//! background check has ended: an event is applied only if both codes agree on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use tokio::sync::watch;
+
+use super::revision::Revision;
+use crate::api::projection::DifferenceReporter;
+
+type Load = Box<dyn FnOnce() -> Option<Arc<Revision>> + Send>;
+
+#[derive(Debug)]
+struct Former {
+    /// The version of each view that it has made.
+    views: BTreeMap<String, u32>,
+    /// Most are never needed. `None` if its code is lost, or no longer fits the program.
+    revision: LazyLock<Option<Arc<Revision>>, Load>,
+}
+
+/// The former code of one revision's views.
+#[derive(Debug, Default)]
+pub struct Formers {
+    all: Vec<Former>,
+    is_checked: AtomicBool,
+    differing: watch::Sender<BTreeSet<String>>,
+}
+
+impl Formers {
+    /// Adds the revision that has made these versions of views.
+    pub fn add(
+        &mut self,
+        views: BTreeMap<String, u32>,
+        load: impl FnOnce() -> Option<Arc<Revision>> + Send + 'static,
+    ) {
+        let revision = LazyLock::new(Box::new(load) as Load);
+        self.all.push(Former { views, revision });
+    }
+
+    /// Ends the cross-check.
+    pub fn mark_checked(&self) {
+        self.is_checked.store(true, Ordering::Relaxed);
+    }
+
+    /// The views that have failed the cross-check. They stand still until they get a new version.
+    #[must_use]
+    pub fn differing(&self) -> watch::Receiver<BTreeSet<String>> {
+        self.differing.subscribe()
+    }
+
+    pub(super) fn maker_of(&self, view: &str, version: u32) -> Option<&Arc<Revision>> {
+        let mut all = self.all.iter();
+        let former = all.find(|it| it.views.get(view) == Some(&version))?;
+        former.revision.as_ref()
+    }
+
+    /// The revision that a view's code must still agree with.
+    pub(super) fn cross_check(
+        &self,
+        view: &'static str,
+        version: u32,
+    ) -> Option<(&Revision, DifferenceReporter)> {
+        if self.is_checked.load(Ordering::Relaxed) {
+            return None;
+        }
+        let former = self.maker_of(view, version)?;
+        let differing = self.differing.clone();
+        Some((former, DifferenceReporter { view, differing }))
+    }
+}

@@ -1,0 +1,128 @@
+//! Keeps track of the code that made each view's rows, so that no answer mixes two versions.
+//!
+//! See [`phalanx_actors::modules::Formers`] for what views do with it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::modules::manifest::ViewManifest;
+use phalanx_actors::modules::{Revision, Revisions};
+use phalanx_actors::request::Failure;
+use phalanx_base::util::Backoff;
+
+use super::Modules;
+use super::error::LoadError;
+use super::index::{Former, Index};
+use super::loader::{Installed, Loader};
+use super::log::{self, REQUEST_TIMEOUT};
+
+/// Rows from before so many revisions that changed views stand still.
+const MAX_FORMERS: usize = 10;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+
+impl Loader {
+    /// Assembles a revision that this node will serve.
+    pub(super) fn assemble_with_formers(
+        &self,
+        installed: &Installed,
+        revisions: &Arc<Revisions>,
+    ) -> Result<Revision, LoadError> {
+        let mut revision = installed.assemble(revisions)?;
+        for Former { index, views, .. } in installed.index.formers.clone() {
+            let (loader, revisions) = (self.for_former_code(), Arc::downgrade(revisions));
+            let texts = installed.former_texts.clone();
+            revision.formers.add(views, move || {
+                let former = loader.load(&index, &texts, &Installed::default()).ok()?;
+                former.assemble(&revisions.upgrade()?).ok().map(Arc::new)
+            });
+        }
+        Ok(revision)
+    }
+}
+
+impl Modules {
+    /// Notes in a candidate's index which rows the active code has made.
+    pub(super) async fn record_formers(
+        &self,
+        index: &mut Index,
+        [before, next]: [&Installed; 2],
+        keeps_rows: bool,
+    ) -> Result<(), Failure> {
+        let is_checked = self.unchecked(before, REQUEST_TIMEOUT).await?.0.is_empty();
+        let mut views = BTreeMap::new();
+        for (_, view) in before.views() {
+            let name = &view.reader.name;
+            let version = before.index.view_version(name).version;
+            let is_rebuilt = index.view_version(name).version != version;
+            let takes_new_code = !is_rebuilt && (keeps_rows || folds_new_events(view, before, next));
+            let is_maker = |it: &Former| it.views.get(name) == Some(&version);
+            if is_checked || takes_new_code {
+                for former in index.formers.iter_mut().filter(|it| is_maker(it)) {
+                    former.views.remove(name);
+                }
+            }
+            let has_changed = is_rebuilt || next.view_code_revision(name) == index.revision;
+            if has_changed && !takes_new_code && !index.formers.iter().any(is_maker) {
+                views.insert(name.clone(), version);
+            }
+        }
+        index.formers.push(Former {
+            index: before.sha256.clone(),
+            texts: before.index.active_texts().cloned().collect(),
+            views,
+        });
+        index.formers.retain(|it| !it.views.is_empty());
+        let excess = index.formers.len().saturating_sub(MAX_FORMERS);
+        index.formers.drain(..excess);
+        Ok(())
+    }
+
+    /// Has the views rebuilt that fail this node's cross-check, and ends that with the background check. Runs until it
+    /// is dropped.
+    pub(super) async fn run_cross_checks(&self) {
+        let mut installed = self.installed.subscribe();
+        loop {
+            let active = Arc::clone(&installed.borrow_and_update());
+            let current = self.model.revisions().current();
+            let current = current.filter(|it| it.number == active.index.revision);
+            if let Some(current) = current.filter(|_| !active.index.formers.is_empty()) {
+                Box::pin(self.cross_check(&active, &current)).await;
+            }
+            // The sender lives as long as `self`.
+            drop(installed.changed().await);
+        }
+    }
+
+    async fn cross_check(&self, active: &Installed, revision: &Revision) {
+        let (mut differing, mut backoff) = (revision.formers.differing(), BACKOFF);
+        while self.model.revisions().number() == revision.number {
+            let views = differing.borrow_and_update().clone();
+            match Box::pin(self.settle(active, views)).await {
+                Ok(true) => return revision.formers.mark_checked(),
+                Ok(false) => {}
+                Err(failure) => phalanx_base::debug!(%failure, "failed to settle a cross-check"),
+            }
+            drop(tokio::time::timeout(backoff.next(), differing.changed()).await);
+        }
+    }
+
+    /// Returns whether the background check has confirmed this revision's rows. While it runs, `differing` are rebuilt.
+    async fn settle(&self, active: &Installed, differing: BTreeSet<String>) -> Result<bool, Failure> {
+        let (baselines, _) = self.unchecked(active, REQUEST_TIMEOUT).await?;
+        if baselines.is_empty() {
+            // A check that finds a difference writes a revision before it ends.
+            let (_, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
+            return Ok(head.revision == active.index.revision);
+        }
+        self.rebuild_views(differing, active).await?;
+        Ok(false)
+    }
+}
+
+/// Whether a state view gets events that the active code cannot fold. A cross-check would stop it at the first.
+fn folds_new_events(view: &ViewManifest, before: &Installed, next: &Installed) -> bool {
+    let sources = view.reader.sources.iter().filter(|_| view.is_of_state);
+    let mut types = sources.filter_map(|it| before.aggregate(&it.name).zip(next.aggregate(&it.name)));
+    types.any(|((_, old), (_, new))| new.events.iter().any(|it| old.event(&it.name).is_none()))
+}
