@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
+
+use super::manifest::Variant;
+use super::module::Module;
+use super::request::{EventRef, Request, ScriptError, ScriptMeta};
 use crate::api::request::Failure;
 use crate::format::record::Record;
 use crate::format::state_hash::StateHash;
@@ -48,6 +53,42 @@ impl Replay {
     #[must_use]
     pub fn failure(&self) -> Option<&LoadError> {
         self.failure.as_ref()
+    }
+
+    /// The state; `None` after a failure.
+    #[must_use]
+    pub fn state(&self) -> Option<Value> {
+        let state = self.rules.state_value(&self.folded.state).ok();
+        state.filter(|_| self.failure.is_none())
+    }
+
+    /// The names and data of the events that a module reads made-up data of an earlier `event` as. It blocks.
+    ///
+    /// # Errors
+    /// See [`ScriptError`].
+    #[doc(hidden)]
+    pub fn upcast(
+        module: &Module,
+        aggregate_type: &str,
+        event: &Variant,
+        data: &Value,
+    ) -> Result<Vec<(String, Value)>, ScriptError> {
+        let data = serde_json::value::to_raw_value(data).map_err(ScriptError::failed)?;
+        let request = Request::Upcast {
+            r#type: aggregate_type,
+            event: EventRef {
+                r#type: &event.name,
+                data: &data,
+                version: Some(event.version),
+                meta: Some(ScriptMeta::example()),
+                pins: module.manifest().pins.get(aggregate_type),
+            },
+        };
+        let reply: Value = request.send(&*module.code.script)?;
+        let events = reply["events"].as_array().into_iter().flatten();
+        Ok(events
+            .filter_map(|it| Some((it["type"].as_str()?.to_owned(), it["data"].clone())))
+            .collect())
     }
 
     /// The hash of the state; `None` after a failure.

@@ -371,6 +371,17 @@ pub(super) struct ScriptMeta<'a> {
 }
 
 impl<'a> ScriptMeta<'a> {
+    /// For a made-up event.
+    pub(super) fn example() -> Self {
+        Self {
+            id: "example",
+            sequence: 1,
+            time: 0,
+            principal: None,
+            occurred_at: None,
+        }
+    }
+
     pub(super) fn of_stored(record: &RecordView<'a>, sequence: u64) -> Result<Self, CodecError> {
         let metadata = record.metadata()?;
         Ok(Self {

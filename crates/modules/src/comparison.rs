@@ -2,6 +2,9 @@
 //!
 //! Only events that the earlier revision may have seen are compared: the later one inherited states and rows there.
 
+mod changes;
+mod words;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -16,9 +19,12 @@ use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::Failure;
 use phalanx_journal::Journal;
 
+pub(crate) use self::changes::{Changes, MAX_FORMER_FIELDS};
+pub(crate) use self::words::Words;
 use super::Modules;
 use super::error::{LoadError, not_ready};
 use super::loader::Installed;
+use super::plan::StateChanges;
 
 /// Records that are folded at once. The count doubles with each step, so that slow code overruns a deadline by no more
 /// than it has already taken.
@@ -42,6 +48,10 @@ struct ChangedType {
     name: String,
     /// Whether states are expected to differ.
     expects_difference: bool,
+    /// Whether they are expected to gain fields.
+    expects_additions: bool,
+    /// Of both versions.
+    words: Words,
 }
 
 #[derive(Debug)]
@@ -55,14 +65,53 @@ pub(super) struct ChangedView {
 }
 
 /// How the later code folds a stream.
-#[derive(Debug)]
-pub(super) enum Verdict {
-    /// The same state, or an intended difference.
-    Expected,
-    /// A different state after this many events.
-    Differs(u64),
-    /// Only the later code fails, at this event. The reason may quote the event.
-    Fails(u64, String),
+#[derive(Debug, Default)]
+pub(super) struct Verdict {
+    pub(super) changes: Changes,
+    /// The first sequence number at which the states were seen to differ.
+    pub(super) differs_at: Option<u64>,
+    /// The event at which only the later code fails, and why. The reason may quote the event.
+    pub(super) failure: Option<(u64, String)>,
+    /// Why the later code fails, where the earlier code fails too.
+    pub(super) shared_failure: Option<String>,
+}
+
+/// A stream under both revisions.
+struct Replays<'a> {
+    old: Replay,
+    new: Replay,
+    words: &'a Words,
+}
+
+impl Replays<'_> {
+    /// Folds the records, which end at `sequence`. Returns whether the results differ. Blocks.
+    fn fold(
+        &mut self,
+        records: &[Record],
+        sequence: u64,
+        verdict: &mut Verdict,
+    ) -> Result<bool, Failure> {
+        self.old.fold(records)?;
+        self.new.fold(records)?;
+        match (self.old.failure(), self.new.failure()) {
+            (None, Some(FoldError::Fold { sequence, reason })) => {
+                verdict.failure = Some((*sequence, reason.clone()))
+            }
+            (Some(_), Some(error)) => verdict.shared_failure = Some(error.to_string()),
+            _ => {}
+        }
+        let (old, new) = (self.old.state(), self.new.state());
+        let differs = old != new;
+        if let (Some(old), Some(new)) = (&old, &new) {
+            verdict.changes.note(self.words, sequence, old, new);
+            verdict.differs_at = verdict.differs_at.or(differs.then_some(sequence));
+        }
+        Ok(differs)
+    }
+}
+
+fn last_sequence(record: &Record) -> u64 {
+    record.first_sequence + u64::from(record.event_count) - 1
 }
 
 /// Views under both revisions.
@@ -104,16 +153,19 @@ impl Modules {
         };
         let mut types = Vec::new();
         for (module, after) in new.aggregates() {
-            if let Some((_, before)) = old
+            if let Some((former, before)) = old
                 .aggregate(&after.name)
                 .filter(|(it, _)| has_changed(it, module))
             {
-                let is_refolded = new.entry(module).refolded > Some(old.index.revision);
+                let (entry, since) = (new.entry(module), Some(old.index.revision));
+                let is_refolded = entry.declared_refold.or(entry.refolded) > since;
                 let expects_difference =
                     is_development || is_refolded || before.state_version != after.state_version;
                 types.push(ChangedType {
                     name: after.name.clone(),
                     expects_difference,
+                    expects_additions: entry.refolded > since,
+                    words: Words::of(&[(old, former), (new, module)]),
                 });
             }
         }
@@ -168,6 +220,52 @@ impl Comparison {
         self.types.iter().any(|it| it.name == kind)
     }
 
+    /// Whether the later revision was deployed with such changes in mind.
+    pub(super) fn expects(&self, states: &StateChanges) -> bool {
+        let changed = self
+            .types
+            .iter()
+            .find(|it| it.name == states.aggregate_type);
+        changed
+            .is_some_and(|it| it.expects_difference || (it.expects_additions && states.only_adds()))
+    }
+
+    /// `None` if the type's code is the same.
+    fn replays(&self, kind: &str) -> Option<Replays<'_>> {
+        let words = &self.types.iter().find(|it| it.name == kind)?.words;
+        let [old, new] = self
+            .revisions
+            .each_ref()
+            .map(|it| Replay::new(&it.types, kind));
+        Some(Replays {
+            old: old?,
+            new: new?,
+            words,
+        })
+    }
+
+    /// Compares the states after each of a stream's first records, because later events may hide a difference. Blocks.
+    pub(super) fn beginning(
+        &self,
+        records: &[Record],
+        verdict: &mut Verdict,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<(), Failure> {
+        let Some(mut replays) = records
+            .first()
+            .and_then(|it| self.replays(it.stream.aggregate_type()))
+        else {
+            return Ok(());
+        };
+        for record in records
+            .iter()
+            .take_while(|it| self.covers(it) && !erasure::is_erased(it) && should_continue())
+        {
+            replays.fold(std::slice::from_ref(record), last_sequence(record), verdict)?;
+        }
+        Ok(())
+    }
+
     /// Whether the earlier revision may have folded a record.
     pub(super) fn covers(&self, record: &Record) -> bool {
         revision_of(record).is_none_or(|it| it <= self.revisions[0].number)
@@ -203,12 +301,7 @@ impl Comparison {
         let kind = stream.aggregate_type();
         let reads = |view: &ChangedView| view.sources.iter().any(|it| it == kind);
         let mut previews = self.previews(|it| reads(it) && !differing.contains(&it.name));
-        let changed = self.types.iter().find(|it| it.name == kind);
-        let [old, new] = self
-            .revisions
-            .each_ref()
-            .map(|it| Replay::new(&it.types, &changed?.name));
-        let (mut replays, mut sequence, mut verdict) = (old.zip(new), 0, Verdict::Expected);
+        let (mut replays, mut sequence, mut verdict) = (self.replays(kind), 0, Verdict::default());
         let mut chunk = FIRST_CHUNK;
         while sequence < *length && (replays.is_some() || !previews.is_empty()) {
             let mut records = journal
@@ -222,30 +315,17 @@ impl Comparison {
                     .count(),
             );
             let Some(last) = records.last() else { break };
-            sequence = last.first_sequence + u64::from(last.event_count) - 1;
-            if let Some((old, new)) = &mut replays {
-                old.fold(&records)?;
-                new.fold(&records)?;
-                if old.hash() != new.hash() {
-                    // A state view stores whole states, so it differs even if its columns match.
-                    differing.extend(
-                        self.views
-                            .iter()
-                            .filter(|it| it.is_of_state && reads(it))
-                            .map(|it| it.name.clone()),
-                    );
-                    verdict = match (old.failure(), new.failure(), verdict) {
-                        (None, Some(FoldError::Fold { sequence, reason }), _) => {
-                            Verdict::Fails(*sequence, reason.clone())
-                        }
-                        (None, None, Verdict::Expected)
-                            if changed.is_some_and(|it| !it.expects_difference) =>
-                        {
-                            Verdict::Differs(sequence)
-                        }
-                        (.., so_far) => so_far,
-                    };
-                }
+            sequence = last_sequence(last);
+            if let Some(replays) = &mut replays
+                && replays.fold(&records, sequence, &mut verdict)?
+            {
+                // A state view stores whole states, so it differs even if its columns match.
+                differing.extend(
+                    self.views
+                        .iter()
+                        .filter(|it| it.is_of_state && reads(it))
+                        .map(|it| it.name.clone()),
+                );
             }
             previews.apply(
                 &Vec::from_iter(records.into_iter().map(|it| (shard, it))),

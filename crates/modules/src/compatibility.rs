@@ -14,8 +14,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::loader::Installed;
-use super::schemas;
+use super::schemas::{self, fields};
 use super::search::{Query, Wanted};
+
+pub(super) const ACCEPT_LOSS: &str = "deploy with `--accept-loss` (`?accept_loss=true`)";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -48,13 +50,39 @@ impl fmt::Display for Reason {
     }
 }
 
+/// Whether a module reverts to an earlier version.
+pub(super) fn is_rollback(active: &Installed, next: &Installed, module: &str) -> bool {
+    (active.index.modules.get(module))
+        .is_some_and(|it| next.entry(module).active_number() < it.active_number())
+}
+
+pub(super) fn lost_in_upcast(kind: &str, event: &str, path: &str) -> String {
+    format!("upcasting the event `{event}` of `{kind}` loses the field `{path}`; pass it on")
+}
+
+/// Names the fields of events that a rollback or an accepted loss leaves unread.
+pub(super) fn unread_fields(
+    active: &Installed,
+    next: &Installed,
+    accepts_loss: bool,
+) -> Vec<String> {
+    let warnings = edited_events(active, next).filter_map(|(kind, old, new)| {
+        let is_accepted = accepts_loss || is_rollback(active, next, next.aggregate(kind)?.0);
+        let paths = fields::removed(&old.schema, &new.schema);
+        (is_accepted && !paths.is_empty()).then(|| format!(
+            "this version cannot read `{}` of the event `{}` of `{kind}`; states and views ignore what is stored there",
+            paths.join("`, `"),
+            old.name
+        ))
+    });
+    warnings.collect()
+}
+
 /// Finds incompatible event changes: those always refused, and those refused only if a matching event is stored.
-/// `is_rollback` returns whether a module reverts to an earlier version.
 pub(super) fn check_events(
     active: &Installed,
     next: &Installed,
     accepts_loss: bool,
-    is_rollback: impl Fn(&str) -> bool,
 ) -> (Vec<Reason>, Vec<(Query, Reason)>) {
     let (mut reasons, mut if_stored) = (Vec::new(), Vec::new());
     for (_, before) in active.aggregates() {
@@ -115,7 +143,7 @@ pub(super) fn check_events(
             };
             match (
                 schemas::difference(&old.schema, &new.schema).filter(|_| !widens),
-                is_rollback(module),
+                is_rollback(active, next, module),
             ) {
                 (Some(what), false) => reasons.push(changed(format!("{event}: {what}; {remedy}"))),
                 (Some(what), true) => {
@@ -124,7 +152,7 @@ pub(super) fn check_events(
                 (None, false) if !accepts_loss => refuse_if_stored(
                     misfit(true),
                     changed(format!(
-                        "{event} would lose or misread stored values; {remedy}, or deploy with `--accept-loss` (`?accept_loss=true`)"
+                        "{event} would lose or misread stored values; {remedy}, or {ACCEPT_LOSS}"
                     )),
                 ),
                 (None, _) => {}
@@ -276,10 +304,60 @@ fn command<'a>(modules: &'a Installed, kind: &str, name: &str) -> Option<&'a Var
     modules.aggregate(kind)?.1.command(name)
 }
 
+/// The schema of a command or a call, with its module.
+pub(super) fn input<'a>(
+    modules: &'a Installed,
+    kind: &str,
+    name: &str,
+) -> Option<(&'a str, &'a Variant)> {
+    modules.manifests().find_map(|(module, manifest)| {
+        let input = match kind {
+            CALL_TYPE => manifest
+                .calls
+                .iter()
+                .map(|it| &it.input)
+                .find(|it| it.name == name),
+            _ => manifest.aggregate(kind)?.command(name),
+        };
+        Some((module, input?))
+    })
+}
+
+/// Warns of the fields that clients can no longer send.
+fn removed_inputs(active: &Installed, next: &Installed) -> Vec<String> {
+    let [old, new] = [active, next].map(|modules| {
+        let mut inputs = BTreeMap::new();
+        for (_, aggregate) in modules.aggregates() {
+            for it in aggregate.commands.iter().filter(|it| !it.is_internal) {
+                inputs.insert(
+                    format!("the command `{}` of `{}`", it.name, aggregate.name),
+                    &it.schema,
+                );
+            }
+        }
+        for it in modules.manifests().flat_map(|(_, it)| &it.transactions) {
+            inputs.insert(
+                format!("the transaction `{}`", it.body.name),
+                &it.body.schema,
+            );
+        }
+        inputs
+    });
+    let warnings = old.iter().filter_map(|(subject, schema)| {
+        let paths = fields::removed(schema, new.get(subject)?);
+        (!paths.is_empty()).then(|| format!(
+            "{subject} no longer has `{}`; what a client still sends there is refused or ignored",
+            paths.join("`, `")
+        ))
+    });
+    warnings.collect()
+}
+
 /// Warnings about easily overlooked consequences of a deployment.
 pub(super) fn warnings(active: &Installed, next: &Installed) -> Vec<String> {
     let (mut warnings, mut removed) = (moves(active, next), Vec::new());
     warnings.extend(lost_values(active, next));
+    warnings.extend(removed_inputs(active, next));
     let [old_calls, new_calls] = [active, next].map(|modules| {
         let calls = modules.manifests().flat_map(|(_, it)| &it.calls);
         BTreeSet::from_iter(calls.map(|it| format!("the call `{}`", it.input.name)))
@@ -335,7 +413,11 @@ fn moves(active: &Installed, next: &Installed) -> Vec<String> {
 }
 
 /// The modules outside this deployment whose source quotes both names. Effects are not declared, so this is a guess.
-fn senders<'a>(next: &'a Installed, kind: &str, command: &str) -> impl Iterator<Item = &'a String> {
+pub(super) fn senders<'a>(
+    next: &'a Installed,
+    kind: &str,
+    command: &str,
+) -> impl Iterator<Item = &'a String> {
     let others = next
         .index
         .modules

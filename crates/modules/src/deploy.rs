@@ -3,6 +3,8 @@
 mod checks;
 mod endpoints;
 pub(crate) mod pins;
+mod review;
+mod upcasters;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,13 +20,15 @@ use phalanx_outbox::Outbox;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::checks::{MAX_LISTED, Unreadable, refuse};
+use self::checks::{MAX_LISTED, Unreadable, refuse, refuse_with};
+use self::review::Reviewer;
 use super::Modules;
 use super::compatibility::{self, ReasonCode};
 use super::error::{DeployError, LoadError};
 use super::index::{Index, Texts, Version, add_text, sha256};
 use super::loader::{Installed, NewVersion};
 use super::log::{self, REQUEST_TIMEOUT};
+use super::plan::DeploymentPlan;
 use super::service::{Argument, INSTALL_TIMEOUT, Request};
 
 /// The maximum attempts when concurrent deployments win the compare-and-set.
@@ -42,7 +46,7 @@ pub enum Candidate {
 #[derive(Debug, Clone, Copy)]
 pub struct DeployOptions {
     pub dry_run: bool,
-    /// Allows schemas to drop stored fields.
+    /// Allows the loss of fields that stored events or pending commands have, or that other modules read.
     pub accept_loss: bool,
     /// Code changes do not trigger view rebuilds.
     pub keep_rows: bool,
@@ -69,6 +73,7 @@ struct Proposal {
     sampled: u64,
     rebuilds: Vec<String>,
     warnings: Vec<String>,
+    plan: Box<DeploymentPlan>,
 }
 
 /// A version that has passed its checks.
@@ -90,6 +95,9 @@ pub struct Deployed {
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     rebuilds: Vec<String>,
     warnings: Vec<String>,
+    /// Absent if the version was active already. Modules that are deployed together have the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan: Option<Box<DeploymentPlan>>,
     /// Whether this request has stored it.
     #[serde(skip)]
     pub is_new: bool,
@@ -163,6 +171,16 @@ impl Modules {
             for answer in &mut answers {
                 (answer.sampled, answer.rebuilds) = (proposal.sampled, proposal.rebuilds.clone());
                 answer.warnings.extend_from_slice(&proposal.warnings);
+                answer.plan = Some(proposal.plan.clone());
+            }
+            // A leader that has a later revision tries nothing, which would pass for an empty plan.
+            if options.dry_run
+                && Box::pin(log::read_head(&self.router, REQUEST_TIMEOUT))
+                    .await?
+                    .0
+                    != sequence
+            {
+                return Ok(None);
             }
             if !options.dry_run && !Box::pin(self.store(sequence, proposal)).await? {
                 return Ok(None);
@@ -227,6 +245,7 @@ impl Modules {
             sampled: 0,
             rebuilds: Vec::new(),
             warnings,
+            plan: None,
             is_new: new.known.is_none() && !deployment.options.dry_run,
         };
         Ok((answer, new))
@@ -288,11 +307,11 @@ impl Modules {
             .filter(|it| options.refold && it.revision == revision)
         {
             entry.refold();
+            entry.declared_refold = None;
         }
         let next = self.loader.load_index(&index, texts, before)?;
-        let mut unreadable = self
-            .check(before, &next, versions, deployment, outbox)
-            .await?;
+        let mut unreadable =
+            Box::pin(self.check(before, &next, versions, deployment, outbox)).await?;
         let is_built = |index: &Index, view: &str| {
             index.view_version(view).version == before.index.view_version(view).version
         };
@@ -316,18 +335,25 @@ impl Modules {
             options.keep_rows,
         );
         let tried = self.loader.load_index(&index, Texts::new(), &next)?;
-        let found = self
-            .try_on_shards(&versions[0].name, before, &tried)
-            .await?;
-        if !found.reasons.is_empty() {
+        let found = Box::pin(self.try_on_shards(&versions[0].name, before, &tried)).await?;
+        outdate(&mut index, found.views, options.keep_rows);
+        let (baselines, unchecked) = self.baselines(before, &tried, options.keep_rows).await?;
+        outdate(&mut index, unchecked, options.keep_rows);
+        let can_refold = self.router.accepts_format(4).await;
+        let reviewer = Reviewer {
+            before,
+            next: &next,
+            accepts_loss: options.accept_loss,
+            can_refold,
+        };
+        let review = reviewer.review(*found.survey.unwrap_or_default(), &mut index);
+        let reasons = [found.reasons, review.reasons].concat();
+        if !reasons.is_empty() {
             // An event that was stored since the search is the better explanation.
             let hits = unreadable.search.run().await?;
             refuse(unreadable.reasons(&hits))?;
         }
-        refuse(found.reasons)?;
-        outdate(&mut index, found.views, options.keep_rows);
-        let (baselines, unchecked) = self.baselines(before, &tried, options.keep_rows).await?;
-        outdate(&mut index, unchecked, options.keep_rows);
+        refuse_with(reasons, Some(&review.plan))?;
         index.baselines = baselines;
         index
             .narrowed
@@ -343,6 +369,8 @@ impl Modules {
         let of_endpoints = self.endpoint_warnings(&next).await;
         let mut warnings = [
             of_endpoints,
+            std::mem::take(&mut unreadable.warnings),
+            review.warnings,
             compatibility::warnings(before, &next),
             found.warnings,
         ]
@@ -358,6 +386,7 @@ impl Modules {
             sampled: found.sampled,
             rebuilds,
             warnings,
+            plan: Box::new(review.plan),
         })
     }
 

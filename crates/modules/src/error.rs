@@ -7,6 +7,7 @@ use phalanx_engine::EngineError;
 use phalanx_projection::StartError;
 
 use super::compatibility::Reason;
+use super::plan::DeploymentPlan;
 
 /// Why stored modules cannot be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -36,8 +37,9 @@ pub enum DeployError {
     Unknown(String),
     #[error("{0}")]
     Invalid(String),
+    /// It has a plan if the checks got as far as the sample.
     #[error("the module does not fit the cluster: {}", listed(.0))]
-    Incompatible(Vec<Reason>),
+    Incompatible(Vec<Reason>, Option<Box<DeploymentPlan>>),
     /// Nothing was activated.
     #[error(transparent)]
     Failed(#[from] Failure),

@@ -26,6 +26,7 @@ mod loader;
 mod log;
 pub mod logs;
 pub mod offline;
+pub mod plan;
 mod sample;
 mod schemas;
 mod search;

@@ -2,45 +2,42 @@
 //!
 //! A failure counts only if the active version succeeds, so that one broken stream cannot block every deployment.
 
+mod findings;
+mod pending;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use phalanx_actors::Aggregate as _;
-use phalanx_actors::effects::Attempt;
-use phalanx_actors::format::calls::{CALL_TYPE, provider_key};
-use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
 use phalanx_actors::format::erasure::is_erased;
+use phalanx_actors::format::record::Record;
 use phalanx_actors::modules::RuleError;
 use phalanx_actors::modules::manifest::AggregateManifest;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed as _, FeedCursor, Journal as _, JournalError};
-use phalanx_actors::replay::verify::{Divergence, StreamCheck};
-use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::replay::verify::StreamCheck;
+use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_base::util::blocking;
-use phalanx_cluster::effects::schedule::{self, Schedule};
-use phalanx_journal::{EffectRange, Journal};
+use phalanx_journal::Journal;
 use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
+pub(crate) use self::findings::{EventCount, Findings, Survey, undeclared_change};
 use super::Modules;
-use super::comparison::{Comparison, Verdict};
+use super::comparison::{Comparison, MAX_FORMER_FIELDS, Verdict};
 use super::compatibility::{self, Reason, ReasonCode};
 use super::error::{LoadError, not_ready};
 use super::index::Texts;
 use super::loader::Installed;
-use super::schemas;
+use super::schemas::{self, fields};
 use super::service::INSTALL_TIMEOUT;
 
-/// The maximum reasons or warnings per shard.
-const MAX_FINDINGS: usize = 3;
-const PAGE_EFFECTS: usize = 512;
-/// How many initial records per stream have their upcast events checked against the schemas.
-const UPCAST_RECORDS: usize = 256;
-/// How many streams per type also have their first events compared with the recorded states.
+/// How many streams per type are also compared after each of their first records.
 const DETAILED_STREAMS: usize = 16;
-const DETAILED_RECORDS: u64 = 256;
+/// How many records that is. As many have their upcast events checked.
+const DETAILED_RECORDS: usize = 256;
 /// How long that comparison may exceed the trial's time. It passes the whole state to an engine for each record.
 const MAX_OVERRUN: Duration = Duration::from_secs(1);
 /// Streams among this many newest events are sampled first.
@@ -50,8 +47,10 @@ const NEWEST_BYTES: usize = 1 << 20;
 const MAX_LISTED: usize = 8192;
 /// One stream gets at most its type's time budget divided by this.
 const STREAM_SHARE: u32 = 2;
-const REMEDY: &str =
-    "if that is intended, repeat this with `--refold` (`?refold=true`), or raise `stateVersion`";
+/// With this many streams of a type, its events are estimated from its share in some pages of the log.
+const MAX_COUNTED: usize = 1024;
+const ESTIMATE_PAGES: u64 = 32;
+const ESTIMATE_PAGE_BYTES: usize = 8 << 10;
 
 /// A candidate and its sampling budget.
 #[derive(Debug, Serialize, Deserialize)]
@@ -67,16 +66,9 @@ pub(super) struct Trial {
     /// The sample size per type.
     pub(super) streams: usize,
     pub(super) time: Duration,
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Findings {
-    pub(super) sampled: u64,
-    pub(super) reasons: Vec<Reason>,
-    pub(super) warnings: Vec<String>,
-    /// The views that differ.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) views: BTreeSet<String>,
+    /// Not set by release 0.4.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) wants_survey: bool,
 }
 
 impl Modules {
@@ -118,11 +110,14 @@ impl Modules {
             let mut sampler = Sampler {
                 journal: &journal,
                 shard,
+                before: &before,
+                next: &next,
                 active,
                 candidate,
                 comparison: &comparison,
                 deadline: began + trial.time + MAX_OVERRUN,
                 found: Findings::default(),
+                survey: Survey::default(),
             };
             // The commands come first: they take time only if one has changed.
             let changed = compatibility::changed_commands(&before, &next);
@@ -132,6 +127,10 @@ impl Modules {
                 .filter(|(_, it)| before.aggregate(&it.name).is_none())
             {
                 sampler.check_unused(&new.name).map_err(not_ready)?;
+            }
+            for kind in sources_of_changed_views(&next) {
+                let count = sampler.count_events(kind).map_err(not_ready)?;
+                sampler.survey.events.insert(kind.to_owned(), count);
             }
             let kinds = comparison.kinds();
             for (left, kind) in (1..=kinds.len() as u32).rev().zip(&kinds) {
@@ -144,20 +143,40 @@ impl Modules {
                     trial.time.saturating_sub(began.elapsed()) / left,
                 )?;
             }
-            Ok(sampler.found)
+            let Sampler {
+                mut found, survey, ..
+            } = sampler;
+            match trial.wants_survey {
+                true => found.survey = Some(Box::new(survey)),
+                false => survey.flatten_into(&mut found),
+            }
+            Ok(found)
         };
         blocking::run(|| Journal::on_blocking_thread(run)).await
     }
 }
 
+/// The types that a rebuild may have to read.
+fn sources_of_changed_views(next: &Installed) -> BTreeSet<&str> {
+    let views = next.views().map(|(_, it)| &it.reader);
+    let changed = views.filter(|it| next.view_code_revision(&it.name) == next.index.revision);
+    changed
+        .flat_map(|it| &it.sources)
+        .map(|it| it.name.as_str())
+        .collect()
+}
+
 struct Sampler<'a> {
     journal: &'a Journal,
     shard: ShardId,
+    before: &'a Installed,
+    next: &'a Installed,
     active: &'a TypeRegistry,
     candidate: &'a TypeRegistry,
     comparison: &'a Comparison,
     deadline: Instant,
     found: Findings,
+    survey: Survey,
 }
 
 impl Sampler<'_> {
@@ -174,6 +193,46 @@ impl Sampler<'_> {
                 .push(ReasonCode::NameTaken.because(detail));
         }
         Ok(())
+    }
+
+    fn count_events(&self, kind: &str) -> Result<EventCount, JournalError> {
+        let listed = self
+            .journal
+            .list_streams(self.shard, kind, "", None, MAX_COUNTED)?;
+        let mut events: u64 = listed.iter().map(|(_, length)| length).sum();
+        let is_estimate = listed.len() == MAX_COUNTED;
+        if is_estimate {
+            let (stride, mut estimate) = (
+                self.journal.committed_position(self.shard) / ESTIMATE_PAGES,
+                0,
+            );
+            for page in 0..ESTIMATE_PAGES {
+                let mut cursor = FeedCursor::after(self.shard, page * stride);
+                let records = self
+                    .journal
+                    .read_committed(&mut cursor, ESTIMATE_PAGE_BYTES)?;
+                let count = |record: &Record| u64::from(record.event_count);
+                let own = records
+                    .iter()
+                    .filter(|it| it.stream.aggregate_type() == kind);
+                estimate += stride * own.map(count).sum::<u64>()
+                    / records.iter().map(count).sum::<u64>().max(1);
+            }
+            events = events.max(estimate);
+        }
+        Ok(EventCount {
+            events,
+            is_estimate,
+        })
+    }
+
+    /// Notes the loss of a field. A rollback only warns of it.
+    fn note_loss(&mut self, module: &str, subject: String, loss: Reason) {
+        if compatibility::is_rollback(self.before, self.next, module) {
+            self.survey.warnings.entry(subject).or_insert(loss.detail);
+        } else {
+            self.survey.losses.entry(subject).or_insert(loss);
+        }
     }
 
     /// Samples streams with their lengths, alternating between recently written and random ones.
@@ -236,7 +295,7 @@ impl Sampler<'_> {
             };
             let (stream, until) = (&listed.0, end.min(Instant::now() + time / share));
             let should_continue = &mut || Instant::now() < until;
-            let verdict = self.comparison.stream(
+            let mut verdict = self.comparison.stream(
                 self.journal,
                 self.shard,
                 listed,
@@ -246,60 +305,138 @@ impl Sampler<'_> {
             if let Some((old, new)) = manifests {
                 self.found.sampled += 1;
                 let is_detailed = index < DETAILED_STREAMS;
-                if is_detailed || compatibility::changed_upcasters(old, new).next().is_some() {
-                    self.check_upcasts(new, stream)?;
+                let has_new_upcaster = compatibility::changed_upcasters(old, new).next().is_some();
+                if is_detailed || has_new_upcaster {
+                    let records = self
+                        .journal
+                        .read_stream(self.shard, stream, 1, DETAILED_RECORDS)
+                        .map_err(not_ready)?;
+                    self.check_upcasts(new, &records)?;
+                    // That pass is slow, and a refusal needs no further difference.
+                    if is_detailed && verdict.changes.counts(&new.name, None).only_adds() {
+                        self.comparison.beginning(&records, &mut verdict, &|| {
+                            Instant::now() < self.deadline
+                        })?;
+                    }
                 }
-                let detail = match verdict {
-                    Verdict::Fails(sequence, reason) => Some(format!(
-                        "{stream} does not replay: event {sequence} cannot be folded: {reason}"
-                    )),
-                    Verdict::Differs(sequence) => self.explain(stream, sequence, end)?,
-                    Verdict::Expected if is_detailed => self.compare_beginning(stream)?,
-                    Verdict::Expected => None,
-                };
-                self.found
-                    .reasons
-                    .extend(detail.map(|it| ReasonCode::ReplayDiverged.because(it)));
+                self.note_verdict(stream, verdict, end.min(Instant::now() + time / share))?;
             }
-            if Instant::now() > end || self.found.reasons.len() >= MAX_FINDINGS {
+            if Instant::now() > end || self.survey.refusals.contains_key(stream.aggregate_type()) {
                 break;
             }
         }
         Ok(())
     }
 
-    /// A fold does not validate, so an upcaster's typo would pass unnoticed.
+    fn note_verdict(
+        &mut self,
+        stream: &StreamName,
+        verdict: Verdict,
+        until: Instant,
+    ) -> Result<(), Failure> {
+        let kind = stream.aggregate_type();
+        if let Some((sequence, reason)) = verdict.failure {
+            self.refuse_replay(
+                kind,
+                format!("{stream} does not replay: event {sequence} cannot be folded: {reason}"),
+            );
+            return Ok(());
+        }
+        if let Some(failure) = verdict.shared_failure {
+            let warning =
+                format!("as with the active version, {stream} does not replay: {failure}");
+            self.survey.warnings.insert(kind.to_owned(), warning);
+        }
+        let states = verdict.changes.counts(kind, Some(stream.id()));
+        if let Some(sequence) = verdict.differs_at
+            && !self.comparison.expects(&states)
+            && !self.survey.undeclared.contains(kind)
+            && (states.only_adds() || !self.restores_recorded(stream, sequence, until)?)
+        {
+            self.survey.undeclared.insert(kind.to_owned());
+        }
+        states.add_to(&mut self.survey.states);
+        let former = self.survey.former.entry(kind.to_owned()).or_default();
+        if former.len() < MAX_FORMER_FIELDS {
+            former.extend(verdict.changes.former);
+        }
+        Ok(())
+    }
+
+    fn refuse_replay(&mut self, kind: &str, detail: String) {
+        let reason = ReasonCode::ReplayDiverged.because(detail);
+        self.survey
+            .refusals
+            .entry(kind.to_owned())
+            .or_insert(reason);
+    }
+
+    /// The sequence numbers, names and data of a record's upcast events. Empty if that fails, which the replay reports.
+    fn events(
+        &self,
+        types: &TypeRegistry,
+        record: &Record,
+    ) -> Result<Vec<(u64, String, Value)>, Failure> {
+        let events = match types.read_events(self.shard, record) {
+            Err(RuleError::Unavailable(reason)) => return Err(not_ready(reason)),
+            events => events.unwrap_or_default(),
+        };
+        let parsed = events.iter().filter_map(|it| {
+            let data: Value = serde_json::from_str(it.data.get()).ok()?;
+            Some((it.sequence_number, it.event_type.to_string(), data))
+        });
+        Ok(parsed.collect())
+    }
+
+    /// A fold does not validate, so an upcaster's typo or omission would pass unnoticed.
     fn check_upcasts(
         &mut self,
         aggregate: &AggregateManifest,
-        stream: &StreamName,
+        records: &[Record],
     ) -> Result<(), Failure> {
-        if aggregate.events.iter().all(|it| it.version == 1) {
+        let (kind, next) = (&aggregate.name, self.next);
+        let has_upcasters = aggregate.events.iter().any(|it| it.version > 1);
+        let Some((module, _)) = next.aggregate(kind).filter(|_| has_upcasters) else {
             return Ok(());
-        }
-        let mut events = Vec::new();
-        for record in self
-            .journal
-            .read_stream(self.shard, stream, 1, UPCAST_RECORDS)
-            .map_err(not_ready)?
-        {
-            match self.candidate.read_events(self.shard, &record) {
-                Ok(upcast) => events.extend(upcast),
-                Err(RuleError::Unavailable(reason)) => return Err(not_ready(reason)),
-                // The replay reports it.
-                Err(_) => break,
+        };
+        for record in records {
+            let stream = &record.stream;
+            let (before, after) = (
+                self.events(self.active, record)?,
+                self.events(self.candidate, record)?,
+            );
+            for (at, (sequence, name, data)) in after.iter().enumerate() {
+                let Some(declared) = aggregate.event(name).filter(|it| it.version > 1) else {
+                    continue;
+                };
+                if let Some(misfit) = schemas::misfit(&declared.schema, data) {
+                    self.refuse_replay(kind, format!(
+                        "event {sequence} of {stream} does not fit the schema of `{name}` after its `upcast`: {misfit}"
+                    ));
+                    return Ok(());
+                }
+                let Some((.., former)) = before
+                    .get(at)
+                    .filter(|it| it.0 == *sequence && it.1 == *name && it.2 != *data)
+                else {
+                    continue;
+                };
+                let mut paths = fields::all(&declared.schema).into_keys();
+                if let Some(path) =
+                    paths.find(|it| fields::is_set(former, it) && !fields::is_set(data, it))
+                {
+                    let loss = compatibility::lost_in_upcast(kind, name, &path);
+                    self.note_loss(
+                        module,
+                        loss.clone(),
+                        ReasonCode::SchemaChanged.because(loss),
+                    );
+                }
+            }
+            if Instant::now() > self.deadline {
+                break;
             }
         }
-        let reason = events.iter().find_map(|event| {
-            let (name, sequence) = (&event.event_type, event.sequence_number);
-            let declared = aggregate.event(name).filter(|it| it.version > 1)?;
-            let data = serde_json::from_str(event.data.get()).ok()?;
-            let misfit = schemas::misfit(&declared.schema, &data)?;
-            Some(ReasonCode::ReplayDiverged.because(format!(
-                "event {sequence} of {stream} does not fit the schema of `{name}` after its `upcast`: {misfit}"
-            )))
-        });
-        self.found.reasons.extend(reason);
         Ok(())
     }
 
@@ -312,7 +449,7 @@ impl Sampler<'_> {
     ) -> Result<StreamCheck, Failure> {
         let check = types.verify_until(self.journal, self.shard, stream, &|records| {
             Instant::now()
-                >= if records < DETAILED_RECORDS {
+                >= if records < DETAILED_RECORDS as u64 {
                     self.deadline
                 } else {
                     until
@@ -321,178 +458,19 @@ impl Sampler<'_> {
         Ok(check.transpose().map_err(not_ready)?.unwrap_or_default())
     }
 
-    /// Explains a state that differs from the active version's. `None` if the candidate restores the recorded states.
-    fn explain(
+    /// Whether a state differs at `sequence` only because the active version has left the recorded states.
+    fn restores_recorded(
         &self,
         stream: &StreamName,
         sequence: u64,
         until: Instant,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<bool, Failure> {
         let check = self.verify(self.candidate, stream, until)?;
-        if let Some(divergence) = &check.divergence {
-            return Ok(Some(diverged(stream, divergence)));
-        }
-        let is_return = check.events >= sequence
+        Ok(check.divergence.is_none()
+            && check.events >= sequence
             && self
                 .verify(self.active, stream, until)?
                 .divergence
-                .is_some();
-        Ok((!is_return).then(|| format!("{stream} replays to another state than the active version gives after event {sequence}; {REMEDY}")))
+                .is_some())
     }
-
-    /// Finds a difference that later events hide.
-    fn compare_beginning(&mut self, stream: &StreamName) -> Result<Option<String>, Failure> {
-        let check = self.verify(self.candidate, stream, Instant::now())?;
-        if let Some(failure) = check
-            .failure
-            .filter(|_| self.found.warnings.len() < MAX_FINDINGS)
-        {
-            self.found.warnings.push(format!(
-                "as with the active version, {stream} does not replay: {failure}"
-            ));
-        }
-        let Some(divergence) = check.divergence else {
-            return Ok(None);
-        };
-        // No deadline: stopping before that event would blame the candidate for an older divergence.
-        let is_covered = |records| records >= divergence.sequence_number;
-        let active = self
-            .active
-            .verify_until(self.journal, self.shard, stream, &is_covered);
-        let active = active
-            .transpose()
-            .map_err(not_ready)?
-            .and_then(|it| it.divergence);
-        Ok(active.is_none().then(|| diverged(stream, &divergence)))
-    }
-
-    fn check_pending(
-        &mut self,
-        changed: &BTreeSet<(&str, &str)>,
-        until: Instant,
-    ) -> Result<(), Failure> {
-        if changed.is_empty() {
-            return Ok(());
-        }
-        // Calls are never timers, so skip timers if only calls changed.
-        let pending = match changed.iter().all(|(kind, _)| *kind == CALL_TYPE) {
-            true => EffectRange::ready(self.shard),
-            false => EffectRange::pending(self.shard),
-        };
-        for mut range in [pending, EffectRange::parked(self.shard)] {
-            loop {
-                let page = self
-                    .journal
-                    .effects(&range, PAGE_EFFECTS, |_| false)
-                    .map_err(not_ready)?;
-                for effect in &page.effects {
-                    self.check_effect(effect, changed)?;
-                }
-                let Some(next) = page
-                    .next
-                    .filter(|_| page.has_more && self.found.reasons.is_empty())
-                else {
-                    break;
-                };
-                if Instant::now() > until {
-                    let shard = self.shard;
-                    let warning =
-                        format!("shard {shard} has more timers and effects than could be checked");
-                    self.found.warnings.push(warning);
-                    return Ok(());
-                }
-                range = range.starting_at(&next);
-            }
-        }
-        Ok(())
-    }
-
-    /// Only warns, because a request that keeps failing must be correctable.
-    fn compare_requests(&mut self, effect: &PendingEffect) {
-        let JsonCommand { name, body } = &effect.delivery.command;
-        let attempt = Attempt::new(provider_key(effect)).declared_at(effect.time_us);
-        let request = |types: &TypeRegistry| {
-            let call = types.call(name)?.of_module()?;
-            call.request(body, &attempt).ok()
-        };
-        if self.found.warnings.len() < MAX_FINDINGS
-            && let Some(sent) = request(self.active)
-            && request(self.candidate) != Some(sent)
-        {
-            self.found.warnings.push(format!(
-                "the pending call {} changes its request but keeps its key; a provider that has seen the key may refuse it",
-                effect.id
-));
-        }
-    }
-
-    fn check_effect(
-        &mut self,
-        effect: &PendingEffect,
-        changed: &BTreeSet<(&str, &str)>,
-    ) -> Result<(), Failure> {
-        let (source, delivery) = (&effect.id.source, &effect.delivery);
-        let mut commands = vec![(delivery.target.clone(), delivery.command.clone(), None)];
-        commands.extend(
-            delivery
-                .replies()
-                .map(|it| (source.clone(), it.command.clone(), Some(it))),
-        );
-        if delivery.timer.is_some() && source.aggregate_type() == Schedule::TYPE {
-            let scheduled =
-                schedule::command_of(self.journal, self.shard, source).map_err(not_ready)?;
-            commands.extend(scheduled.map(|(target, command)| (target, command, None)));
-        }
-        if let Some(name) = delivery.call_name()
-            && changed.contains(&(CALL_TYPE, name))
-        {
-            self.compare_requests(effect);
-        }
-        for (target, JsonCommand { name, body }, reply) in commands {
-            let kind = target.aggregate_type();
-            let check = |types: &TypeRegistry| match reply {
-                Some(reply) => types.check_reply(kind, delivery, reply),
-                None if kind == CALL_TYPE => types.check_call(&name, &body),
-                None => types.check_command(kind, &name, body.as_bytes(), true),
-            };
-            if changed.contains(&(kind, &name))
-                && self.found.reasons.len() < MAX_FINDINGS
-                && let Err(failure) = check(self.candidate)
-            {
-                if [FailureKind::NotReady, FailureKind::Overloaded].contains(&failure.kind) {
-                    return Err(failure);
-                }
-                if check(self.active).is_err() {
-                    continue;
-                }
-
-                let what = if delivery.timer.is_some() {
-                    "timer"
-                } else {
-                    "effect"
-                };
-                let action = match kind {
-                    CALL_TYPE => format!("make the call `{name}`"),
-                    _ => format!("send `{name}` to {target}"),
-                };
-                self.found
-                    .reasons
-                    .push(ReasonCode::PendingCommand.because(format!(
-                        "the {what} {} has yet to {action}, which this version would refuse: {}",
-                        effect.id, failure.detail
-                    )));
-            }
-        }
-        Ok(())
-    }
-}
-
-fn diverged(stream: &StreamName, divergence: &Divergence) -> String {
-    let (sequence, event) = (
-        divergence.sequence_number,
-        divergence.event_types.last().map_or("", String::as_str),
-    );
-    format!(
-        "{stream} replays to another state than was recorded after event {sequence} ({event}); {REMEDY}"
-    )
 }

@@ -1,6 +1,8 @@
 //! Compares the JSON Schemas of events with each other and with data, by their fields and types. Constraints such as
 //! `maxLength` do not count, because they may be tightened while older events stay.
 
+pub(crate) mod fields;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;

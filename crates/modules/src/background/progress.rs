@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::index::{Baseline, Index};
 use crate::loader::Installed;
+use crate::plan::StateChanges;
 
 const MAX_FINDINGS: usize = 20;
 
@@ -44,10 +45,13 @@ pub(super) enum CheckState {
 pub(super) struct Report {
     /// Those replayed so far.
     pub(super) aggregates: u64,
-    /// Those that no longer replay, or have another state within one `stateVersion`.
+    /// Those that no longer replay, or have another state.
     pub(super) differing: u64,
-    /// Names some of them.
+    /// Names some of those that the deployment did not announce.
     pub(super) findings: Vec<String>,
+    /// The changes by type and field, without examples.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) states: Vec<StateChanges>,
     /// The views that it has found to differ, or could not compare. They are rebuilt, unless the deployment keeps their rows.
     views: BTreeSet<String>,
 }
@@ -58,13 +62,19 @@ impl Report {
         self.differing += other.differing;
         self.findings.extend_from_slice(&other.findings);
         self.findings.truncate(MAX_FINDINGS);
+        for states in &other.states {
+            states.clone().add_to(&mut self.states);
+        }
     }
 
     /// Merges a report on the same aggregates against another baseline.
     pub(super) fn overlay(&mut self, other: &Self) {
         self.aggregates = self.aggregates.max(other.aggregates);
-        if other.differing > self.differing {
-            (self.differing, self.findings) = (other.differing, other.findings.clone());
+        if other.differing >= self.differing {
+            (self.differing, self.states) = (other.differing, other.states.clone());
+        }
+        if other.findings.len() > self.findings.len() {
+            self.findings.clone_from(&other.findings);
         }
     }
 }
@@ -106,11 +116,10 @@ impl Progress {
     }
 
     pub(super) fn report(&self, module: &str) -> Report {
-        let views = self.views.iter().map(|it| it.name.clone()).collect();
-        Report {
-            views,
-            ..self.modules.get(module).cloned().unwrap_or_default()
-        }
+        let mut report = self.modules.get(module).cloned().unwrap_or_default();
+        report.views = self.views.iter().map(|it| it.name.clone()).collect();
+        report.states.retain(|it| it.changed > 0);
+        report
     }
 
     pub(super) fn note_views(

@@ -14,7 +14,7 @@ use super::pace::paced;
 use super::progress::{Progress, Report};
 use super::{BACKOFF, Due};
 use crate::Modules;
-use crate::comparison::{Comparison, Verdict};
+use crate::comparison::Comparison;
 use crate::error::not_ready;
 
 const PAGE_STREAMS: usize = 128;
@@ -113,12 +113,17 @@ impl Modules {
                     break;
                 }
                 report.aggregates += 1;
-                report.findings.push(match comparison.stream(&journal, shard, listed, &mut differing, should_continue)? {
-                    Verdict::Expected => continue,
-                    Verdict::Differs(sequence) => format!("{stream} has another state after event {sequence} than the former code gave it"),
-                    Verdict::Fails(sequence, _) => format!("{stream} no longer replays: event {sequence} fails"),
+                let verdict =
+                    comparison.stream(&journal, shard, listed, &mut differing, should_continue)?;
+                let states = verdict.changes.counts(stream.aggregate_type(), None);
+                let unexpected = verdict.differs_at.filter(|_| !comparison.expects(&states));
+                report.differing += u64::from(states.changed > 0 || verdict.failure.is_some());
+                states.add_to(&mut report.states);
+                report.findings.push(match (verdict.failure, unexpected) {
+                    (Some((sequence, _)), _) => format!("{stream} no longer replays: event {sequence} fails"),
+                    (None, Some(sequence)) => format!("{stream} has another state after event {sequence} than the former code gave it"),
+                    (None, None) => continue,
                 });
-                report.differing += 1;
                 count_state_difference();
             }
             Ok::<_, Failure>((report, differing))

@@ -11,10 +11,11 @@ use phalanx_outbox::Outbox;
 
 use super::{Deployment, views};
 use crate::Modules;
-use crate::compatibility::{self, Reason, ReasonCode};
+use crate::compatibility::{self, ACCEPT_LOSS, Reason, ReasonCode};
 use crate::error::{DeployError, LoadError, not_ready};
 use crate::loader::{Installed, NewVersion};
 use crate::log::REQUEST_TIMEOUT;
+use crate::plan::DeploymentPlan;
 use crate::sample::{Findings, Trial};
 use crate::search::{Hit, Search, Wanted};
 use crate::service::{Argument, Request};
@@ -25,6 +26,7 @@ const SAMPLE_TIME: Duration = Duration::from_secs(4);
 const CONCURRENT_TRIALS: u32 = 2;
 /// The maximum reasons or warnings per response.
 pub(super) const MAX_LISTED: usize = 20;
+const PARTIAL_PLAN: &str = "the plan omits the shards that an earlier release leads, and their pending commands may lose fields";
 
 /// The ongoing search for stored events that a candidate could not read.
 #[derive(Debug)]
@@ -32,6 +34,8 @@ pub(super) struct Unreadable {
     pub(super) search: Search,
     /// By query.
     reasons: Vec<Reason>,
+    /// About the fields whose loss is accepted, and is not searched for.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Unreadable {
@@ -48,13 +52,23 @@ impl Unreadable {
     }
 }
 
-pub(super) fn refuse(mut reasons: Vec<Reason>) -> Result<(), DeployError> {
+pub(super) fn refuse(reasons: Vec<Reason>) -> Result<(), DeployError> {
+    refuse_with(reasons, None)
+}
+
+pub(super) fn refuse_with(
+    mut reasons: Vec<Reason>,
+    plan: Option<&DeploymentPlan>,
+) -> Result<(), DeployError> {
     reasons.dedup();
     reasons.truncate(MAX_LISTED);
     if reasons.is_empty() {
         Ok(())
     } else {
-        Err(DeployError::Incompatible(reasons))
+        Err(DeployError::Incompatible(
+            reasons,
+            plan.cloned().map(Box::new),
+        ))
     }
 }
 
@@ -95,12 +109,24 @@ impl Modules {
         if is_new {
             format_4?;
         }
-        let is_rollback = |module: &str| {
-            (before.index.modules.get(module))
-                .is_some_and(|it| next.entry(module).active_number() < it.active_number())
-        };
+        let is_rollback = |module: &str| compatibility::is_rollback(before, next, module);
         let (mut reasons, mut if_stored) =
-            compatibility::check_events(before, next, options.accept_loss, is_rollback);
+            compatibility::check_events(before, next, options.accept_loss);
+        let mut warnings = compatibility::unread_fields(before, next, options.accept_loss);
+        for (query, loss) in Box::pin(self.lost_by_upcasters(before, next)).await? {
+            if options.accept_loss
+                || next
+                    .aggregate(&query.kind)
+                    .is_some_and(|(module, _)| is_rollback(module))
+            {
+                warnings.push(loss);
+            } else {
+                if_stored.push((
+                    query,
+                    ReasonCode::SchemaChanged.because(format!("{loss}, or {ACCEPT_LOSS}")),
+                ));
+            }
+        }
         if !is_upgraded {
             let unknown = "members of an earlier release cannot tell whether one is stored";
             reasons.extend(
@@ -129,6 +155,7 @@ impl Modules {
         let mut unreadable = Unreadable {
             search,
             reasons: if_stored,
+            warnings,
         };
         let hits = unreadable.search.run().await?;
         reasons.extend(unreadable.reasons(&hits));
@@ -204,6 +231,7 @@ impl Modules {
             texts: next.texts_not_in(before),
             streams: self.verify_sample.div_ceil(shards as usize),
             time: SAMPLE_TIME / shards.div_ceil(CONCURRENT_TRIALS),
+            wants_survey: true,
         };
         let call = |reply| Request::Try(Argument(trial, reply));
         let limit = Limit::Each(SAMPLE_TIME + REQUEST_TIMEOUT);
@@ -215,6 +243,10 @@ impl Modules {
             all.reasons.extend(found.reasons);
             all.warnings.extend(found.warnings);
             all.views.extend(found.views);
+            match found.survey {
+                Some(survey) => all.survey.get_or_insert_default().add(*survey),
+                None => all.warnings.push(PARTIAL_PLAN.to_owned()),
+            }
         }
         Ok(all)
     }

@@ -144,7 +144,7 @@ impl Modules {
                     return Err(DeployError::Incompatible(vec![ReasonCode::SchemaChanged.because(format!(
                         "{subject} returned version {version} of `{target}`, and has changed; say which it returns \
                          now, with `version` beside its `type`"
-                    ))]));
+                    ))], None));
                 } else {
                     pins.remove(target);
                 }

@@ -34,10 +34,10 @@ const BYTES: &str = "application/octet-stream";
 
 /// The parameters of a deployment.
 const OPTIONS: [(&str, &str); 4] = [
-    ("dry_run", "Only checks."),
+    ("dry_run", "Only checks, and answers with the plan."),
     (
         "accept_loss",
-        "Accepts a schema that lacks a field which stored events have.",
+        "Accepts the loss of a field that stored events or pending commands have, or that another module reads.",
     ),
     ("keep_rows", "Rebuilds no view for a change of its code."),
     (
@@ -359,8 +359,13 @@ fn refusal(error: DeployError) -> Problem {
     match error {
         DeployError::Unknown(_) => Problem::new(Code::UnknownModule, detail),
         DeployError::Invalid(_) => Problem::new(Code::ModuleInvalid, detail),
-        DeployError::Incompatible(reasons) => {
-            Problem::new(Code::ModuleIncompatible, detail).with("reasons", json!(reasons))
+        DeployError::Incompatible(reasons, plan) => {
+            let problem =
+                Problem::new(Code::ModuleIncompatible, detail).with("reasons", json!(reasons));
+            match plan {
+                Some(plan) => problem.with("plan", json!(plan)),
+                None => problem,
+            }
         }
         DeployError::Failed(failure) => failure.into(),
         DeployError::Unfinished(_) => Problem::new(Code::OutcomeUnknown, detail),

@@ -1,0 +1,116 @@
+//! The fields in which one aggregate's states differ under two versions.
+//!
+//! Invariant: a path holds only words of the sources. Any other key may be a user's data, and becomes `*`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
+
+use serde_json::Value;
+
+use super::Words;
+use crate::plan::{StateChangeExample, StateChangeKind, StateChanges, StateFieldChange};
+
+const MAX_VALUE_CHARACTERS: usize = 80;
+/// Bounds the known fields of a recursive state.
+pub(crate) const MAX_FORMER_FIELDS: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// The latest sequence number with this difference, and both values there.
+    fields: BTreeMap<(StateChangeKind, String), (u64, ShownValues)>,
+    /// The paths that the earlier version's states have.
+    pub(crate) former: BTreeSet<String>,
+}
+
+type ShownValues = [Option<String>; 2];
+
+impl Changes {
+    /// Compares the states after an event.
+    pub(crate) fn note(&mut self, words: &Words, sequence: u64, old: &Value, new: &Value) {
+        self.note_at(words, sequence, "", [Some(old), Some(new)]);
+    }
+
+    fn note_at(&mut self, words: &Words, sequence: u64, path: &str, values: [Option<&Value>; 2]) {
+        if values[0].is_some()
+            && self.former.len() < MAX_FORMER_FIELDS
+            && !self.former.contains(path)
+        {
+            self.former.insert(path.to_owned());
+        }
+        let change = match values {
+            [Some(Value::Object(old)), Some(Value::Object(new))] => {
+                for key in old
+                    .keys()
+                    .chain(new.keys().filter(|it| !old.contains_key(*it)))
+                {
+                    let name = if words.has(key) { key.as_str() } else { "*" };
+                    self.note_at(
+                        words,
+                        sequence,
+                        &format!("{path}/{name}"),
+                        [old.get(key), new.get(key)],
+                    );
+                }
+                return;
+            }
+            [Some(Value::Array(old)), Some(Value::Array(new))] => {
+                let path = format!("{path}/*");
+                for at in 0..old.len().max(new.len()) {
+                    self.note_at(words, sequence, &path, [old.get(at), new.get(at)]);
+                }
+                return;
+            }
+            [old, new] if old == new => return,
+            [Some(old), Some(new)] => {
+                match old.is_null() || new.is_null() || discriminant(old) == discriminant(new) {
+                    true => StateChangeKind::Changed,
+                    false => StateChangeKind::Retyped,
+                }
+            }
+            _ if path.ends_with('*') => StateChangeKind::Changed,
+            [None, _] => StateChangeKind::Added,
+            [_, None] => StateChangeKind::Removed,
+        };
+        let key = (change, path.to_owned());
+        if self.fields.get(&key).is_none_or(|(at, _)| *at < sequence) {
+            self.fields
+                .insert(key, (sequence, values.map(|it| it.map(shown))));
+        }
+    }
+
+    /// The counts for this one aggregate. They have examples only if its id is given.
+    pub(crate) fn counts(&self, kind: &str, id: Option<&str>) -> StateChanges {
+        let fields = self
+            .fields
+            .iter()
+            .map(
+                |((change, path), (sequence, [before, after]))| StateFieldChange {
+                    path: path.clone(),
+                    change: *change,
+                    aggregates: 1,
+                    example: id.map(|id| StateChangeExample {
+                        aggregate_id: id.to_owned(),
+                        sequence_number: *sequence,
+                        before: before.clone(),
+                        after: after.clone(),
+                    }),
+                },
+            );
+        let mut counts = StateChanges {
+            aggregate_type: kind.to_owned(),
+            compared: 1,
+            changed: u64::from(!self.fields.is_empty()),
+            fields: fields.collect(),
+        };
+        counts.reclassify(&self.former);
+        counts
+    }
+}
+
+fn shown(value: &Value) -> String {
+    let mut text = value.to_string();
+    if let Some((end, _)) = text.char_indices().nth(MAX_VALUE_CHARACTERS) {
+        text.replace_range(end.., "…");
+    }
+    text
+}

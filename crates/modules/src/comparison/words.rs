@@ -1,0 +1,50 @@
+//! The identifiers in modules' sources. A module does not declare which fields it uses, so these are the best guess.
+
+use std::collections::HashSet;
+use std::sync::{Arc, OnceLock};
+
+use crate::loader::Installed;
+
+/// The words of some sources, which are split at the first lookup.
+#[derive(Debug)]
+pub(crate) struct Words {
+    sources: Vec<Arc<str>>,
+    all: OnceLock<HashSet<String>>,
+}
+
+impl Words {
+    /// Each module is given by its revision and its name.
+    pub(crate) fn of(modules: &[(&Installed, &str)]) -> Self {
+        let sources = modules.iter().filter_map(|(installed, name)| {
+            installed
+                .texts
+                .get(&installed.entry(name).active()?.sha256)
+                .cloned()
+        });
+        Self {
+            sources: sources.collect(),
+            all: OnceLock::new(),
+        }
+    }
+
+    /// Whether the sources have this name, or each part of a hyphenated one. A number is no name.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        let all = self.all.get_or_init(|| {
+            let lines = self.sources.iter().flat_map(|it| it.lines());
+            lines
+                .filter(|line| !line.starts_with("//# sourceMappingURL="))
+                .flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && c != '_' && c != '$'))
+                .filter(|word| !word.chars().all(char::is_numeric))
+                .map(str::to_owned)
+                .collect()
+        });
+        name.split('-').all(|part| all.contains(part))
+    }
+
+    /// Whether the sources have the last field name of a path.
+    pub(crate) fn has_field(&self, path: &str) -> bool {
+        path.rsplit('/')
+            .find(|it| *it != "*")
+            .is_some_and(|name| self.has(name))
+    }
+}

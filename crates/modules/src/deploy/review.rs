@@ -1,0 +1,225 @@
+//! Turns what the shards have found into a plan, and decides which of its changes need the deployer's consent.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use phalanx_actors::modules::manifest::{AggregateManifest, Manifest};
+use serde_json::Value;
+
+use crate::comparison::{Changes, Words};
+use crate::compatibility::{self, ACCEPT_LOSS, Reason, ReasonCode};
+use crate::index::Index;
+use crate::loader::Installed;
+use crate::plan::{AffectedModule, DeploymentPlan, PlannedRebuild, StateChangeKind};
+use crate::sample::{EventCount, Survey, undeclared_change};
+use crate::schemas::fields;
+
+/// Judges a candidate by the survey of all shards.
+#[derive(Debug)]
+pub(super) struct Reviewer<'a> {
+    pub(super) before: &'a Installed,
+    pub(super) next: &'a Installed,
+    pub(super) accepts_loss: bool,
+    /// Whether every member knows refolds.
+    pub(super) can_refold: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Review {
+    pub(super) plan: DeploymentPlan,
+    pub(super) reasons: Vec<Reason>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Reviewer<'_> {
+    /// `index` is the candidate's, with its rebuilds. Modules whose states only gain fields are refolded in it.
+    pub(super) fn review(&self, mut survey: Survey, index: &mut Index) -> Review {
+        let mut review = Review::default();
+        review.reasons.extend(survey.refusals.into_values());
+        review.warnings.extend(survey.warnings.into_values());
+        let mut losses = Vec::from_iter(survey.losses.into_values());
+        for (owner, new) in self.next.aggregates() {
+            let kind = &new.name;
+            let is_deployed = self.next.entry(owner).revision == self.next.index.revision;
+            let Some((former_owner, old)) = self.before.aggregate(kind).filter(|_| is_deployed)
+            else {
+                continue;
+            };
+            let words = Words::of(&[(self.before, former_owner), (self.next, owner)]);
+            let (mut former, mut changed) = declared_changes(old, new, &words);
+            if let Some(states) = survey
+                .states
+                .iter_mut()
+                .find(|it| it.aggregate_type == *kind && it.changed > 0)
+            {
+                former.extend(survey.former.remove(kind).unwrap_or_default());
+                states.reclassify(&former);
+                for field in states
+                    .fields
+                    .iter()
+                    .filter(|it| it.change != StateChangeKind::Added)
+                {
+                    *changed.entry(field.path.clone()).or_default() |= field.change.is_loss();
+                }
+                match (
+                    survey.undeclared.contains(kind),
+                    states.only_adds() && self.can_refold,
+                ) {
+                    (true, true) => refold_for_additions(index, owner),
+                    (true, false) => review.reasons.push(undeclared_change(states)),
+                    (false, _) => {}
+                }
+                review.plan.states.push(states.clone());
+            }
+            losses.extend(self.note_readers(kind, &changed, &mut review.plan.modules));
+        }
+        for loss in losses {
+            match self.accepts_loss {
+                true => review.warnings.push(loss.detail),
+                false => review
+                    .reasons
+                    .push(loss.code.because(format!("{loss}, or {ACCEPT_LOSS}"))),
+            }
+        }
+        for (kind, command) in compatibility::changed_commands(self.before, self.next) {
+            let senders = compatibility::senders(self.next, kind, command);
+            review
+                .plan
+                .modules
+                .extend(senders.map(|name| AffectedModule {
+                    name: name.clone(),
+                    detail: format!("seems to send `{command}` to `{kind}`"),
+                }));
+        }
+        review.plan.views = self.rebuilds(index, &survey.events);
+        review.plan.pending = survey.pending;
+        review
+    }
+
+    /// Lists the other modules that read changed fields of a state. Returns a reason for each that loses one.
+    fn note_readers(
+        &self,
+        kind: &str,
+        changed: &ChangedFields,
+        affected: &mut Vec<AffectedModule>,
+    ) -> Vec<Reason> {
+        let mut losses = Vec::new();
+        for (name, manifest) in self.next.manifests() {
+            let words = Words::of(&[(self.next, name)]);
+            let is_deployed = self.next.entry(name).revision == self.next.index.revision;
+            if changed.is_empty() || is_deployed || !gets_state(manifest, kind, &words) {
+                continue;
+            }
+            for (path, is_lost) in changed.iter().filter(|(path, _)| words.has_field(path)) {
+                let detail = format!("seems to read `{path}` of the state of `{kind}`");
+                if *is_lost {
+                    losses.push(ReasonCode::InUse.because(format!(
+                        "the module `{name}` {detail}, which this version removes or gives another type; adapt \
+                         that module and deploy both in one command"
+                    )));
+                }
+                affected.push(AffectedModule {
+                    name: name.to_owned(),
+                    detail,
+                });
+            }
+        }
+        losses
+    }
+
+    fn rebuilds(
+        &self,
+        index: &Index,
+        events: &BTreeMap<String, EventCount>,
+    ) -> Vec<PlannedRebuild> {
+        let rebuilds = self.next.views().filter_map(|(module, new)| {
+            let name = &new.reader.name;
+            let (_, old) = self
+                .before
+                .views()
+                .find(|(_, it)| it.reader.name == *name)?;
+            let counts = Vec::from_iter(new.reader.sources.iter().map(|it| events.get(&it.name)));
+            let is_rebuilt =
+                index.view_version(name).version != self.before.index.view_version(name).version;
+            is_rebuilt.then(|| PlannedRebuild {
+                name: name.clone(),
+                module: module.to_owned(),
+                events: counts.iter().flatten().map(|it| it.events).sum(),
+                estimated: counts
+                    .iter()
+                    .any(|count| count.is_none_or(|it| it.is_estimate)),
+                stops_at: old
+                    .reader
+                    .sources
+                    .iter()
+                    .flat_map(|it| self.new_events(&it.name))
+                    .collect(),
+            })
+        });
+        rebuilds.collect()
+    }
+
+    /// The events of a type that the candidate may store and the active version cannot read.
+    fn new_events(&self, kind: &str) -> Vec<String> {
+        let (Some((_, old)), Some((_, new))) =
+            (self.before.aggregate(kind), self.next.aggregate(kind))
+        else {
+            return Vec::new();
+        };
+        let events = new.events.iter().filter(|event| {
+            !event.is_retired
+                && old
+                    .event(&event.name)
+                    .is_none_or(|it| it.version < event.version)
+        });
+        events.map(|it| format!("{kind}/{}", it.name)).collect()
+    }
+}
+
+/// By path: whether the field is removed or gets another type.
+type ChangedFields = BTreeMap<String, bool>;
+
+/// The paths of the former state, and those that are lost, by `initial` and the state's schema alone.
+fn declared_changes(
+    old: &AggregateManifest,
+    new: &AggregateManifest,
+    words: &Words,
+) -> (BTreeSet<String>, ChangedFields) {
+    let [before, after] =
+        [old, new].map(|it| serde_json::from_str::<Value>(&it.initial).unwrap_or_default());
+    let mut initial = Changes::default();
+    initial.note(words, 0, &before, &after);
+    let lost = (initial.counts(&new.name, None).fields.into_iter())
+        .filter(|it| it.change.is_loss())
+        .map(|it| it.path)
+        .chain(fields::removed(&old.state, &new.state))
+        .chain(fields::retyped(&old.state, &new.state));
+    initial.former.extend(fields::all(&old.state).into_keys());
+    (initial.former, lost.map(|path| (path, true)).collect())
+}
+
+/// Whether a module's views, publications or transactions may be given a type's state.
+fn gets_state(manifest: &Manifest, kind: &str, words: &Words) -> bool {
+    let views = manifest
+        .views
+        .iter()
+        .filter(|it| it.is_of_state)
+        .map(|it| &it.reader);
+    let publications = manifest
+        .publications
+        .iter()
+        .filter(|it| it.with_state)
+        .map(|it| &it.reader);
+    views
+        .chain(publications)
+        .flat_map(|it| &it.sources)
+        .any(|it| it.name == kind)
+        || (!manifest.transactions.is_empty() && words.has(kind))
+}
+
+/// Snapshots lack the new fields, so they must go. The background check still reports any other change.
+fn refold_for_additions(index: &mut Index, module: &str) {
+    if let Some(entry) = index.modules.get_mut(module) {
+        entry.declared_refold = entry.declared_refold.or(entry.refolded).or(Some(0));
+        entry.refold();
+    }
+}

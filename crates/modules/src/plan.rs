@@ -1,0 +1,185 @@
+//! What a deployment changes, for its reviewer. Shard leaders each report their part, and the parts add up.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The maximum fields per aggregate type. Additions are dropped first.
+const MAX_FIELDS: usize = 64;
+
+/// What a deployment changes.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DeploymentPlan {
+    /// The types whose sampled states change.
+    pub states: Vec<StateChanges>,
+    /// The views that are built again. The background check may add others.
+    pub views: Vec<PlannedRebuild>,
+    /// The other modules that seem to use something that changes.
+    pub modules: Vec<AffectedModule>,
+    /// The timers, schedules and effects whose command or call changes its schema.
+    pub pending: Vec<PendingCommands>,
+}
+
+/// How the same events give other states.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StateChanges {
+    pub aggregate_type: String,
+    /// Aggregates that were replayed.
+    pub compared: u64,
+    /// Those with another state, now or after an earlier event.
+    pub changed: u64,
+    pub fields: Vec<StateFieldChange>,
+}
+
+/// One way in which a field of a state changes.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StateFieldChange {
+    /// A JSON pointer, with `*` for any index of an array or key of a map.
+    pub path: String,
+    pub change: StateChangeKind,
+    /// How many aggregates it concerns.
+    pub aggregates: u64,
+    /// Only in the answer to a deployment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub example: Option<StateChangeExample>,
+}
+
+/// A field counts as `added` only if no former state is known to have it.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum StateChangeKind {
+    Removed,
+    Retyped,
+    Changed,
+    Added,
+}
+
+/// A field of one aggregate under the active and the new code.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StateChangeExample {
+    pub aggregate_id: String,
+    /// Of the event after which the states were compared.
+    pub sequence_number: u64,
+    /// JSON text, shortened if it is long. Null where the field is absent.
+    pub before: Option<String>,
+    /// Like `before`.
+    pub after: Option<String>,
+}
+
+/// A view that is built again.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PlannedRebuild {
+    pub name: String,
+    pub module: String,
+    /// Stored events of the types that it reads.
+    pub events: u64,
+    /// Whether `events` is an estimate.
+    pub estimated: bool,
+    /// The events that the former code cannot read, as `type/Event`. Once one is stored, the old rows stand still
+    /// until the rebuild ends.
+    pub stops_at: Vec<String>,
+}
+
+/// A module outside the deployment.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AffectedModule {
+    pub name: String,
+    /// What it uses.
+    pub detail: String,
+}
+
+/// The pending bodies of one command or call.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PendingCommands {
+    /// Null for a call.
+    pub aggregate_type: Option<String>,
+    pub name: String,
+    pub count: u64,
+    /// Those with a field that the new schema lacks.
+    pub losing: u64,
+}
+
+impl StateChangeKind {
+    /// Whether code that reads the field would no longer find what it expects.
+    pub(crate) fn is_loss(self) -> bool {
+        matches!(self, Self::Removed | Self::Retyped)
+    }
+}
+
+impl StateChanges {
+    /// Adds these counts to the entry of their type.
+    pub(crate) fn add_to(self, all: &mut Vec<Self>) {
+        let known = all
+            .iter()
+            .position(|it| it.aggregate_type == self.aggregate_type);
+        let at = known.unwrap_or_else(|| {
+            all.push(Self {
+                aggregate_type: self.aggregate_type.clone(),
+                ..Self::default()
+            });
+            all.len() - 1
+        });
+        let sum = &mut all[at];
+        sum.compared += self.compared;
+        sum.changed += self.changed;
+        sum.fields.extend(self.fields);
+        sum.merge_fields();
+    }
+
+    /// Counts an addition as a change where the former code has the field in other states.
+    pub(crate) fn reclassify(&mut self, former: &BTreeSet<String>) {
+        for field in &mut self.fields {
+            if field.change == StateChangeKind::Added && former.contains(&field.path) {
+                field.change = StateChangeKind::Changed;
+            }
+        }
+        self.merge_fields();
+    }
+
+    pub(crate) fn only_adds(&self) -> bool {
+        self.fields
+            .iter()
+            .all(|it| it.change == StateChangeKind::Added)
+    }
+
+    fn merge_fields(&mut self) {
+        let changed = self.changed;
+        self.fields
+            .sort_by(|a, b| (a.change, &a.path).cmp(&(b.change, &b.path)));
+        self.fields.dedup_by(|next, kept| {
+            let is_same = next.change == kept.change && next.path == kept.path;
+            if is_same {
+                kept.aggregates = changed.min(kept.aggregates + next.aggregates);
+            }
+            is_same
+        });
+        self.fields.truncate(MAX_FIELDS);
+    }
+}
+
+impl PendingCommands {
+    /// Adds these counts to the entry of their command.
+    pub(crate) fn add_to(self, all: &mut Vec<Self>) {
+        let known = all
+            .iter_mut()
+            .find(|it| it.aggregate_type == self.aggregate_type && it.name == self.name);
+        match known {
+            Some(sum) => {
+                sum.count += self.count;
+                sum.losing += self.losing;
+            }
+            None => all.push(self),
+        }
+    }
+}

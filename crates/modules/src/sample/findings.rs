@@ -1,0 +1,101 @@
+//! What a shard's leader reports about a candidate.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::compatibility::{Reason, ReasonCode};
+use crate::plan::{PendingCommands, StateChanges};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Findings {
+    pub(crate) sampled: u64,
+    pub(crate) reasons: Vec<Reason>,
+    pub(crate) warnings: Vec<String>,
+    /// The views that differ.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) views: BTreeSet<String>,
+    /// Release 0.4.0 neither sends nor reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) survey: Option<Box<Survey>>,
+}
+
+/// The findings that the deploying node adds up before it judges them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Survey {
+    pub(crate) states: Vec<StateChanges>,
+    /// By type: the paths that its states have under the active version.
+    pub(crate) former: BTreeMap<String, BTreeSet<String>>,
+    /// The types whose states change although the deployment does not say so.
+    pub(crate) undeclared: BTreeSet<String>,
+    /// By type.
+    pub(crate) events: BTreeMap<String, EventCount>,
+    pub(crate) pending: Vec<PendingCommands>,
+    /// By subject, so that each is told once.
+    pub(crate) refusals: BTreeMap<String, Reason>,
+    /// Like `refusals`, but `--accept-loss` makes them warnings.
+    pub(crate) losses: BTreeMap<String, Reason>,
+    /// By subject.
+    pub(crate) warnings: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct EventCount {
+    pub(crate) events: u64,
+    pub(crate) is_estimate: bool,
+}
+
+impl Survey {
+    pub(crate) fn add(&mut self, other: Self) {
+        for states in other.states {
+            states.add_to(&mut self.states);
+        }
+        for (kind, paths) in other.former {
+            self.former.entry(kind).or_default().extend(paths);
+        }
+        for (kind, count) in other.events {
+            let sum = self.events.entry(kind).or_default();
+            sum.events += count.events;
+            sum.is_estimate |= count.is_estimate;
+        }
+        for pending in other.pending {
+            pending.add_to(&mut self.pending);
+        }
+        self.undeclared.extend(other.undeclared);
+        self.refusals.extend(other.refusals);
+        self.losses.extend(other.losses);
+        self.warnings.extend(other.warnings);
+    }
+
+    /// For a deploying node of release 0.4.0, which neither refolds by itself nor says whether a loss is accepted.
+    pub(super) fn flatten_into(self, found: &mut Findings) {
+        let undeclared = self
+            .states
+            .iter()
+            .filter(|it| self.undeclared.contains(&it.aggregate_type));
+        found.reasons.extend(undeclared.map(undeclared_change));
+        found.reasons.extend(self.refusals.into_values());
+        found
+            .warnings
+            .extend(self.losses.into_values().map(|it| it.detail));
+        found.warnings.extend(self.warnings.into_values());
+    }
+}
+
+/// The refusal of changed states. Their values are left to the plan.
+pub(crate) fn undeclared_change(states: &StateChanges) -> Reason {
+    let kind = &states.aggregate_type;
+    let example = states.fields.first().and_then(|field| {
+        let id = &field.example.as_ref()?.aggregate_id;
+        Some(match field.path.as_str() {
+            "" => format!(", as for {kind}/{id}"),
+            path => format!(", as in `{path}` of {kind}/{id}"),
+        })
+    });
+    ReasonCode::ReplayDiverged.because(format!(
+        "stored events give other states{}; if that is intended, repeat this with `--refold` (`?refold=true`), or \
+         raise `stateVersion`",
+        example.unwrap_or_default()
+    ))
+}

@@ -1,0 +1,183 @@
+//! Checks the bodies of a shard's timers, schedules, effects and calls against a candidate's schemas.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use phalanx_actors::Aggregate as _;
+use phalanx_actors::effects::Attempt;
+use phalanx_actors::format::calls::{CALL_TYPE, provider_key};
+use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_cluster::effects::schedule::{self, Schedule};
+use phalanx_journal::EffectRange;
+use serde_json::Value;
+
+use super::Sampler;
+use crate::compatibility::{self, ReasonCode};
+use crate::error::not_ready;
+use crate::plan::PendingCommands;
+use crate::schemas::{self, fields};
+
+/// The maximum warnings per shard.
+const MAX_FINDINGS: usize = 3;
+const PAGE_EFFECTS: usize = 512;
+
+impl Sampler<'_> {
+    pub(super) fn check_pending(
+        &mut self,
+        changed: &BTreeSet<(&str, &str)>,
+        until: Instant,
+    ) -> Result<(), Failure> {
+        if changed.is_empty() {
+            return Ok(());
+        }
+        // Calls are never timers, so skip timers if only calls changed.
+        let pending = match changed.iter().all(|(kind, _)| *kind == CALL_TYPE) {
+            true => EffectRange::ready(self.shard),
+            false => EffectRange::pending(self.shard),
+        };
+        for mut range in [pending, EffectRange::parked(self.shard)] {
+            loop {
+                let page = self
+                    .journal
+                    .effects(&range, PAGE_EFFECTS, |_| false)
+                    .map_err(not_ready)?;
+                for effect in &page.effects {
+                    self.check_effect(effect, changed)?;
+                }
+                let Some(next) = page.next.filter(|_| page.has_more) else {
+                    break;
+                };
+                if Instant::now() > until {
+                    let shard = self.shard;
+                    let warning =
+                        format!("shard {shard} has more timers and effects than could be checked");
+                    self.found.warnings.push(warning);
+                    return Ok(());
+                }
+                range = range.starting_at(&next);
+            }
+        }
+        Ok(())
+    }
+
+    /// Only warns, because a request that keeps failing must be correctable.
+    fn compare_requests(&mut self, effect: &PendingEffect) {
+        let JsonCommand { name, body } = &effect.delivery.command;
+        let attempt = Attempt::new(provider_key(effect)).declared_at(effect.time_us);
+        let request = |types: &TypeRegistry| {
+            let call = types.call(name)?.of_module()?;
+            call.request(body, &attempt).ok()
+        };
+        if self.found.warnings.len() < MAX_FINDINGS
+            && let Some(sent) = request(self.active)
+            && request(self.candidate) != Some(sent)
+        {
+            self.found.warnings.push(format!(
+                "the pending call {} changes its request but keeps its key; a provider that has seen the key may refuse it",
+                effect.id
+));
+        }
+    }
+
+    fn check_effect(
+        &mut self,
+        effect: &PendingEffect,
+        changed: &BTreeSet<(&str, &str)>,
+    ) -> Result<(), Failure> {
+        let (source, delivery) = (&effect.id.source, &effect.delivery);
+        let mut commands = vec![(delivery.target.clone(), delivery.command.clone(), None)];
+        commands.extend(
+            delivery
+                .replies()
+                .map(|it| (source.clone(), it.command.clone(), Some(it))),
+        );
+        if delivery.timer.is_some() && source.aggregate_type() == Schedule::TYPE {
+            let scheduled =
+                schedule::command_of(self.journal, self.shard, source).map_err(not_ready)?;
+            commands.extend(scheduled.map(|(target, command)| (target, command, None)));
+        }
+        if let Some(name) = delivery.call_name()
+            && changed.contains(&(CALL_TYPE, name))
+        {
+            self.compare_requests(effect);
+        }
+        for (target, JsonCommand { name, body }, reply) in commands {
+            let kind = target.aggregate_type();
+            if !changed.contains(&(kind, name.as_str())) {
+                continue;
+            }
+            let check = |types: &TypeRegistry| match reply {
+                Some(reply) => types.check_reply(kind, delivery, reply),
+                None if kind == CALL_TYPE => types.check_call(&name, &body),
+                None => types.check_command(kind, &name, body.as_bytes(), true),
+            };
+            let pending = || {
+                let what = if delivery.timer.is_some() {
+                    "timer"
+                } else {
+                    "effect"
+                };
+                let action = match kind {
+                    CALL_TYPE => format!("make the call `{name}`"),
+                    _ => format!("send `{name}` to {target}"),
+                };
+                format!("the {what} {} has yet to {action}", effect.id)
+            };
+            let subject = format!("{kind}/{name}");
+            if !self.survey.refusals.contains_key(&subject)
+                && let Err(failure) = check(self.candidate)
+            {
+                if [FailureKind::NotReady, FailureKind::Overloaded].contains(&failure.kind) {
+                    return Err(failure);
+                }
+                if check(self.active).is_err() {
+                    continue;
+                }
+                let detail = format!(
+                    "{}, which this version would refuse: {}",
+                    pending(),
+                    failure.detail
+                );
+                self.survey
+                    .refusals
+                    .insert(subject.clone(), ReasonCode::PendingCommand.because(detail));
+            }
+            let [old, new] =
+                [self.before, self.next].map(|it| compatibility::input(it, kind, &name));
+            let both = old.zip(new);
+            if both.is_some_and(|((_, old), (_, new))| old.schema == new.schema) {
+                continue;
+            }
+            let lost = both
+                .filter(|(_, (_, new))| !fields::is_open(&new.schema))
+                .and_then(|((_, old), (module, new))| {
+                    // The field that is yet to get the outcome counts too.
+                    let sent = reply.map_or_else(|| body.clone(), |it| it.filled("").body);
+                    let sent: Value = serde_json::from_str(&sent).ok()?;
+                    Some((
+                        module,
+                        schemas::lost_field(&old.schema, &new.schema, &sent)?,
+                    ))
+                });
+            let counted = PendingCommands {
+                aggregate_type: (kind != CALL_TYPE).then(|| kind.to_owned()),
+                name: name.clone(),
+                count: 1,
+                losing: u64::from(lost.is_some()),
+            };
+            counted.add_to(&mut self.survey.pending);
+            if let Some((module, path)) = lost
+                && !self.survey.refusals.contains_key(&subject)
+            {
+                let detail = format!(
+                    "{} with the field `{path}`, which this version would ignore; keep the field while it is pending",
+                    pending()
+                );
+                self.note_loss(module, subject, ReasonCode::PendingCommand.because(detail));
+            }
+        }
+        Ok(())
+    }
+}
