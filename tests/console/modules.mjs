@@ -88,13 +88,13 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await follow("Version 1");
   await tolerating([409], async () => {
     await press("Activate version 1");
-    await confirm("Activate");
-    await see("tally/a", page.getByRole("dialog"));
+    await see("tally/a after event 1: 100 → 1", page.getByRole("dialog"));
     await look("module-refold");
     await confirm("Refold");
   });
   await page.getByRole("link", { name: "Version 1 active" }).waitFor();
   await see("done", card("Check against history"));
+  await see("/total", card("Check against history"));
 
   // A real check of so few aggregates ends before the page could show it.
   const check = { state: "running", percent: 40, aggregates: 480, differing: 1, findings: [`tally/a: ${MARKUP}`], views: ["tally_totals"] };

@@ -33,10 +33,10 @@ pub(super) struct Failure {
 #[derive(Debug, Clone, Copy, Default, Args)]
 #[command(about = None, long_about = None)]
 pub(super) struct DeployFlags {
-    /// Only check that the cluster would accept it
+    /// Only check it, and show what it would change
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Accept a schema that lacks a field which stored events have
+    /// Accept the loss of a field that stored events or pending commands have, or that another module reads
     #[arg(long)]
     accept_loss: bool,
     /// Rebuild no view for a change of its code

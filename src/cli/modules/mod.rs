@@ -7,6 +7,7 @@ pub(super) mod dev;
 mod esbuild;
 mod imports;
 mod logs;
+mod plan;
 mod report;
 mod tool;
 

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
+use phalanx_modules::plan::{DeploymentPlan, StateChanges};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::printable_lines;
+use super::{plan, printable_lines};
 use crate::cli::output::printable;
 use crate::cli::table::table;
 
@@ -22,6 +23,8 @@ pub(super) struct Deployment {
     #[serde(default)]
     rebuilds: Vec<String>,
     warnings: Vec<String>,
+    /// Release 0.4.0 sends none.
+    plan: Option<DeploymentPlan>,
 }
 
 impl Deployment {
@@ -30,10 +33,16 @@ impl Deployment {
     }
 
     pub(super) fn text(&self, is_dry_run: bool) -> String {
-        self.summary(is_dry_run) + &self.rebuilds()
+        self.summary(is_dry_run) + &self.changes()
     }
 
-    fn rebuilds(&self) -> String {
+    fn changes(&self) -> String {
+        if let Some(planned) = &self.plan {
+            return plan::lines(planned)
+                .iter()
+                .flat_map(|line| ["  ", line.as_str(), "\n"])
+                .collect();
+        }
         match self.rebuilds.is_empty() {
             true => String::new(),
             false => format!(
@@ -64,7 +73,7 @@ impl Deployment {
     }
 }
 
-/// The response to deploying several modules. Each entry repeats the shared rebuilds and warnings.
+/// The response to deploying several modules. Each entry repeats the shared plan and warnings.
 #[derive(Debug, Deserialize)]
 pub(super) struct Deployments {
     modules: Vec<Deployment>,
@@ -74,7 +83,7 @@ impl Deployments {
     pub(super) fn text(&self, is_dry_run: bool) -> String {
         let summaries = self.modules.iter().map(|it| it.summary(is_dry_run));
         summaries
-            .chain(self.modules.first().map(Deployment::rebuilds))
+            .chain(self.modules.first().map(Deployment::changes))
             .collect()
     }
 
@@ -139,6 +148,8 @@ struct Check {
     aggregates: u64,
     differing: u64,
     findings: Vec<String>,
+    #[serde(default)]
+    states: Vec<StateChanges>,
     views: Vec<String>,
 }
 
@@ -154,6 +165,12 @@ impl Check {
             other => other.to_owned(),
         };
         let mut fields = vec![("check", state)];
+        fields.extend(
+            self.states
+                .iter()
+                .flat_map(plan::state_lines)
+                .map(|it| ("", it)),
+        );
         fields.extend(self.findings.iter().map(|it| ("", it.clone())));
         fields.extend(self.views.iter().map(|it| {
             (
@@ -218,7 +235,7 @@ fn joined(names: &[String]) -> String {
     }
 }
 
-/// A problem's title, its detail, and a line for each of its reasons.
+/// A problem's title, its detail, a line for each of its reasons, and its plan.
 pub(super) fn problem(problem: &Value) -> String {
     let text = |value: &Value| printable_lines(value.as_str().unwrap_or_default());
     let mut lines = vec![format!(
@@ -231,6 +248,9 @@ pub(super) fn problem(problem: &Value) -> String {
     // With reasons, the detail only sums them up.
     if lines.len() == 1 {
         lines.push(text(&problem["detail"]));
+    }
+    if let Ok(planned) = DeploymentPlan::deserialize(&problem["plan"]) {
+        lines.extend(plan::lines(&planned));
     }
     lines.join("\n").replace('\n', "\n  ")
 }

@@ -15,7 +15,13 @@ import { alarm, badge, card, empty, heading, notice, stats, table, tabs, time } 
  * @typedef {{name: string, version: number, sha256: string, description: string | null, deployed_at: string,
  *   deployed_by: string | null, aggregates: string[], views: string[], publications: string[], versions: number[],
  *   transactions?: string[], inboxes?: string[], calls?: string[], check?: Check}} Module
- * @typedef {{state: string, percent: number, aggregates: number, differing: number, findings: string[], views: string[]}} Check
+ * @typedef {{state: string, percent: number, aggregates: number, differing: number, findings: string[], views: string[], states?: States[]}} Check
+ * @typedef {{aggregate_id: string, sequence_number: number, before: string | null, after: string | null}} Example
+ * @typedef {{aggregate_type: string, compared: number, changed: number,
+ *   fields: {path: string, change: string, aggregates: number, example?: Example}[]}} States
+ * @typedef {{states: States[], views: {name: string, events: number, estimated: boolean, stops_at: string[]}[],
+ *   modules: {name: string, detail: string}[], pending: {name: string, count: number, losing: number}[]}} Plan
+ * @typedef {{plan?: Plan, warnings: string[]}} Deployed
  * @typedef {{time: string, node: number, version: number, level: string, location: string, text: string}} LogEntry
  */
 
@@ -76,12 +82,14 @@ function sourceDownload(file, source) {
 }
 
 /** @param {Check} check */
-function checkCard({ state, percent, aggregates, differing, findings, views }) {
+function checkCard({ state, percent, aggregates, differing, findings, views, states = [] }) {
+  const changes = states.flatMap((type) => type.fields.map((field) => [type.aggregate_type, h("code", {}, field.path || "/"), field.change, field.aggregates]));
   const isRunning = state === "running";
   return card("Check against history", badge(TONES[state] ?? "info", isRunning ? `running, ${Math.floor(percent)} %` : state),
-    stats([["Aggregates replayed", aggregates], ["Aggregates that differ", alarm(differing)],
+    stats([["Aggregates replayed", aggregates], ["Aggregates that differ", findings.length ? alarm(differing) : differing],
       ["Views that differ", views.length && links(views, (name) => viewNames().includes(name) && href(["views", name]))]]),
     isRunning && h("progress", { max: 100, value: percent, "aria-label": "Check" }),
+    changes.length > 0 && table(["Type", "Field", "Change", "Aggregates"], changes),
     findings.length > 0 && table(["Finding"], findings.map((text) => [h("span", { class: "reason" }, text)])));
 }
 
@@ -96,23 +104,52 @@ async function logs(name) {
     rows.length ? table(["Time", "Node", "Version", "Level", "Line", "Text"], rows) : empty("No entries", "Console output and failed calls appear here."));
 }
 
+/** @param {States} states */
+function stateChanges({ aggregate_type: type, compared, changed, fields }) {
+  const lines = fields.map(({ path: field, change, aggregates, example }) => {
+    const values = example && `, such as ${type}/${example.aggregate_id} after event ${example.sequence_number}: ${example.before ?? "absent"} → ${example.after ?? "absent"}`;
+    return `${field || "The whole state"} is ${change} in ${aggregates}${values ?? ""}`;
+  });
+  return [`Sampled states of ${type}: ${changed} of ${compared} differ.`, ...lines].join("\n");
+}
+
+/** A paragraph for each entry. @param {Plan} plan */
+function planText({ states, views, modules, pending }) {
+  return [
+    ...states.map(stateChanges),
+    ...views.map(({ name, events, estimated, stops_at: stops }) => {
+      const meanwhile = stops.length ? ` Meanwhile, its old rows stand still from the next ${stops.join(" or ")}.` : "";
+      return `The view ${name} is rebuilt over ${estimated ? "about " : ""}${count(events, "event")}.${meanwhile}`;
+    }),
+    ...modules.map(({ name, detail }) => `The module ${name} ${detail}.`),
+    ...pending.map((one) => `${one.name}: ${one.count} pending, ${one.losing} losing a field.`),
+  ];
+}
+
+/** @param {string} target @param {number} version @returns {Promise<{tried: Deployed, refolds: boolean}>} */
+async function dryRun(target, version) {
+  try {
+    return { tried: await post(`${target}?dry_run=true`, { version }), refolds: false };
+  } catch (error) {
+    if (!(error instanceof ApiError && error.problem.code === "module-incompatible")) throw error;
+    // Throws unless a refold resolves every incompatibility.
+    return { tried: await post(`${target}?refold=true&dry_run=true`, { version }), refolds: true };
+  }
+}
+
 /** @param {string} name @param {number} version */
 function activation(name, version) {
   const target = path`/v1/modules/${name}/activate`;
-  const ask = { title: `Activate version ${version} of ${name}?`, text: "It is checked like a deployment, and then decides every command.", verb: "Activate" };
   return action(`Activate version ${version}`, async () => {
-    try {
-      await post(target, { version });
-    } catch (error) {
-      if (!(error instanceof ApiError && error.problem.code === "module-incompatible")) throw error;
-      // Throws unless a refold resolves every incompatibility.
-      await post(`${target}?refold=true&dry_run=true`, { version });
-      const text = h("span", { class: "reason" }, `Refolding replaces the present states with those that version ${version} gives for the stored events.\n\n${error.problem.detail}`);
-      if (!(await confirm({ title: `Refold the aggregates of ${name}?`, text, verb: "Refold" }))) throw error;
-      await post(`${target}?refold=true`, { version });
-    }
+    const { tried: { plan, warnings }, refolds } = await dryRun(target, version);
+    const effect = refolds
+      ? `That takes a refold, which replaces the present states with those that version ${version} gives for the stored events.`
+      : "It has passed the checks of a deployment, and will decide every command.";
+    const text = h("span", { class: "reason" }, [effect, ...(plan ? planText(plan) : []), ...warnings.map((one) => `Warning: ${one}.`)].join("\n\n"));
+    if (!(await confirm({ title: `Activate version ${version} of ${name}?`, text, verb: refolds ? "Refold" : "Activate" }))) return "Nothing was activated.";
+    await post(refolds ? `${target}?refold=true` : target, { version });
     return `Version ${version} of ${name} is active.`;
-  }, { ask });
+  });
 }
 
 /** @param {string} name @param {Page} page */
