@@ -2,7 +2,9 @@
 //! number was raised. And it can be taken back.
 
 mod events;
+mod losses;
 mod measurements;
+mod plans;
 mod readiness;
 mod rollbacks;
 mod several;

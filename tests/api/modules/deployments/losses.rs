@@ -1,0 +1,154 @@
+//! No deployment silently drops a field that other modules, pending commands or stored events rely on.
+
+use serde_json::{Value, json};
+
+use super::{assert_refused, wait_for_total, without_sample};
+use crate::modules::{Modules as _, activate, each, post, put, serving, tally};
+
+/// `Added` has an optional field that only the view reads.
+const DISCOUNT: &str = "for (const it of [t.commands.Add, t.events.Added]) it.schema.properties.discount = integer;
+    view.on.tally.Added = (data, {id}, rows) => rows.put({id, total: data.amount - (data.discount ?? 0)});";
+
+#[track_caller]
+fn assert_warns(reply: &Value, words: &str) {
+    assert!(reply["warnings"].to_string().contains(words), "{reply}");
+}
+
+fn upcasting(result: &str) -> String {
+    tally(
+        "tally",
+        &format!(
+            "{DISCOUNT} Object.assign(t.events.Added, {{version: 2, upcast: {{1: it => ({result})}}}});"
+        ),
+    )
+}
+
+#[test]
+fn a_field_of_a_state_stays_while_another_module_reads_it() {
+    let site = serving(&[]);
+    let course = |field: &str| {
+        tally(
+            "course",
+            &format!("t.events.Added.evolve = (it, data) => ({{...it, {field}: data.amount}});"),
+        )
+    };
+    let school = |field: &str| {
+        format!(
+            "export default {{api: 2, transactions: {{Enrol: {{
+          rejections: {{full: {{}}}},
+          participants: () => [{{type: 'course', id: 'a'}}],
+          decide: ([it]) => it.total >= it.{field} ? {{rejection: 'full'}} : [],
+        }}}}}};"
+        )
+    };
+    site.deploy("course", &course("seats"));
+    site.deploy("school", &school("seats"));
+    site.add("course/a", 1);
+    let renamed = course("capacity");
+    assert_refused(
+        &site,
+        &put("course?refold=true", &*renamed),
+        "in-use",
+        "`/seats`",
+    );
+    let accepted = site.deploy("course?refold=true&accept_loss=true&dry_run=true", &renamed);
+    assert_eq!(
+        each(&accepted["plan"]["modules"], "name"),
+        json!(["school"])
+    );
+    let both = json!({"modules": {"course": renamed, "school": school("capacity")}});
+    site.ok(&post("/v1/modules?refold=true", both));
+}
+
+#[test]
+fn a_field_of_a_command_stays_while_a_pending_body_has_it() {
+    let site = serving(&[]);
+    for (name, command, field, request, body) in [
+        ("timed", "Ring", "times", "Remind", json!({})),
+        (
+            "scheduled",
+            "Add",
+            "amount",
+            "Add?delay=1h",
+            json!({"amount": 5}),
+        ),
+    ] {
+        let version = |field: &str| {
+            tally(
+                name,
+                &format!(
+                    "t.commands.{command}.schema = {{type: 'object', properties: {{{field}: integer}}}};"
+                ),
+            )
+        };
+        site.deploy(name, &version(field));
+        let (renamed, path) = (version("other"), format!("`/{field}`"));
+        // Clients cannot send `Ring`.
+        let tried = site.deploy(&format!("{name}?dry_run=true"), &renamed);
+        assert_eq!(
+            tried["warnings"].to_string().contains(&path),
+            command == "Add",
+            "{tried}"
+        );
+
+        for id in ["a", "b"] {
+            site.run(&format!("{name}/{id}"), request, body.clone());
+        }
+        assert_refused(&site, &put(name, &*renamed), "pending-command", &path);
+        assert_eq!(
+            site.deploy(&format!("{name}?accept_loss=true"), &renamed)["plan"]["pending"],
+            json!([{"aggregate_type": name, "name": command, "count": 2, "losing": 2}])
+        );
+    }
+}
+
+#[test]
+fn an_upcaster_that_forgets_a_stored_field_needs_accept_loss() {
+    let site = without_sample();
+    site.deploy("tally", &tally("tally", DISCOUNT));
+    site.add("tally/plain", 1);
+    let forgetful = upcasting("{amount: it.amount}");
+    site.deploy("tally?dry_run=true", &forgetful);
+
+    site.run("tally/a", "Add", json!({"amount": 100, "discount": 30}));
+    let renamed = |result: &str| upcasting(result).replace(".discount", ".rebate");
+    for source in [forgetful.clone(), renamed("it")] {
+        assert_refused(
+            &site,
+            &put("tally", source),
+            "schema-changed",
+            "`/discount`",
+        );
+    }
+    assert_warns(
+        &site.deploy("tally?dry_run=true&accept_loss=true", &forgetful),
+        "`/discount`",
+    );
+    site.deploy("tally", &renamed("{...it, rebate: it['discount']}"));
+    wait_for_total(&site, "tally_totals/a", 70);
+}
+
+#[test]
+fn an_edit_of_an_upcaster_keeps_the_fields_that_it_passed_on() {
+    let site = serving(&[]);
+    site.deploy("tally", &tally("tally", DISCOUNT));
+    site.run("tally/a", "Add", json!({"amount": 100, "discount": 30}));
+    site.deploy("tally", &upcasting("it"));
+    assert_refused(
+        &site,
+        &put("tally", upcasting("{amount: it.amount}")),
+        "schema-changed",
+        "`/discount`",
+    );
+}
+
+#[test]
+fn a_rollback_names_the_fields_that_it_cannot_read() {
+    let site = serving(&["tally"]);
+    site.deploy("tally", &tally("tally", DISCOUNT));
+    site.run("tally/a", "Add", json!({"amount": 100, "discount": 30}));
+    assert_warns(
+        &site.ok(&activate("tally", 1)),
+        "cannot read `/discount` of the event `Added`",
+    );
+}
