@@ -164,7 +164,7 @@ fn the_steps_of_the_page_give_what_it_shows() {
             other => panic!("a block of {other}"),
         }
     }
-    assert_eq!(compared, 8);
+    assert_eq!(compared, 9);
 
     // The README's module.
     let blocks = README.split("\n```").skip(1).step_by(2);

@@ -147,5 +147,5 @@ fn the_tutorial_leads_to_three_nodes_without_findings() {
             other => panic!("a block of {other}"),
         }
     }
-    assert_eq!(compared, 9);
+    assert_eq!(compared, 8);
 }
