@@ -65,7 +65,7 @@ impl Activation {
             script,
             refolded: 0,
             is_development: false,
-is_former: false,
+            is_former: false,
         }
     }
 }
@@ -155,7 +155,7 @@ impl Module {
             script,
             refolded,
             is_development,
-is_former,
+            is_former,
         } = activation;
         let version = lineage.last().copied().unwrap_or(1);
         let lineage = Builds::after(&lineage, version);
@@ -170,7 +170,7 @@ is_former,
             batches: Batches::default(),
             evictions: Evictions::default(),
             is_development,
-is_former,
+            is_former,
         });
         let manifest = &code.manifest;
         let types = (manifest.aggregates.iter().enumerate()).map(|(index, it)| {

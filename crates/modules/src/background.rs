@@ -227,7 +227,7 @@ impl Modules {
                 }
                 None => views_since(&active, baseline),
             };
-            sum.note_views(differing, baseline, &active);
+            sum.note_views(differing, baseline.keeps_rows, &active);
             self.checks.publish(None, &sum);
             self.outdate_views(&sum).await?;
         }
@@ -270,6 +270,22 @@ impl Modules {
             return Err(not_ready("a deployment came first"));
         }
         self.propagate(index.revision).await.map(drop)
+    }
+
+    /// Writes a revision that rebuilds these views, unless they have changed since `active`.
+    pub(super) async fn rebuild_views(
+        &self,
+        views: BTreeSet<String>,
+        active: &Installed,
+    ) -> Result<(), Failure> {
+        let mut progress = Progress::sum(active.index.deployed(), &[]);
+        progress.note_views(views, false, active);
+        self.outdate_views(&progress).await
+    }
+
+    /// Whether the check of these modules has ended.
+    pub(super) async fn has_checked(&self, active: &Installed) -> Result<bool, Failure> {
+        Ok(self.unchecked(active, REQUEST_TIMEOUT).await?.0.is_empty())
     }
 
     /// Whether the check of the installed modules has ended.

@@ -355,6 +355,7 @@ impl Modules {
         }
         refuse_with(reasons, Some(&review.plan))?;
         index.baselines = baselines;
+        Box::pin(self.record_formers(&mut index, [before, &next], options.keep_rows)).await?;
         index
             .narrowed
             .extend(compatibility::narrowed(before, &next));

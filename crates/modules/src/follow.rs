@@ -91,7 +91,7 @@ impl Modules {
             if let Some(Stored { head, texts }) = blocking::run(read).await {
                 installed = loader.load(&head.text, &texts, &installed)?;
                 let revision = loader.assemble_with_formers(&installed, model.revisions())?;
-install(model.revisions(), revision);
+                install(model.revisions(), revision);
             }
         }
         let is_loopback = settings.http.listen.ip().to_canonical().is_loopback();

@@ -49,13 +49,14 @@ impl Modules {
         [before, next]: [&Installed; 2],
         keeps_rows: bool,
     ) -> Result<(), Failure> {
-        let is_checked = self.unchecked(before, REQUEST_TIMEOUT).await?.0.is_empty();
+        let is_checked = self.has_checked(before).await?;
         let mut views = BTreeMap::new();
         for (_, view) in before.views() {
             let name = &view.reader.name;
             let version = before.index.view_version(name).version;
             let is_rebuilt = index.view_version(name).version != version;
-            let takes_new_code = !is_rebuilt && (keeps_rows || folds_new_events(view, before, next));
+            let takes_new_code =
+                !is_rebuilt && (keeps_rows || folds_new_events(view, before, next));
             let is_maker = |it: &Former| it.views.get(name) == Some(&version);
             if is_checked || takes_new_code {
                 for former in index.formers.iter_mut().filter(|it| is_maker(it)) {
@@ -108,9 +109,12 @@ impl Modules {
     }
 
     /// Returns whether the background check has confirmed this revision's rows. While it runs, `differing` are rebuilt.
-    async fn settle(&self, active: &Installed, differing: BTreeSet<String>) -> Result<bool, Failure> {
-        let (baselines, _) = self.unchecked(active, REQUEST_TIMEOUT).await?;
-        if baselines.is_empty() {
+    async fn settle(
+        &self,
+        active: &Installed,
+        differing: BTreeSet<String>,
+    ) -> Result<bool, Failure> {
+        if self.has_checked(active).await? {
             // A check that finds a difference writes a revision before it ends.
             let (_, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
             return Ok(head.revision == active.index.revision);
@@ -123,6 +127,7 @@ impl Modules {
 /// Whether a state view gets events that the active code cannot fold. A cross-check would stop it at the first.
 fn folds_new_events(view: &ViewManifest, before: &Installed, next: &Installed) -> bool {
     let sources = view.reader.sources.iter().filter(|_| view.is_of_state);
-    let mut types = sources.filter_map(|it| before.aggregate(&it.name).zip(next.aggregate(&it.name)));
+    let mut types =
+        sources.filter_map(|it| before.aggregate(&it.name).zip(next.aggregate(&it.name)));
     types.any(|((_, old), (_, new))| new.events.iter().any(|it| old.event(&it.name).is_none()))
 }

@@ -109,6 +109,9 @@ pub struct Entry {
     /// The newest revision that deliberately changed the module's states within one `stateVersion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refolded: Option<u64>,
+    /// Set if `refolded` only added fields: the newest refold that a deployer asked for, or 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) declared_refold: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -199,7 +202,9 @@ impl Index {
     /// The hashes of the texts that former code needs. A node can do without them.
     pub(super) fn former_texts(&self) -> BTreeSet<&String> {
         let formers = self.formers.iter();
-        formers.flat_map(|it| it.texts.iter().chain([&it.index])).collect()
+        formers
+            .flat_map(|it| it.texts.iter().chain([&it.index]))
+            .collect()
     }
 
     /// The newest revision that has activated code. A later one only rebuilds views.

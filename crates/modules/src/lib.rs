@@ -21,6 +21,7 @@ mod deploy;
 mod directory;
 mod error;
 mod follow;
+mod formers;
 mod index;
 mod loader;
 mod log;

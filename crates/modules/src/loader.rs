@@ -166,7 +166,7 @@ impl Loader {
             is_development,
             logs: Arc::default(),
             is_quiet: false,
-is_former: false,
+            is_former: false,
         }
     }
 
@@ -180,7 +180,10 @@ is_former: false,
 
     /// A quiet loader whose modules also read the events of later revisions.
     pub(super) fn for_former_code(&self) -> Self {
-        Self { is_former: true, ..self.quiet() }
+        Self {
+            is_former: true,
+            ..self.quiet()
+        }
     }
 
     /// Runs a source's top level, which gives its manifest. It blocks.
@@ -302,7 +305,7 @@ is_former: false,
             activation.lineage.clone_from(&entry.lineage);
             activation.refolded = entry.refolded.unwrap_or(0);
             activation.is_development = self.is_development;
-activation.is_former = self.is_former;
+            activation.is_former = self.is_former;
             let module = Arc::new(Module::new(activation)?);
             active.insert(name.clone(), module);
         }

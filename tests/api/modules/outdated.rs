@@ -56,7 +56,7 @@ fn outdated_rows_follow_under_their_own_code_and_never_pass_for_the_new_version(
             &scaled(100, STALLS, "view.version = 3; view.indexes = [['total']];"),
         );
         assert_eq!(add(&site), 4);
-assert_eq!(site.get(ROWS)["lag"]["outdated"], true);
+        assert_eq!(site.get(ROWS)["lag"]["outdated"], true);
         let status = site.get(STATUS);
         assert_eq!(
             json!([
@@ -118,7 +118,10 @@ fn a_changed_helper_gives_no_mixture_before_the_check_has_found_it() {
         site.add("tally/a", 0);
     }
     assert_eq!(add(&site), 1);
-    assert_eq!(site.deploy("tally", &version(10, 200_000))["rebuilds"], json!([]));
+    assert_eq!(
+        site.deploy("tally", &version(10, 200_000))["rebuilds"],
+        json!([])
+    );
     let total = add(&site);
     assert!(total == 2 || total == 20, "{total}");
     site.wait_for(&format!("{ROWS}/a"), "/total", json!(20));

@@ -33,7 +33,9 @@ pub(crate) trait Handler: Debug + Send + Sync {
     }
 
     /// See [`ProjectionDefinition::revision`].
-    fn revision(&self) -> Option<u64> { None }
+    fn revision(&self) -> Option<u64> {
+        None
+    }
 
     /// See [`ProjectionDefinition::former`].
     fn former(&self, _version: u32) -> Option<Arc<ProjectionDefinition>> {
@@ -51,8 +53,11 @@ pub(crate) struct DifferenceReporter {
 impl DifferenceReporter {
     /// Returns the error that keeps the event from being applied.
     pub(crate) fn report(&self) -> RuleError {
-        self.differing.send_if_modified(|views| views.insert(self.view.to_owned()));
-        RuleError::Unavailable("the deployed code gives other rows, so a rebuild follows".to_owned())
+        self.differing
+            .send_if_modified(|views| views.insert(self.view.to_owned()));
+        RuleError::Unavailable(
+            "the deployed code gives other rows, so a rebuild follows".to_owned(),
+        )
     }
 }
 

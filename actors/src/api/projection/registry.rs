@@ -155,7 +155,9 @@ impl ProjectionDefinition {
     /// The revision of the modules whose code [`Self::decode`] would use now.
     #[doc(hidden)]
     #[must_use]
-    pub fn revision(&self) -> Option<u64> { self.handlers.values().next()?.revision() }
+    pub fn revision(&self) -> Option<u64> {
+        self.handlers.values().next()?.revision()
+    }
 
     /// Sets [`Self::kept_rows`].
     pub(crate) fn with_kept_rows(mut self, revision: Option<u64>) -> Self {

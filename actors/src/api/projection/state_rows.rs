@@ -100,7 +100,7 @@ impl StateHandler {
             rules,
             row,
             keeps_key_order: false,
-cross_check: None,
+            cross_check: None,
         }
     }
 }
@@ -171,7 +171,10 @@ impl Body for StateEvent {
         let tables = rows.tables();
         let derived = self.derive(&stored, &tables[0], meta);
         if let Some((handler, reporter)) = self.handler.cross_check.as_deref() {
-            let former = Self { handler: handler.clone(), records: self.records.clone() };
+            let former = Self {
+                handler: handler.clone(),
+                records: self.records.clone(),
+            };
             let expected = former.derive(&stored, &tables[0], meta);
             if former.outcome(&expected, &tables[0])? != self.outcome(&derived, &tables[0])? {
                 return Err(reporter.report().into());
@@ -213,17 +216,30 @@ enum Outcome {
 }
 
 impl StateEvent {
-    fn derive(&self, stored: &Row, table: &Table, meta: &EventMeta<'_>) -> Result<Derived, HandlerError> {
+    fn derive(
+        &self,
+        stored: &Row,
+        table: &Table,
+        meta: &EventMeta<'_>,
+    ) -> Result<Derived, HandlerError> {
         let (state, snapshot) = catch_panic(|| self.fold(stored))?;
         let row = catch_panic(|| match &self.handler.row {
             Some(row) => row.row(&state, meta),
             None => self.fields(table, &state).map(Some),
         });
-        Ok(Derived { state, snapshot, row })
+        Ok(Derived {
+            state,
+            snapshot,
+            row,
+        })
     }
 
     /// Fails if the code could not be run.
-    fn outcome(&self, derived: &Result<Derived, HandlerError>, table: &Table) -> Result<Outcome, HandlerError> {
+    fn outcome(
+        &self,
+        derived: &Result<Derived, HandlerError>,
+        table: &Table,
+    ) -> Result<Outcome, HandlerError> {
         let Derived { state, row, .. } = match derived {
             Ok(derived) => derived,
             Err(HandlerError(Stop::Refused(_))) => return Ok(Outcome::FoldRefused),

@@ -17,7 +17,8 @@ use super::prefetch::Prefetch;
 use super::rows::Fields;
 use super::view::ViewCode;
 use crate::api::projection::{
-    Batcher, Body, DecodedEvent, DifferenceReporter, EventMeta, Halt, Handled, HandlerError, Rows, Slice, Workspace,
+    Batcher, Body, DecodedEvent, DifferenceReporter, EventMeta, Halt, Handled, HandlerError, Rows,
+    Slice, Workspace,
 };
 use crate::format::erasure::ERASED_EVENT;
 use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewInput, read_reply};
@@ -64,7 +65,11 @@ type Replied = Result<(String, usize), ScriptError>;
 
 impl CrossCheck {
     /// For how many of the request's events both codes make the same changes. `None` if they differ on the first.
-    fn agreed(&self, request: &Request<'_>, current: &Replied) -> Result<Option<usize>, ScriptError> {
+    fn agreed(
+        &self,
+        request: &Request<'_>,
+        current: &Replied,
+    ) -> Result<Option<usize>, ScriptError> {
         let former = request.exchange(&*self.view.code.script, None);
         let (old, new) = (changes(&former)?, changes(current)?);
         let agreed = old.iter().zip(&new).take_while(|(old, new)| old == new);
@@ -112,12 +117,16 @@ struct Learned {
 }
 
 impl ViewEvent {
-    pub(super) fn new(view: Arc<ViewCode>, parts: Vec<Part>, cross_check: Option<CrossCheck>) -> Self {
+    pub(super) fn new(
+        view: Arc<ViewCode>,
+        parts: Vec<Part>,
+        cross_check: Option<CrossCheck>,
+    ) -> Self {
         Self {
             view,
             parts,
             refusal: None,
-cross_check,
+            cross_check,
             learned: Mutex::default(),
         }
     }

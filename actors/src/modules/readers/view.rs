@@ -105,8 +105,16 @@ impl ViewCode {
     }
 
     /// The record's events that it has handlers for, after upcasting.
-    fn events(&self, types: &TypeRegistry, shard: ShardId, record: &Record) -> Result<Vec<RecordedEvent>, RuleError> {
-        let source = self.manifest().reader.source(record.stream.aggregate_type());
+    fn events(
+        &self,
+        types: &TypeRegistry,
+        shard: ShardId,
+        record: &Record,
+    ) -> Result<Vec<RecordedEvent>, RuleError> {
+        let source = self
+            .manifest()
+            .reader
+            .source(record.stream.aggregate_type());
         let mut events = types.read_events(shard, record)?;
         events.retain(|it| source.is_some_and(|source| source.handles(&it.event_type)));
         Ok(events)
@@ -202,15 +210,23 @@ impl ViewHandler {
     }
 
     /// Fails, before it appends anything, if the record cannot be handled.
-    fn try_decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) -> Result<(), RuleError> {
+    fn try_decode(
+        &self,
+        shard: ShardId,
+        record: &Record,
+        from: u64,
+        out: &mut Vec<DecodedEvent>,
+    ) -> Result<(), RuleError> {
         let revision = self.source.get().ok_or_else(replaced)?;
         let (types, code) = self.current(&revision).ok_or_else(replaced)?;
         let written_by = revision_of(record);
         if written_by > Some(revision.number) {
-            types.read_events(shard, record).map_err(|error| match error {
-                RuleError::Failed(reason) => RuleError::TooNew(reason),
-                error => error,
-            })?;
+            types
+                .read_events(shard, record)
+                .map_err(|error| match error {
+                    RuleError::Failed(reason) => RuleError::TooNew(reason),
+                    error => error,
+                })?;
         }
         let cross_check = self.cross_check(&revision);
         if let Some(mut handler) = code.state_handler(types) {
@@ -258,9 +274,16 @@ impl ViewHandler {
 }
 
 /// The names and data of events; `None` if an upcaster has refused them. Fails if it could not be run.
-fn contents(events: &Result<Vec<RecordedEvent>, RuleError>) -> Result<Option<Vec<[&str; 2]>>, RuleError> {
+fn contents(
+    events: &Result<Vec<RecordedEvent>, RuleError>,
+) -> Result<Option<Vec<[&str; 2]>>, RuleError> {
     match events {
-        Ok(events) => Ok(Some(events.iter().map(|it| [&*it.event_type, it.data.get()]).collect())),
+        Ok(events) => Ok(Some(
+            events
+                .iter()
+                .map(|it| [&*it.event_type, it.data.get()])
+                .collect(),
+        )),
         Err(error @ RuleError::Unavailable(_)) => Err(error.clone()),
         Err(_) => Ok(None),
     }
@@ -274,16 +297,27 @@ impl Handler for ViewHandler {
     fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
         if let Err(error) = self.try_decode(shard, record, from, out) {
             let (sequence, origin) = (record.first_sequence.max(from), Origin::default());
-            out.push(DecodedEvent::new(shard, record, sequence, origin, Err(error)));
+            out.push(DecodedEvent::new(
+                shard,
+                record,
+                sequence,
+                origin,
+                Err(error),
+            ));
         }
     }
 
     fn former(&self, version: u32) -> Option<Arc<ProjectionDefinition>> {
         let revision = self.source.get()?;
-        revision.formers.maker_of(self.view, version)?.fixed_view(self.view)
+        revision
+            .formers
+            .maker_of(self.view, version)?
+            .fixed_view(self.view)
     }
 
-    fn revision(&self) -> Option<u64> { Some(self.source.get()?.number) }
+    fn revision(&self) -> Option<u64> {
+        Some(self.source.get()?.number)
+    }
 
     fn only(&self) -> Option<&[&'static str]> {
         None
@@ -296,7 +330,9 @@ impl Handler for ViewHandler {
         };
         let source = code.manifest().reader.source(aggregate_type)?;
         source.handles_erasure.then(|| {
-            let check = revision.as_deref().and_then(|it| Some(self.cross_check(it)?.1));
+            let check = revision
+                .as_deref()
+                .and_then(|it| Some(self.cross_check(it)?.1));
             Box::new(ViewEvent::new(Arc::clone(code), Vec::new(), check)) as Box<dyn Body>
         })
     }

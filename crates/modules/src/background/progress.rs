@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::index::{Baseline, Index};
+use crate::index::Index;
 use crate::loader::Installed;
 use crate::plan::StateChanges;
 
@@ -125,14 +125,14 @@ impl Progress {
     pub(super) fn note_views(
         &mut self,
         views: BTreeSet<String>,
-        baseline: &Baseline,
+        keeps_rows: bool,
         active: &Installed,
     ) {
         self.views
             .extend(views.into_iter().map(|name| DifferingView {
                 version: active.index.view_version(&name).version,
                 name,
-                keeps_rows: baseline.keeps_rows,
+                keeps_rows,
             }));
     }
 

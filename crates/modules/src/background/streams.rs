@@ -57,7 +57,7 @@ impl Modules {
                     let report = self
                         .compare_page(&comparison, shard, &page, &mut views)
                         .await?;
-                    progress.note_views(views.clone(), baseline, &active);
+                    progress.note_views(views.clone(), baseline.keeps_rows, &active);
                     events += page.iter().map(|(_, length)| length).sum::<u64>();
                     progress.percent = 100.min(100 * events / all_events);
                     if let Some((module, _)) = module {
