@@ -69,7 +69,7 @@ pub(crate) struct AggregateState {
 
 impl From<AggregateArguments> for AggregateState {
     fn from(arguments: AggregateArguments) -> Self {
-        Self {
+        let state = Self {
             rules: arguments.rules,
             stream: arguments.stream,
             shard_term: arguments.shard_term,
@@ -77,7 +77,9 @@ impl From<AggregateArguments> for AggregateState {
             occupancy: arguments.occupancy,
             phase: Phase::Cold,
             cached: arguments.cached,
-        }
+        };
+        state.report_revision();
+        state
     }
 }
 
@@ -222,6 +224,7 @@ impl AggregateState {
     async fn activate(&mut self) -> Result<(), Failure> {
         if let Some((rules, types)) = self.current_rules().zip(self.shard_term.services().types()) {
             self.rules = rules.with_reactors(&types).unwrap_or(rules);
+            self.report_revision();
         }
         if self.is_stand_in() {
             return self.stand_in().await;
@@ -482,7 +485,10 @@ impl AggregateState {
     }
 
     fn passivate(&mut self) {
+        let is_replaced = (self.shard_term).holds_replaced_code(&self.stream, &self.occupancy);
         let state = match std::mem::replace(&mut self.phase, Phase::Cold) {
+            // The new code replays the stream anyway.
+            Phase::Live(_) if is_replaced => None,
             Phase::Live(live) => live.passivate(&self.stream, &self.shard_term),
             // Its only requests may have been refused before they reached the mailbox.
             Phase::Cold => self.cached.take(),
@@ -490,6 +496,11 @@ impl AggregateState {
         };
         (self.shard_term).cache_state(&self.stream, &self.occupancy, state);
         self.report_size();
+    }
+
+    fn report_revision(&self) {
+        let revision = self.rules.revision().unwrap_or(0);
+        self.occupancy.revision.store(revision, Ordering::Relaxed);
     }
 
     fn report_size(&self) {

@@ -247,6 +247,8 @@ pub struct Occupancy {
     pub(crate) large_bytes: AtomicUsize,
     /// Whether `large_bytes` includes a state, not just the key filter.
     pub(crate) has_large_state: AtomicBool,
+    /// The revision that activated the module whose code its actor holds; 0 for a type in Rust.
+    pub(crate) revision: AtomicU64,
     /// The answer to the last read, if that state is committed and no command has come since.
     rendered: Mutex<Option<Box<StateView>>>,
 }

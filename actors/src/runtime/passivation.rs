@@ -4,12 +4,15 @@
 //! first. For idle aggregates it scans a few shards at a time, covering all within an eighth of the
 //! idle timeout, because the cost of a full scan every second would grow with the number of
 //! residents. An aggregate with work in flight is never passivated.
+//!
+//! After a deployment it passivates the aggregates of replaced code, which each of them keeps in memory.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::admission::Occupancy;
 use super::shard::ShardHandle;
 use super::shard_term::{Services, ShardTerm};
 use crate::api::names::StreamName;
@@ -22,8 +25,52 @@ const CROWDED_SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 /// Passivation is late by at most the idle timeout divided by this.
 const IDLE_SHARE: u64 = 8;
 
+/// A deployment passivates so many aggregates between two pauses, so that commands do not queue up after them.
+const RELEASE_BATCH: usize = 128;
+const RELEASE_PAUSE: Duration = Duration::from_millis(5);
+
 /// Runs until the task is aborted.
 pub async fn run(services: Arc<Services>, shards: Vec<ShardHandle>) {
+    tokio::join!(
+        enforce_limits(&services, &shards),
+        follow_deployments(&services, &shards)
+    );
+}
+
+async fn follow_deployments(services: &Services, shards: &[ShardHandle]) {
+    let mut revision = 0;
+    loop {
+        services.revisions.passed(revision).await;
+        revision = services.revisions.number();
+        for term in serving(shards) {
+            release_replaced_code(&term).await;
+        }
+    }
+}
+
+/// A busy actor keeps its code until its next message, the idle timeout or the next deployment.
+async fn release_replaced_code(term: &ShardTerm) {
+    for batch in with_replaced_code(term).chunks(RELEASE_BATCH) {
+        for (stream, occupancy) in batch {
+            // A request may have reloaded it during a pause.
+            if term.holds_replaced_code(stream, occupancy) {
+                term.passivate(stream);
+            }
+        }
+        tokio::time::sleep(RELEASE_PAUSE).await;
+        // A spare holds the code of its last aggregate.
+        term.spares.stop_all();
+    }
+}
+
+fn with_replaced_code(term: &ShardTerm) -> Vec<(StreamName, Arc<Occupancy>)> {
+    (term.registry.iter())
+        .filter(|it| term.holds_replaced_code(it.key(), &it.occupancy))
+        .map(|it| (it.key().clone(), Arc::clone(&it.occupancy)))
+        .collect()
+}
+
+async fn enforce_limits(services: &Services, shards: &[ShardHandle]) {
     let share = shards_per_sweep(services.limits.idle_ns, shards.len());
     let mut turns = shards.chunks(share).cycle();
     let mut pause = IDLE_SWEEP_INTERVAL;
@@ -33,21 +80,21 @@ pub async fn run(services: Arc<Services>, shards: Vec<ShardHandle>) {
             () = tokio::time::sleep(pause) => pause == IDLE_SWEEP_INTERVAL,
         };
         if is_quiet {
-            for term in serving(&shards) {
+            for term in serving(shards) {
                 term.spares.stop_all();
             }
         }
         pause = IDLE_SWEEP_INTERVAL;
         if services.is_over_resident_bytes() {
-            shed_bytes(&services, &serving(&shards));
+            shed_bytes(services, &serving(shards));
             pause = CROWDED_SWEEP_INTERVAL;
         }
-        let excess = excess(&services);
+        let excess = excess(services);
         if excess > 0 {
-            sweep(&services, &serving(&shards), excess);
+            sweep(services, &serving(shards), excess);
             pause = CROWDED_SWEEP_INTERVAL;
         } else {
-            sweep(&services, &serving(turns.next().unwrap_or_default()), 0);
+            sweep(services, &serving(turns.next().unwrap_or_default()), 0);
         }
     }
 }

@@ -316,6 +316,15 @@ impl ShardTerm {
         self.registry.contains_key(stream)
     }
 
+    /// Whether a deployment has replaced or removed the code that the stream's actor holds.
+    pub(crate) fn holds_replaced_code(&self, stream: &StreamName, actor: &Occupancy) -> bool {
+        let held = actor.revision.load(Ordering::Relaxed);
+        let active = |types: Arc<TypeRegistry>| -> Option<u64> {
+            types.erased(stream.aggregate_type())?.rules.revision()
+        };
+        held != 0 && self.services.types().and_then(active) != Some(held)
+    }
+
     /// The state of an idle aggregate that has not changed since its last read, if the lease holds.
     pub(crate) fn read_unchanged(&self, stream: &StreamName) -> Option<StateView> {
         let resident = self.registry.get(stream)?;

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use harness::http::Request;
-use harness::{measured, number_from_env};
+use harness::{measured, number_from_env, wait};
 use serde_json::json;
 
-use super::{Modules as _, activate, put, serving, tally};
+use super::{Modules as _, SOON, activate, command, put, serving, tally, two_shards};
+use crate::cases::Fixture;
 
 /// Deployments until caches and allocators have their size.
 const WARM_UP: u64 = 20;
@@ -35,6 +36,8 @@ fn deployments_leave_memory_level_and_the_first_version_usable() {
         assert_eq!(site.deploy("tally", &version(number))["version"], number);
         site.add("tally/a", 0);
         assert_eq!(site.state("tally/a")["total"], number * (number + 1) / 2);
+        // No later message makes this one's actor load newer code.
+        site.add(&format!("tally/once-{number}"), 0);
         site.get("/v1/types/tally");
         site.node.resident_bytes()
     };
@@ -71,4 +74,33 @@ fn deployments_leave_memory_level_and_the_first_version_usable() {
         assert_eq!(site.state(id), json!({"total": 1}));
         assert_eq!(site.ok(&activate("tally", count))["version"], count);
     }
+}
+
+#[test]
+fn a_deployment_frees_the_idle_actors_of_its_module_and_no_others() {
+    const AGGREGATES: u32 = 30;
+    let site = Fixture::with(|setup| two_shards(setup).set("ACTORS__IDLE_TIMEOUT_S", 3600));
+    let metric = |name: &str| site.node.metric(name).unwrap_or(0.0);
+    let add = |kind: &str, id: u32| {
+        command(&format!("{kind}/{id}"), "Add", json!({"amount": 1})).key("first")
+    };
+    for kind in ["tally", "other"] {
+        site.deploy(kind, &tally(kind, ""));
+        for id in 0..AGGREGATES {
+            site.ok(&add(kind, id));
+        }
+    }
+    site.deploy("tally", &tally("tally", "// Version 2."));
+    // The streams that hold the modules have a few actors too.
+    let resident = wait::until("the actors of version 1 are freed", SOON, || {
+        let resident = metric("phalanx_actors_resident");
+        (resident < f64::from(AGGREGATES + 15)).then_some(resident)
+    });
+    assert!(resident >= f64::from(AGGREGATES), "{resident} are left");
+    let cached = metric("phalanx_state_cache_entries");
+    assert!(cached < 1.0, "{cached} states of version 1 are cached");
+
+    // A retry still finds its key.
+    site.ok(&add("tally", 0));
+    assert_eq!(site.state("tally/0"), json!({"total": 1}));
 }
