@@ -1,5 +1,6 @@
 //! After a random mix of operations on real nodes, every node's states and rows equal a plain fold of the exported
-//! events under the active rules, less the skips.
+//! events under the active rules, less the skips. Meanwhile, each answer of a view equals such a fold under one
+//! version of the rules, over some prefix of each shard.
 //!
 //! `PHALANX_ORACLE_SEEDS` (default 6) says how many seeds run, and `PHALANX_FIRST_SEED` (default 1) where they begin.
 //! The views are in two stores. Even seeds have `reports` in PostgreSQL, and every other one of them the default
@@ -7,17 +8,21 @@
 
 mod fold;
 mod operations;
+mod prefixes;
+mod reader;
 mod rules;
 
 use harness::cluster::SOON;
 use harness::http::Request;
 use harness::postgres::Postgres;
-use harness::{number_from_env, report, temp_dir, views, wait};
+use harness::{measured, number_from_env, report, temp_dir, views, wait};
 use rand::seq::SliceRandom as _;
 use serde_json::Value;
 
-use self::fold::{Expected, VIEWS};
+use self::fold::{Charge, Skips, VIEWS, parse_position};
 use self::operations::{OPERATIONS, POSTGRES_OPERATIONS, Run};
+use self::prefixes::Prefixes;
+use self::reader::{Answer, Reader};
 use self::rules::MODULES;
 use super::bills::rows_after;
 
@@ -52,13 +57,69 @@ fn run(seed: u64, server: Option<Postgres>) {
     operations.extend(server.iter().flat_map(|_| POSTGRES_OPERATIONS));
     let mut run = Run::start(seed, directory.path(), server);
     operations.shuffle(&mut run.random);
+    let mut present = views::present(&mut run.cluster.anywhere());
+    let (mut checked, mut outdated) = (0_u64, 0_u64);
     for (name, operation) in operations {
         run.done.push(name.to_owned());
+        run.reader = Some(Reader::start(run.cluster.addresses(), &present));
+        let before = Before {
+            present,
+            skips: run.skips.clone(),
+            erased: run.erased.len(),
+            has_unpurged: run.has_unpurged,
+        };
         run.write();
         operation(&mut run);
         run.write();
-        check(&run);
+        wait_for_background_checks(&run);
+        let log = fold::charges(&run.export());
+        present = views::present(&mut run.cluster.anywhere());
+        check(&run, &log, &present);
+        for answer in check_answers(&mut run, &log, &before) {
+            checked += 1;
+            outdated += u64::from(answer.page["lag"]["outdated"] == true);
+        }
     }
+    measured(
+        &format!("answers that the oracle checked during the operations of seed {seed}"),
+        format!("{checked}, of which {outdated} were outdated"),
+    );
+    assert!(outdated > 0, "no answer had `lag.outdated`");
+}
+
+/// How things stood when an operation began.
+struct Before {
+    present: Vec<String>,
+    skips: Skips,
+    erased: usize,
+    has_unpurged: bool,
+}
+
+/// Stops the reader, and returns the answers that were checked.
+fn check_answers(run: &mut Run, log: &[Charge], before: &Before) -> Vec<Answer> {
+    let mut answers = run.reader.take().map(Reader::finish).unwrap_or_default();
+    answers.append(&mut run.answers);
+    // Until the purge, a person's total may include charges that the export lacks.
+    if before.has_unpurged || before.erased < run.erased.len() {
+        answers.retain(|it| it.view != "person_totals");
+    }
+    let prefixes = Prefixes {
+        log,
+        reached: before.present.iter().map(|it| parse_position(it)).collect(),
+        codes: run.codes(),
+        skips: [&run.skips, &before.skips],
+        erased: &run.erased,
+    };
+    let wrong = VIEWS
+        .iter()
+        .find_map(|it| prefixes.unexplained(it.name, &answers));
+    if let Some(Answer { view, node, page }) = wrong {
+        let (logs, done) = (run.cluster.logs(), &run.done);
+        panic!(
+            "{logs}\n{view} at node {node} after {done:?}: no version and no prefix give\n{page}"
+        );
+    }
+    answers
 }
 
 fn wait_for_background_checks(run: &Run) {
@@ -77,22 +138,25 @@ fn wait_for_background_checks(run: &Run) {
     }
 }
 
-fn check(run: &Run) {
-    wait_for_background_checks(run);
-    let expected = Expected::of(&run.export(), &run.skips, run.rules);
+fn check(run: &Run, log: &[Charge], present: &[String]) {
+    let first = log.iter().find(|it| it.bill == run.long_bill());
     // The export has passed through the upcaster.
     assert_eq!(
-        expected.first_amount(run.long_bill()),
+        first.expect("a charge").amount,
         run.imported_amount.unwrap_or(run.rules.upcaster)
     );
-    let present = views::present(&mut run.cluster.anywhere());
+    // Without `onErased`, shared rows keep an erased aggregate until the purge.
+    let compared = VIEWS.iter().filter(|it| it.is_scoped || !run.has_unpurged);
+    let expected: Vec<_> = compared
+        .map(|it| (it, fold::rows(it.name, log, &run.skips, run.rules)))
+        .collect();
+    let states = fold::states(log, run.rules);
     for node in run.nodes() {
-        // Without `onErased`, shared rows keep an erased aggregate until the purge.
-        for view in VIEWS.iter().filter(|it| it.is_scoped || !run.has_unpurged) {
-            let (wanted, mut found) = (expected.view(view.name), (Vec::new(), Value::Null));
+        for (view, wanted) in &expected {
+            let mut found = (Vec::new(), Value::Null);
             // A position does not cover a skip that was made at another node.
             let is_equal = wait::poll(SOON, || {
-                let rows = rows_after(&run.cluster, node, view.name, &present);
+                let rows = rows_after(&run.cluster, node, view.name, present);
                 let page = Request::get(&format!("/v1/views/{}?limit=1", view.name));
                 found = (
                     rows,
@@ -110,7 +174,7 @@ fn check(run: &Run) {
                 run.done
             );
         }
-        for (id, state) in &expected.states {
+        for (id, state) in &states {
             let read = Request::get(&format!("/v1/aggregates/bill/{id}"))
                 .header("Phalanx-Justification", "operator");
             assert_eq!(

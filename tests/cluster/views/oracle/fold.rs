@@ -46,99 +46,124 @@ pub(super) const VIEWS: [View; 5] = [
 /// The view, the bill and the sequence number.
 pub(super) type Skips = BTreeSet<(&'static str, String, u64)>;
 
-pub(super) struct Expected<'a> {
-    pub(super) states: BTreeMap<String, Value>,
-    /// The sequence number, the person and the amount of each charge, by bill.
-    charges: BTreeMap<String, Vec<(u64, String, i64)>>,
-    skips: &'a Skips,
-    rules: Rules,
+pub(super) struct Charge {
+    pub(super) bill: String,
+    pub(super) sequence: u64,
+    /// The shard and the number.
+    pub(super) position: (u64, u64),
+    pub(super) person: String,
+    pub(super) amount: i64,
 }
 
-impl<'a> Expected<'a> {
-    pub(super) fn of(export: &str, skips: &'a Skips, rules: Rules) -> Self {
-        let mut charges: BTreeMap<String, Vec<(u64, String, i64)>> = BTreeMap::new();
-        let mut lengths = BTreeMap::<String, u64>::new();
-        for line in export.lines() {
-            let event: Value = serde_json::from_str(line).expect("an event");
-            let sequence = lengths.entry(event["source"].to_string()).or_default();
-            *sequence += 1;
-            if event["type"] == "Charged" {
-                let id = event["subject"].as_str().expect("an id");
-                let (person, amount) = (&event["data"]["person"], &event["data"]["amount"]);
-                let charge = (
-                    *sequence,
-                    person.as_str().expect("a person").to_owned(),
-                    amount.as_i64().expect("an amount"),
-                );
-                charges.entry(id.to_owned()).or_default().push(charge);
-            }
+pub(super) fn parse_position(text: &str) -> (u64, u64) {
+    let (shard, number) = text.split_once(':').expect("shard:number");
+    (
+        shard.parse().expect("a shard"),
+        number.parse().expect("a number"),
+    )
+}
+
+/// The charges of an export, ordered by position.
+pub(super) fn charges(export: &str) -> Vec<Charge> {
+    let (mut charges, mut lengths) = (Vec::new(), BTreeMap::<String, u64>::new());
+    let text = |value: &Value| value.as_str().expect("a text").to_owned();
+    for line in export.lines() {
+        let event: Value = serde_json::from_str(line).expect("an event");
+        let sequence = lengths.entry(event["source"].to_string()).or_default();
+        *sequence += 1;
+        if event["type"] == "Charged" {
+            charges.push(Charge {
+                bill: text(&event["subject"]),
+                sequence: *sequence,
+                position: parse_position(&text(&event["position"])),
+                person: text(&event["data"]["person"]),
+                amount: event["data"]["amount"].as_i64().expect("an amount"),
+            });
         }
-        let state = |charges: &[(u64, String, i64)]| {
-            let total: i64 = charges.iter().map(|(.., amount)| amount).sum();
-            json!({"person": charges.last().expect("a charge").1, "total": total * rules.evolve_helper})
-        };
-        let states = charges
-            .iter()
-            .map(|(id, it)| (id.clone(), state(it)))
-            .collect();
+    }
+    charges.sort_by_key(|it| it.position);
+    charges
+}
+
+/// By bill.
+pub(super) fn states(log: &[Charge], rules: Rules) -> BTreeMap<&str, Value> {
+    let mut states = BTreeMap::<&str, Value>::new();
+    for charge in log {
+        let state = states.entry(charge.bill.as_str()).or_default();
+        let total = state["total"].as_i64().unwrap_or(0) + charge.amount * rules.evolve_helper;
+        *state = json!({"person": charge.person, "total": total});
+    }
+    states
+}
+
+/// The rows in the order of their keys, and the number of dead letters.
+pub(super) fn rows(
+    view: &'static str,
+    log: &[Charge],
+    skips: &Skips,
+    rules: Rules,
+) -> (Vec<Value>, u64) {
+    let mut fold = Fold::new(view, skips, rules);
+    let writes = log.iter().flat_map(|it| fold.apply(it, it.amount));
+    let mut rows = BTreeMap::<String, Value>::new();
+    rows.extend(writes);
+    rows.retain(|_, row| !row.is_null());
+    (rows.into_values().collect(), fold.parked.len() as u64)
+}
+
+/// The handler of one view under one version of the code.
+pub(super) struct Fold<'a> {
+    view: &'static str,
+    skips: &'a Skips,
+    factor: i64,
+    /// By bill or by person.
+    totals: BTreeMap<String, i64>,
+    /// The bills with a dead letter.
+    parked: BTreeSet<String>,
+}
+
+impl<'a> Fold<'a> {
+    pub(super) fn new(view: &'static str, skips: &'a Skips, rules: Rules) -> Self {
         Self {
-            states,
-            charges,
+            view,
             skips,
-            rules,
+            factor: rules.factor(view),
+            totals: BTreeMap::new(),
+            parked: BTreeSet::new(),
         }
     }
 
-    pub(super) fn first_amount(&self, bill: &str) -> i64 {
-        self.charges[bill][0].2
-    }
-
-    /// The rows in the order of their keys, and the number of dead letters.
-    pub(super) fn view(&self, name: &'static str) -> (Vec<Value>, u64) {
-        let fails = VIEWS.iter().any(|it| it.name == name && it.fails);
-        let rules = self.rules;
-        let factor = match name {
-            "bill_states" => rules.evolve_helper,
-            "open_bills" => rules.evolve_helper * rules.row_helper,
-            "bill_lines" => rules.lines_helper * rules.lines_handler,
-            _ => rules.totals_helper * rules.totals_handler,
+    /// The keys and rows that a charge writes if it is upcast to `amount`. Null deletes a row.
+    pub(super) fn apply(&mut self, charge: &Charge, amount: i64) -> Vec<(String, Value)> {
+        let (bill, person, sequence) = (&charge.bill, &charge.person, charge.sequence);
+        let fails = amount == UNLUCKY && VIEWS.iter().any(|it| it.name == self.view && it.fails);
+        if fails && !self.skips.contains(&(self.view, bill.clone(), sequence)) {
+            self.parked.insert(bill.clone());
+        }
+        if fails || self.parked.contains(bill) {
+            return Vec::new();
+        }
+        let id = match self.view {
+            "person_totals" => person,
+            _ => bill,
         };
-        let (mut rows, mut letters) = (BTreeMap::<String, Value>::new(), 0);
-        for (id, charges) in &self.charges {
-            let mut total = 0;
-            for (sequence, person, amount) in charges {
-                if fails && *amount == UNLUCKY {
-                    if self.skips.contains(&(name, id.clone(), *sequence)) {
-                        continue;
-                    }
-                    letters += 1;
-                    break;
-                }
-                let amount = amount * factor;
-                total += amount;
-                let line = json!({"person": person, "running": total});
-                let (key, row) = match name {
-                    "bill_states" => (id, json!({"person": person, "total": total})),
-                    "open_bills" if total == 0 => (id, Value::Null),
-                    "open_bills" => (id, json!({"due": total, "charges": sequence})),
-                    "bill_totals" => (id, json!({"total": total})),
-                    "bill_lines" => {
-                        rows.insert(format!("{id}/{sequence}"), line.clone());
-                        (id, line)
-                    }
-                    _ => {
-                        let before = rows.get(person).and_then(|it| it["total"].as_i64());
-                        (person, json!({"total": before.unwrap_or(0) + amount}))
-                    }
+        let total = self.totals.get(id).copied().unwrap_or(0) + amount * self.factor;
+        self.totals.insert(id.clone(), total);
+        let row = match self.view {
+            "bill_states" => json!({"id": id, "person": person, "total": total}),
+            "open_bills" if total == 0 => Value::Null,
+            "open_bills" => json!({"id": id, "due": total, "charges": sequence}),
+            "bill_lines" => {
+                let line = |id: String| {
+                    (
+                        id.clone(),
+                        json!({"id": id, "person": person, "running": total}),
+                    )
                 };
-                rows.insert(key.clone(), row);
+                return vec![line(id.clone()), line(format!("{id}/{sequence}"))];
             }
-        }
-        rows.retain(|_, row| !row.is_null());
-        let keyed = |(id, mut row): (String, Value)| {
-            row["id"] = id.into();
-            row
+            _ => json!({"id": id, "total": total}),
         };
-        (rows.into_iter().map(keyed).collect(), letters)
+        vec![(id.clone(), row)]
     }
 }

@@ -1,5 +1,6 @@
 //! What the oracle does to a cluster. Each operation leaves all of its nodes running.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,13 +11,14 @@ use harness::erasure::{erase_and_start_purge, erase_request, wait_for_only};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::postgres::Postgres;
-use harness::{engines, load, wait};
+use harness::{engines, load, views, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::fold::{Skips, VIEWS};
+use super::reader::{self, Answer, Reader};
 use super::rules::{MODULES, Rules};
 use crate::views::bills::{
     UNLUCKY, admit, charge, deploy, join, new_key, put_source, rows, wait_for_holders,
@@ -25,7 +27,7 @@ use crate::views::bills::{
 type Operation = (&'static str, fn(&mut Run));
 
 /// Each seed runs all of them, in an order of its own.
-pub(super) const OPERATIONS: [Operation; 15] = [
+pub(super) const OPERATIONS: [Operation; 16] = [
     ("edit twice", |run| {
         run.edit();
         run.write();
@@ -36,6 +38,7 @@ pub(super) const OPERATIONS: [Operation; 15] = [
         run.write();
         run.roll_back();
     }),
+    ("edit while paused", Run::edit_while_paused),
     ("edit while engines die", |run| {
         run.kill_engines_during(Run::edit)
     }),
@@ -98,6 +101,10 @@ pub(super) struct Run {
     pub(super) cluster: Cluster,
     pub(super) skips: Skips,
     pub(super) has_unpurged: bool,
+    pub(super) erased: BTreeSet<String>,
+    pub(super) reader: Option<Reader>,
+    /// What the current operation has read itself.
+    pub(super) answers: Vec<Answer>,
     /// The operations so far.
     pub(super) done: Vec<String>,
     pub(super) rules: Rules,
@@ -121,6 +128,9 @@ impl Run {
             cluster: Cluster::new(directory),
             skips: Skips::new(),
             has_unpurged: false,
+            erased: BTreeSet::new(),
+            reader: None,
+            answers: Vec::new(),
             done: Vec::new(),
             rules: Rules::FIRST,
             imported_amount: None,
@@ -154,6 +164,15 @@ impl Run {
     /// It is never erased.
     pub(super) fn long_bill(&self) -> &str {
         &self.bills[0]
+    }
+
+    /// The rules of each activation, oldest first. After an import, no upcaster changes an amount.
+    pub(super) fn codes(&self) -> Vec<Rules> {
+        let effective = |rules: Rules| Rules {
+            upcaster: self.imported_amount.unwrap_or(rules.upcaster),
+            ..rules
+        };
+        self.activations.iter().map(|it| effective(it.2)).collect()
     }
 
     fn backup(&self) -> String {
@@ -236,6 +255,41 @@ impl Run {
         for module in &MODULES[..self.random.random_range(1..=2)] {
             self.rules.edit(module, &mut self.random);
             self.deploy(module);
+        }
+    }
+
+    /// A pause holds up the rebuild, so each node is sure to answer with outdated rows. Afterwards the old and the new
+    /// rows both have events to take in.
+    fn edit_while_paused(&mut self) {
+        let (module, view, factor) = match self.random.random_ratio(1, 2) {
+            true => ("bills", "bill_totals", &mut self.rules.totals_handler),
+            false => ("owned", "bill_lines", &mut self.rules.lines_handler),
+        };
+        *factor = *factor % 5 + 1;
+        let action = |name: &str| Request::new("POST", &format!("/v1/projections/{view}/{name}"));
+        for node in self.nodes() {
+            rows(&self.cluster, node, view);
+        }
+        for node in self.nodes() {
+            self.cluster.store_at(node, &action("pause"));
+        }
+        self.deploy(module);
+        self.write();
+        let read = Request::get(&reader::target(view));
+        for node in self.nodes() {
+            let page = wait::until("a paused view is outdated", SOON, || {
+                let page = self.cluster.store_at(node, &read).json();
+                (page["lag"]["outdated"] != false).then_some(page)
+            });
+            self.answers.push(Answer { view, node, page });
+        }
+        // The old rows usually get there first.
+        let after = views::present(&mut self.http()).join(",");
+        let read = Request::get(&format!("{}&after={after}&wait=9s", reader::target(view)));
+        for node in self.nodes() {
+            self.cluster.store_at(node, &action("resume"));
+            let page = self.cluster.store_at(node, &read).json();
+            self.answers.push(Answer { view, node, page });
         }
     }
 
@@ -356,6 +410,7 @@ impl Run {
         let at = self.random.random_range(1..BILLS);
         let aggregate = format!("bill/{}", self.bills[at]);
         self.cluster.store_at(1, &erase_request(&aggregate));
+        self.erased.insert(self.bills[at].clone());
         self.bills[at].push('x');
         self.cluster.store_at(1, &charge(&self.bills[at], "ada", 1));
         self.has_unpurged = true;
@@ -437,6 +492,8 @@ impl Run {
 
     /// Deletes all data directories, fills the first again, and grows that node to three.
     fn refound(&mut self, fill: impl FnOnce(&NodeSetup) -> Ran) {
+        // Its positions and answers belong to the history that ends here.
+        self.reader = None;
         for node in self.nodes() {
             self.cluster.kill(node);
         }

@@ -30,6 +30,16 @@ impl Rules {
         row_helper: 1,
     };
 
+    /// By which a view multiplies upcast amounts.
+    pub(super) fn factor(self, view: &str) -> i64 {
+        match view {
+            "bill_states" => self.evolve_helper,
+            "open_bills" => self.evolve_helper * self.row_helper,
+            "bill_lines" => self.lines_helper * self.lines_handler,
+            _ => self.totals_helper * self.totals_handler,
+        }
+    }
+
     fn factors(&mut self, module: &str) -> Vec<&mut i64> {
         match module {
             "bills" => vec![
