@@ -24,11 +24,21 @@ pub(super) fn check(
 ) -> Result<Option<String>, JournalError> {
     let (mut named, mut unnamed) = (Vec::new(), 0);
     let mut outage = None;
+    let renamed = |target: &StreamName, JsonCommand { name, body }: &JsonCommand| {
+        types.check_renamed(
+            stream.aggregate_type(),
+            target.aggregate_type(),
+            name,
+            body.as_bytes(),
+        )
+    };
     let parse = |target: &StreamName, command: &JsonCommand| {
         let (name, body) = (&command.name, command.body.as_bytes());
         match target.aggregate_type() {
             CALL_TYPE => types.check_call(name, &command.body),
-            kind => types.check_command(kind, name, body, true),
+            kind => types
+                .check_command(kind, name, body, true)
+                .and_then(|()| renamed(target, command)),
         }
     };
     let mut note =
@@ -58,7 +68,7 @@ pub(super) fn check(
                 &format!("a reply to effect {id}"),
                 stream,
                 &reply.command.name,
-                checked,
+                checked.and_then(|()| renamed(stream, &reply.command)),
             );
         }
     })?;

@@ -5,6 +5,7 @@
 
 mod aliases;
 mod nulls;
+mod renamed;
 
 use serde::de::value::StrDeserializer;
 use serde::de::{
@@ -16,6 +17,7 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 pub(crate) use self::aliases::names_by_variant;
+pub(crate) use self::renamed::renamed_field;
 use super::json_text;
 
 /// The variant's name as serde writes it; `None` when the value is not an enum.

@@ -218,6 +218,33 @@ impl TypeRegistry {
         known.check_command(command, body, true, true)
     }
 
+    /// Refuses an effect's command whose field has been renamed since a Rust aggregate of the type `source` wrote
+    /// it. Clients and modules may always have sent fields that are ignored.
+    ///
+    /// # Errors
+    /// As for a body that does not parse.
+    #[doc(hidden)]
+    pub fn check_renamed(
+        &self,
+        source: &str,
+        kind: &str,
+        command: &str,
+        body: &[u8],
+    ) -> Result<(), Failure> {
+        let is_typed = self
+            .types
+            .get(source)
+            .is_some_and(|(_, it)| !it.rules.is_module());
+        let target = self.types.get(kind).filter(|_| is_typed);
+        let Some(field) = target.and_then(|(_, it)| it.rules.renamed_field(command, body)) else {
+            return Ok(());
+        };
+        let detail = format!(
+            "this build would ignore its field `{field}`; keep the field, or give its successor #[serde(alias = \"{field}\")]"
+        );
+        Err(Failure::new(FailureKind::MalformedBody, detail))
+    }
+
     /// The inboxes that send commands to these types.
     #[doc(hidden)]
     #[must_use]

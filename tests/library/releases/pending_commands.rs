@@ -21,6 +21,7 @@ use crate::releases::running::Running;
 enum Commands {
     Remind {},
     Ring { times: u8 },
+    Call {},
     Echo {},
     Heard {},
     Note { text: String },
@@ -40,6 +41,7 @@ enum ChangedCommands {
 enum Event {
     ReminderSet {},
     Echoed {},
+    Called {},
 }
 
 #[derive(Debug)]
@@ -56,6 +58,7 @@ impl Aggregate for Writer {
     fn decide((): &(), command: Commands, _: &Context<'_>) -> Result<Vec<Event>, Never> {
         Ok(match command {
             Commands::Remind {} => vec![Event::ReminderSet {}],
+            Commands::Call {} => vec![Event::Called {}],
             Commands::Echo {} => vec![Event::Echoed {}],
             Commands::Ring { .. } | Commands::Heard {} | Commands::Note { .. } => Vec::new(),
         })
@@ -68,6 +71,9 @@ impl Aggregate for Writer {
             Event::ReminderSet {} => {
                 let due = effects.now() + jiff::SignedDuration::from_hours(24);
                 effects.timer("reminder", due, Commands::Ring { times: 1 });
+            }
+            Event::Called {} => {
+                effects.send::<Self>("bell", Commands::Ring { times: 2 });
             }
             Event::Echoed {} => {
                 let id = effects.aggregate_id();
@@ -157,4 +163,67 @@ fn verify_names_the_pending_commands_that_no_longer_parse() {
             "{changed:#?}"
         );
     }
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[expect(dead_code, reason = "only its form matters")]
+enum RenamedField {
+    Ring { count: Option<u8> },
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[expect(dead_code, reason = "only its form matters")]
+enum AliasedField {
+    Ring {
+        #[serde(alias = "times")]
+        count: Option<u8>,
+    },
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+enum RemovedField {
+    Ring {},
+}
+
+#[test]
+fn a_pending_command_whose_optional_field_is_renamed_waits_for_an_alias() {
+    let directory = temp_dir();
+    let data_dir = directory.path().join("data");
+    let switch = |node: &Running, action: &str| {
+        let reply = node.send(&Request::new("POST", &format!("/v1/effects/{action}")));
+        assert!(reply.status < 300, "{}", reply.text());
+    };
+    let first = |node: &Running, state: &str| {
+        node.read(&format!("/v1/effects?state={state}"))["effects"]
+            .get(0)
+            .cloned()
+    };
+    let node = Running::start(&data_dir, Node::builder().aggregate::<Writer>());
+    switch(&node, "pause");
+    node.done("caller", "Call", &json!({}));
+    node.stop();
+
+    assert!(verify_with::<Reader<RemovedField>>(&data_dir).ok);
+    assert!(verify_with::<Reader<AliasedField>>(&data_dir).ok);
+    assert!(!verify_with::<Reader<RenamedField>>(&data_dir).ok);
+
+    let node = Running::start(
+        &data_dir,
+        Node::builder().aggregate::<Reader<RenamedField>>(),
+    );
+    switch(&node, "resume");
+    let parked = wait::until("it is parked", Duration::from_mins(1), || {
+        first(&node, "parked")
+    });
+    assert!(parked.to_string().contains("its field `times`"), "{parked}");
+    node.stop();
+
+    let node = Running::start(
+        &data_dir,
+        Node::builder().aggregate::<Reader<AliasedField>>(),
+    );
+    wait::until("it is delivered", Duration::from_mins(1), || {
+        (first(&node, "parked").is_none() && first(&node, "pending").is_none()).then_some(())
+    });
+    node.stop();
 }

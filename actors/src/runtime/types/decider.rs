@@ -78,6 +78,11 @@ pub(crate) trait Decider: Rules {
         Ok(())
     }
 
+    /// See [`variant::renamed_field`]. A module's pending commands are checked at its deployment instead.
+    fn renamed_field(&self, _name: &str, _body: &[u8]) -> Option<String> {
+        None
+    }
+
     /// Compiles the schemas that the commands of clients must fit.
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError>;
 
@@ -134,6 +139,10 @@ impl<A: Aggregate> Decider for Native<A> {
             .map_err(|reason| Failure::new(FailureKind::Internal, reason))?
             .map_err(malformed)?;
         Ok(Box::new(command))
+    }
+
+    fn renamed_field(&self, name: &str, body: &[u8]) -> Option<String> {
+        fold::guarded(|| Ok(variant::renamed_field::<A::Command>(name, body))).ok()?
     }
 
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError> {

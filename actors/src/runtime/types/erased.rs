@@ -103,6 +103,13 @@ impl ErasedType {
             return Ok(Instruction::Erase);
         }
         let command = self.parse(name, body, is_trusted)?;
+        // An effect's key begins with its source's type.
+        if key.is_of_effect()
+            && let Some((source, _)) = key.text.split_once('/')
+            && let Some(types) = shard_term.services().types.get()
+        {
+            types.check_renamed(source, self.rules.name(), name, body)?;
+        }
         // A validation-only request: the command is never decided.
         if request.precondition == Precondition::Never {
             self.rules.check_command(&command, true)?;

@@ -249,11 +249,9 @@ impl Deliverer {
             }
             for reply in replies {
                 let kind = effect.id.source.aggregate_type();
-                (router.current_types()).check_due_command(
-                    kind,
-                    &reply.name,
-                    reply.body.as_bytes(),
-                )?;
+                let (types, body) = (router.current_types(), reply.body.as_bytes());
+                types.check_due_command(kind, &reply.name, body)?;
+                types.check_renamed(kind, kind, &reply.name, body)?;
             }
             if delivery.replies().next().is_some() {
                 let (source, _) =

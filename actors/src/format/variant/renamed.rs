@@ -1,0 +1,72 @@
+//! Notices a field that was renamed after a body was written, which serde would silently ignore.
+
+use serde::de::value::{Error, StrDeserializer};
+use serde::de::{
+    DeserializeOwned, DeserializeSeed, EnumAccess, Error as _, VariantAccess, Visitor,
+};
+
+use super::Members;
+
+/// A top-level field of `body` that the variant lacks, if the variant also has a field that `body` lacks. A field
+/// that was only removed is not reported.
+pub(crate) fn renamed_field<T: DeserializeOwned>(name: &str, body: &[u8]) -> Option<String> {
+    let mut declared = None;
+    // Fails deliberately after capturing the names.
+    let _failed = T::deserialize(serde::de::value::EnumAccessDeserializer::new(FieldsFinder(
+        name,
+        &mut declared,
+    )));
+    let declared = declared.filter(|it| !it.is_empty())?;
+    let Members(sent) = serde_json::from_slice(body).ok()?;
+    declared
+        .iter()
+        .find(|field| sent.iter().all(|(name, _)| name != **field))?;
+    let lost = sent
+        .into_iter()
+        .find(|(name, value)| value.get() != "null" && !declared.contains(&name.as_str()));
+    lost.map(|(name, _)| name)
+}
+
+/// Captures the field names, with their aliases, of the variant with this name.
+struct FieldsFinder<'a>(&'a str, &'a mut Option<&'static [&'static str]>);
+
+fn stop<T>() -> Result<T, Error> {
+    Err(Error::custom("only the names were wanted"))
+}
+
+impl<'de> EnumAccess<'de> for FieldsFinder<'_> {
+    type Error = Error;
+    type Variant = Self;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
+        Ok((
+            seed.deserialize(StrDeserializer::<Error>::new(self.0))?,
+            self,
+        ))
+    }
+}
+
+impl<'de> VariantAccess<'de> for FieldsFinder<'_> {
+    type Error = Error;
+
+    fn unit_variant(self) -> Result<(), Error> {
+        stop()
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, _: S) -> Result<S::Value, Error> {
+        stop()
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, Error> {
+        stop()
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        _: V,
+    ) -> Result<V::Value, Error> {
+        *self.1 = Some(fields);
+        stop()
+    }
+}
