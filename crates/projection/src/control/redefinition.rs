@@ -157,7 +157,7 @@ impl Shared {
         }
         if known.is_some() {
             entry.redefine(definition);
-            entry.show(Arc::clone(&live));
+            entry.show_redefined(Arc::clone(&live));
             entry.is_withdrawn.store(false, Ordering::Relaxed);
         } else {
             if self.tracks_coverage.load(Ordering::Relaxed) {

@@ -274,6 +274,16 @@ impl Entry {
         });
     }
 
+    /// [`Self::show`] at a deployment. The same rows keep their coverage, even if the replaced build has heard of later
+    /// offsets while the former code was being loaded.
+    pub(crate) fn show_redefined(&self, live: Arc<Build>) {
+        if live.id != self.live().id {
+            return self.show(live);
+        }
+        self.coverage
+            .send_modify(|_| drop(self.live.send_replace(live)));
+    }
+
     /// Whether the live build has applied a position.
     pub(crate) fn has_reached(&self, position: Position) -> bool {
         let live = self.live();

@@ -277,10 +277,17 @@ impl Run {
         self.write();
         let read = Request::get(&reader::target(view));
         for node in self.nodes() {
-            let page = wait::until("a paused view is outdated", SOON, || {
-                let page = self.cluster.store_at(node, &read).json();
-                (page["lag"]["outdated"] != false).then_some(page)
+            let mut page = Value::Null;
+            let is_outdated = wait::poll(SOON, || {
+                page = self.cluster.send(node, &read).json();
+                (page["lag"]["outdated"] == true).then_some(())
             });
+            assert!(
+                is_outdated.is_some(),
+                "{}\nnode {node} after {:?}: {page}",
+                self.cluster.logs(),
+                self.done
+            );
             self.answers.push(Answer { view, node, page });
         }
         // The old rows usually get there first.
