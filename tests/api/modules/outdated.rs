@@ -97,6 +97,9 @@ fn outdated_rows_stand_still_at_an_event_that_their_code_lacks() {
     assert_eq!(page["rows"][0]["total"], 1);
     assert_eq!(page["lag"]["dead_letters"], 0);
     assert!(page["lag"]["events"].as_u64() > Some(0), "{page}");
+    let report = site.get(&format!("{ROWS}?group[select]=sum:total"));
+    assert_eq!(report["lag"]["outdated"], true);
+    assert!(report["lag"]["events"].as_u64() > Some(0), "{report}");
 
     site.deploy("tally", &scaled(10, "", upcast));
     site.wait_for(STATUS, "/state", json!("running"));

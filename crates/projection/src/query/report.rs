@@ -168,10 +168,16 @@ impl Views {
         let parse = |table: &Table, version: u32| Report::parse(table, version, pairs);
         // A bad query is refused before it waits for `after`.
         parse_with(entry, &self.shown(entry)?.0, parse)?;
-        let was_whole = entry.coverage() == Coverage::Whole;
+        // Rows that stand still for a rebuild answer with their lag, or a deployment would take dashboards down.
+        let can_report = || match entry.coverage() {
+            Coverage::Whole => true,
+            Coverage::Stale => entry.live().is_outdated(),
+            Coverage::Partial => false,
+        };
+        let could_report = can_report();
         let mut session =
             Box::pin(self.session(std::slice::from_ref(entry), fresh, &deadlines)).await?;
-        if !was_whole || entry.coverage() != Coverage::Whole {
+        if !could_report || !can_report() {
             session.reader.finish();
             let reason = format!(
                 "the view `{view}` has not caught up, so a grouping or a walk would be incomplete; \
