@@ -19,7 +19,7 @@ use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::Failure;
 use phalanx_journal::Journal;
 
-pub(crate) use self::changes::{Changes, MAX_FORMER_FIELDS};
+pub(crate) use self::changes::{Changes, MAX_FORMER_FIELDS, shown};
 pub(crate) use self::words::Words;
 use super::Modules;
 use super::error::{LoadError, not_ready};

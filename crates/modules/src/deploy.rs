@@ -36,6 +36,8 @@ const MAX_ATTEMPTS: usize = 10;
 /// How long a failed deployment waits to learn whether it was overtaken.
 const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
+const CHECK_BACKLOG: &str = "too many earlier deployments still await their background check, so their views are rebuilt instead";
+
 #[derive(Debug)]
 pub enum Candidate {
     Source(Arc<str>),
@@ -338,6 +340,7 @@ impl Modules {
         let found = Box::pin(self.try_on_shards(&versions[0].name, before, &tried)).await?;
         outdate(&mut index, found.views, options.keep_rows);
         let (baselines, unchecked) = self.baselines(before, &tried, options.keep_rows).await?;
+        let has_backlog = !options.keep_rows && unchecked.iter().any(|it| is_built(&index, it));
         outdate(&mut index, unchecked, options.keep_rows);
         let can_refold = self.router.accepts_format(4).await;
         let reviewer = Reviewer {
@@ -374,6 +377,7 @@ impl Modules {
             review.warnings,
             compatibility::warnings(before, &next),
             found.warnings,
+            Vec::from_iter(has_backlog.then(|| CHECK_BACKLOG.to_owned())),
         ]
         .concat();
         // Several shards may report the same warning.

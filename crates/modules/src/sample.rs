@@ -26,7 +26,7 @@ use serde_json::Value;
 
 pub(crate) use self::findings::{EventCount, Findings, Survey, undeclared_change};
 use super::Modules;
-use super::comparison::{Comparison, MAX_FORMER_FIELDS, Verdict};
+use super::comparison::{Comparison, MAX_FORMER_FIELDS, Verdict, shown};
 use super::compatibility::{self, Reason, ReasonCode};
 use super::error::{LoadError, not_ready};
 use super::index::Texts;
@@ -128,7 +128,7 @@ impl Modules {
             {
                 sampler.check_unused(&new.name).map_err(not_ready)?;
             }
-            for kind in sources_of_changed_views(&next) {
+            for kind in sources_of_views(&next) {
                 let count = sampler.count_events(kind).map_err(not_ready)?;
                 sampler.survey.events.insert(kind.to_owned(), count);
             }
@@ -156,14 +156,15 @@ impl Modules {
     }
 }
 
-/// The types that a rebuild may have to read.
-fn sources_of_changed_views(next: &Installed) -> BTreeSet<&str> {
-    let views = next.views().map(|(_, it)| &it.reader);
-    let changed = views.filter(|it| next.view_code_revision(&it.name) == next.index.revision);
-    changed
-        .flat_map(|it| &it.sources)
-        .map(|it| it.name.as_str())
-        .collect()
+/// The types that a rebuild may have to read. That of an unchanged view may be left over from earlier deployments.
+fn sources_of_views(next: &Installed) -> BTreeSet<&str> {
+    let sources = next.views().flat_map(|(_, it)| &it.reader.sources);
+    sources.map(|it| it.name.as_str()).collect()
+}
+
+/// What a default such as `?? ""` leaves of a field.
+fn is_blank(value: &Value) -> bool {
+    value.is_null() || value == "" || value == 0 || value.as_array().is_some_and(Vec::is_empty)
 }
 
 struct Sampler<'a> {
@@ -421,16 +422,41 @@ impl Sampler<'_> {
                 else {
                     continue;
                 };
-                let mut paths = fields::all(&declared.schema).into_keys();
-                if let Some(path) =
-                    paths.find(|it| fields::is_set(former, it) && !fields::is_set(data, it))
-                {
+                let active = self
+                    .before
+                    .aggregate(kind)
+                    .and_then(|(_, it)| it.event(name));
+                // A new version is meant to change the data. An edit of its upcaster may be a typo.
+                let is_edit = active.is_some_and(|it| it.version == declared.version);
+                for path in fields::all(&declared.schema).into_keys() {
+                    let pointer = path.replace('*', "0");
+                    let both = former.pointer(&pointer).zip(data.pointer(&pointer));
+                    let edited =
+                        both.filter(|(old, new)| is_edit && old != new && !new.is_object());
+                    let is_lost = (fields::is_set(former, &path) && !fields::is_set(data, &path))
+                        || edited.is_some_and(|(old, new)| is_blank(new) && !is_blank(old));
+                    if !is_lost {
+                        if let Some((old, new)) = edited {
+                            let subject = format!("`{path}` of the stored event `{name}` changes");
+                            let warning = format!(
+                                "{subject}, as in event {sequence} of {stream}: {} -> {}",
+                                shown(old),
+                                shown(new)
+                            );
+                            self.survey
+                                .warnings
+                                .entry(format!("{kind} {subject}"))
+                                .or_insert(warning);
+                        }
+                        continue;
+                    }
                     let loss = compatibility::lost_in_upcast(kind, name, &path);
                     self.note_loss(
                         module,
                         loss.clone(),
                         ReasonCode::SchemaChanged.because(loss),
                     );
+                    break;
                 }
             }
             if Instant::now() > self.deadline {

@@ -107,7 +107,7 @@ impl Changes {
     }
 }
 
-fn shown(value: &Value) -> String {
+pub(crate) fn shown(value: &Value) -> String {
     let mut text = value.to_string();
     if let Some((end, _)) = text.char_indices().nth(MAX_VALUE_CHARACTERS) {
         text.replace_range(end.., "…");

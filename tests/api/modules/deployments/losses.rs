@@ -140,6 +140,17 @@ fn an_edit_of_an_upcaster_keeps_the_fields_that_it_passed_on() {
         "schema-changed",
         "`/discount`",
     );
+    let mistyped = upcasting("{...it, discount: it.discuont ?? 0}");
+    assert_refused(
+        &site,
+        &put("tally", mistyped),
+        "schema-changed",
+        "`/discount`",
+    );
+    assert_warns(
+        &site.deploy("tally", &upcasting("{...it, discount: 2 * it.discount}")),
+        "30 -> 60",
+    );
 }
 
 #[test]
