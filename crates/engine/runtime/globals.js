@@ -17,7 +17,7 @@ export function install(host) {
   for (const name of ["performance", "WeakRef", "FinalizationRegistry", "SharedArrayBuffer", "Atomics", "queueMicrotask"]) {
     delete globals[name];
   }
-  Math.random = unavailable("Math.random()", "take ids and random values from the command");
+  Math.random = unavailable("Math.random()", "use `context.uuid()` or `context.randomHex(bytes)` in `decide`");
   globals.Date = dateWithoutClock();
   // The engine has these, but ignores their locale.
   const noLocale = unavailable("formatting or comparing by locale", "do that in the client");

@@ -74,10 +74,11 @@ function write(reply) {
  * @param {any} module The default export.
  * @param {number} cacheBytes
  * @param {() => boolean} nextEvent Resets the CPU limit, and returns whether the call has time for another event.
+ * @param {(bytes: number) => string} randomHex
  */
-export function start(module, cacheBytes, nextEvent) {
+export function start(module, cacheBytes, nextEvent, randomHex) {
   const manifest = JSON.stringify(describe(module));
-  const runner = new Runner(module, { replaysWithZones: true });
+  const runner = new Runner(module, randomHex, { replaysWithZones: true });
   const cache = new StateCache(cacheBytes);
   /** @type {(name: string, hook: string) => Record<string, any>} */
   const enterCall = (name, hook) => {

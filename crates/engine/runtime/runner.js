@@ -4,6 +4,7 @@
 import { withAnyClock, withClock } from "./clock.js";
 import { readEffects } from "./effects.js";
 import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
+import { Random } from "./random.js";
 import { Tables, nullableColumns, storedRow } from "./rows.js";
 import { conform, validate } from "./schema.js";
 
@@ -39,9 +40,11 @@ export class Runner {
    * A node allows time zones when replaying `evolve`, because accepted events must replay: a library may originally
    * have used offsets cached in `decide`.
    * @param {Record<string, any>} module
+   * @param {(bytes: number) => string} randomHex
    */
-  constructor(module, { replaysWithZones = false } = {}) {
+  constructor(module, randomHex, { replaysWithZones = false } = {}) {
     this.module = module;
+    this.random = new Random(randomHex);
     this.replaysWithZones = replaysWithZones;
   }
 
@@ -92,7 +95,7 @@ export class Runner {
     const checked = this.check(type, "commands", name, body);
     if (checked.invalid) return checked;
     this.#hook = "decide";
-    const outcome = aggregate.commands[name].decide(state, checked.value, Object.freeze(context));
+    const outcome = this.random.decide(aggregate.commands[name], state, checked.value, context);
     if (!Array.isArray(outcome)) return { rejection: this.rejection(aggregate, outcome) };
     const events = outcome.map((event) => this.#newEvent(aggregate, event, true));
     const effects = [];

@@ -65,7 +65,7 @@ export function transact(runner, name, states, body, context) {
   if (checked.invalid) return checked;
   runner.enter(`the transaction ${name}`, "", "decide");
   const sealed = states.map((state, index) => seal(state, `the state of participant ${index}`));
-  const outcome = withClock(context.now, () => transaction.decide(sealed, checked.value, Object.freeze(context)));
+  const outcome = withClock(context.now, () => runner.random.decide(transaction, sealed, checked.value, context));
   if (Array.isArray(outcome)) return { commands: Array.from(outcome, (it) => readSend(it)) };
   if (isPlain(outcome) && outcome.rejection !== undefined) return { rejection: runner.rejection(transaction, outcome) };
   throw new ContractError(`it must return an array of commands or {rejection}, but returned ${kindOf(outcome)}`);

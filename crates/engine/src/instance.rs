@@ -14,6 +14,7 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::console::Console;
 use crate::location::SourceFile;
 use crate::protocol::{Limits, Loaded, MAX_MESSAGE_CHARS, Printed, ScriptFailure};
+use crate::random::Random;
 use crate::values;
 use crate::zones::{self, Zones};
 
@@ -34,6 +35,7 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
     "calls.js",
     "cron.js",
     "effects.js",
+    "random.js",
     "rows.js",
     "runner.js",
     "sends.js",
@@ -130,6 +132,7 @@ pub(crate) struct Instance {
     exports: Persistent<Object<'static>>,
     context: Context,
     reporter: Reporter,
+    pub(crate) random: Rc<Random>,
     /// The instance must be reloaded: its heap is exhausted, perhaps by cached states.
     pub(crate) needs_reload: bool,
 }
@@ -158,9 +161,10 @@ impl Instance {
             budget,
             console: Rc::default(),
         };
+        let random = Rc::new(Random::default());
         let (exports, manifest) = context.with(|ctx| {
             let mut declared = None;
-            let started = start(&ctx, &reporter, source, api, &mut declared)
+            let started = start(&ctx, &reporter, &random, source, api, &mut declared)
                 .and_then(|exports| Ok((exports.get("manifest")?, exports)));
             match started.catch(&ctx) {
                 Ok((manifest, exports)) => Ok((Persistent::save(&ctx, exports), manifest)),
@@ -182,6 +186,7 @@ impl Instance {
             exports,
             context,
             reporter,
+            random,
             needs_reload: false,
         };
         Ok((instance, loaded))
@@ -196,6 +201,7 @@ impl Instance {
         let reporter = &self.reporter;
         reporter.budget.begin_call(reporter.limits, is_long);
         reporter.console.begin_call();
+        self.random.begin_call();
         let heaps = if is_long { LONG_CALL_HEAPS } else { 1 };
         let heap_bytes = reporter.limits.heap_bytes.saturating_mul(heaps);
         self.context.runtime().set_memory_limit(heap_bytes);
@@ -232,6 +238,7 @@ impl Instance {
 fn start<'js>(
     ctx: &Ctx<'js>,
     reporter: &Reporter,
+    random: &Rc<Random>,
     source: &str,
     api: u8,
     declared: &mut Option<u8>,
@@ -272,7 +279,11 @@ fn start<'js>(
     }
     let budget = Rc::clone(&reporter.budget);
     let next_event = Function::new(ctx.clone(), move || budget.next_event())?;
-    let exports: Object<'_> = start.call((module, limits.heap_bytes / CACHE_SHARE, next_event))?;
+    let random = Rc::clone(random);
+    let random_hex = move |count: u16| random.hex(count, limits.is_development);
+    let random_hex = Function::new(ctx.clone(), random_hex)?;
+    let cache_bytes = limits.heap_bytes / CACHE_SHARE;
+    let exports: Object<'_> = start.call((module, cache_bytes, next_event, random_hex))?;
     exports.prop("values", values)?;
     // Freeze last, because libraries add registries to `globalThis` while loading.
     ctx.eval::<(), _>("Object.freeze(globalThis), undefined")?;

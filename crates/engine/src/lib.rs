@@ -12,6 +12,7 @@ mod instance;
 mod location;
 mod pool;
 mod protocol;
+mod random;
 mod server;
 mod values;
 mod zones;

@@ -263,9 +263,9 @@ fn quiet(limits: Limits) -> Limits {
     }
 }
 
-/// Makes a call once more, in a fresh instance that prints nothing.
+/// Makes a call once more, in a fresh instance that prints nothing and gets the same random values.
 fn repeat(module: &Module, source: &str, input: &str) -> Result<String, ScriptFailure> {
-    Instance::load(&module.name, source, quiet(module.limits), module.api)?
-        .0
-        .call(input, false)
+    let (mut fresh, _) = Instance::load(&module.name, source, quiet(module.limits), module.api)?;
+    fresh.random.replay(&module.instance.random);
+    fresh.call(input, false)
 }

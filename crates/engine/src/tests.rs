@@ -18,9 +18,9 @@ fn engines(is_development: bool) -> Engines {
 /// A module whose only command stores the value of an expression, which stands in line 3.
 fn module(expression: &str) -> Program {
     let source = format!(
-        "let calls = 0;\nconst value = () =>\n{expression};\n\
+        "let calls = 0;\nconst value = (context) =>\n{expression};\n\
          export default {{api: 1, aggregates: {{t: {{\
-         commands: {{Do: {{decide: () => [{{type: 'Done', data: {{value: value()}}}}]}}}},\
+         commands: {{Do: {{decide: (s, b, c) => [{{type: 'Done', data: {{value: value(c)}}}}]}}}},\
          events: {{Done: {{evolve: (state) => state}}}}}}}}}};"
     );
     Program::new(1, "m", source.into())
@@ -125,6 +125,20 @@ fn only_development_exposes_a_module_variable() {
     let [first, second] = twice(engines(true));
     assert_eq!(first, Ok(json!(1)));
     assert!(second.unwrap_err().contains("depends on a variable"));
+}
+
+#[test]
+fn random_values_differ_between_calls_and_hide_no_module_variable() {
+    let program = module("context.uuid() + context.randomHex(3)");
+    for engines in [engines(false), engines(true)] {
+        let [first, second] = [(); 2].map(|()| decide(&engines, &program).unwrap());
+        assert_eq!(first.as_str().unwrap().len(), 36 + 6);
+        assert_ne!(first, second);
+    }
+    let (engines, impure) = (engines(true), module("calls ||= context.uuid()"));
+    decide(&engines, &impure).unwrap();
+    let failure = decide(&engines, &impure).unwrap_err();
+    assert!(failure.contains("depends on a variable"), "{failure}");
 }
 
 #[test]

@@ -55,7 +55,7 @@ test("with api 1, a row has sorted keys except for the handler that has put it, 
   const part = { type: "Touched", data: {} };
   const event = { type: "note", parts: [part], meta: { id: "n", time: 0 } };
   for (const batch of [[event, event], [{ ...event, parts: [part, part] }]]) {
-    new Runner({ api: 1, views: { notes } }).project("notes", batch, [["n", null]], () => true);
+    new Runner({ api: 1, views: { notes } }, () => "").project("notes", batch, [["n", null]], () => true);
     check();
   }
 });

@@ -15,6 +15,14 @@ export interface Context {
   readonly occurredAt: number | null;
 }
 
+/** What the context of `decide` also has: values from the system's secure generator. */
+export interface Random {
+  /** A UUID of version 4. */
+  uuid(): string;
+  /** Two lower-case hex digits for each of 1 to 1,024 bytes. */
+  randomHex(bytes: number): string;
+}
+
 /** The types of one aggregate. All but `state` are maps by name. */
 export interface AggregateTypes {
   state: unknown;
@@ -119,7 +127,7 @@ interface CommandDefinition<S, Schema, Outcome> {
   schema?: Schema & FieldsSchema;
   /** Only effects may send it. */
   internal?: boolean;
-  decide: (state: S, body: NoInfer<Output<Schema>>, context: Context) => Outcome;
+  decide: (state: S, body: NoInfer<Output<Schema>>, context: Context & Random) => Outcome;
 }
 
 interface StoredEvent<Schema> {

@@ -1,6 +1,6 @@
 // Inboxes and transactions, which turn a request into commands for aggregates.
 
-import type { AnyBody, Context, OneCommand, Rejection, StateOf, TypesOf } from "./aggregate.js";
+import type { AnyBody, Context, OneCommand, Random, Rejection, StateOf, TypesOf } from "./aggregate.js";
 import type { ForeignEvents } from "./readers.js";
 import type { FieldsSchema, Output, Returns } from "./schema.js";
 
@@ -65,7 +65,7 @@ export interface TransactionDefinition<Aggregates, Schema, Rejections, Participa
   decide: (
     states: States<Aggregates, Participants>,
     body: NoInfer<Output<Schema>>,
-    context: TransactionContext,
+    context: TransactionContext & Random,
   ) => NoInfer<readonly (Sent<Aggregates> & { id: string })[] | Rejection<Rejections>>;
 }
 

@@ -28,7 +28,13 @@ export interface Given<T extends AggregateTypes> {
 }
 
 /** By default `now` is 0, and the others are `null`. */
-export type Circumstances = Partial<Pick<Context, "now" | "principal" | "occurredAt">>;
+export type Circumstances = Partial<Pick<Context, "now" | "principal" | "occurredAt">> & FixedRandom;
+
+/** The results of `context.uuid()` and `context.randomHex()`. One that is left out stays random. */
+export interface FixedRandom {
+  uuid?: string | (() => string);
+  randomHex?: string | ((bytes: number) => string);
+}
 
 /** The aggregate after a command. Continuing after a refused command needs `thenRejected` or `thenInvalid` first. */
 export interface Outcome<T extends AggregateTypes> extends Given<T> {

@@ -5,7 +5,7 @@ import type { Module } from "./index.js";
 import type { TablesOf } from "./readers.js";
 import type { Empty, Frozen, Json, Outputs } from "./schema.js";
 import type { Transaction } from "./senders.js";
-import type { PublicationTest, ViewTest } from "./testing.js";
+import type { FixedRandom, PublicationTest, ViewTest } from "./testing.js";
 
 /** Epoch milliseconds, or RFC 3339 text. */
 export type Time = number | string | Date;
@@ -84,6 +84,8 @@ export interface World<M> {
   advanceTo(time: Time): this;
   /** Counts all aggregates as one partition, as `cluster.shards = 1` and `phalanx dev` do. */
   oneShard(): this;
+  /** Fixes the random values of every later `decide`, also for effects and timers. */
+  random(fixed: FixedRandom): this;
 
   /** Answers an endpoint's requests, in place of any earlier handler. A retry follows at once, and a call gets 100 attempts. */
   endpoint(name: string, handler: (request: EndpointRequest) => EndpointResponse): this;

@@ -29,6 +29,7 @@ mod outdated;
 mod parity;
 mod publications;
 mod quoted_errors;
+mod random;
 mod reads;
 mod refusals;
 mod replay_limits;

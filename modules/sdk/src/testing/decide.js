@@ -23,7 +23,7 @@ export function decide(module, stream, command, body, circumstances) {
   const invalid = isStandard ? undefined : module.mismatch(aggregate, "commands", command, sent);
   const context = contextOf(stream, circumstances);
   /** @type {Reply} */
-  const reply = invalid ? { invalid } : module.run((runner) => runner.decide(stream.type, stream.state, command, sent, context));
+  const reply = invalid ? { invalid } : module.run((runner) => runner.decide(stream.type, stream.state, command, sent, context), circumstances);
   if (reply.rejection) module.conform(aggregate, "rejections", reply.rejection.code, reply.rejection.fields);
   if (!reply.events) return { after: stream, reply };
   for (const event of reply.events) module.conform(aggregate, "events", event.type, event.data);

@@ -1,5 +1,7 @@
 // A module in a test: the engine's runner, with the checks that a node makes around it.
 
+import { randomBytes } from "node:crypto";
+
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
 import { describe } from "../../runtime/manifest.js";
 import { Runner } from "../../runtime/runner.js";
@@ -24,7 +26,7 @@ export class LoadedModule {
     this.#manifest = describe(definition);
     /** @type {number} */
     this.api = definition.api;
-    this.#runner = new Runner(definition);
+    this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"));
     for (const group of /** @type {Group[]} */ (["aggregates", "publications", "calls", "transactions"])) {
       for (const owner of this.all(group)) {
         if (owner.schema) this.#validators.set(owner, validator(owner, definition[group][owner.name], `${group}.${owner.name}`, this.api));
@@ -47,8 +49,13 @@ export class LoadedModule {
    * Calls the module, and adds the failing function's name to errors.
    * @template T
    * @param {(runner: Runner) => T} call
+   * @param {import("../../types/testing.js").FixedRandom} fixed
    */
-  run(call) {
+  run(call, { uuid, randomHex } = {}) {
+    this.#runner.random.fixed = {
+      uuid: typeof uuid === "string" ? () => uuid : uuid,
+      randomHex: typeof randomHex === "string" ? () => randomHex : randomHex,
+    };
     try {
       return sandboxed(() => call(this.#runner), this.api);
     } catch (error) {

@@ -21,6 +21,8 @@ export function nameOf({ type, id }) {
 export class Journal {
   /** @type {import("../readers.js").Entry[]} */
   entries = [];
+  /** @type {import("../../../types/testing.js").FixedRandom} */
+  random = {};
   /** @type {Map<string, Stream>} */
   #streams = new Map();
   /** @type {Set<string>} */
@@ -63,7 +65,7 @@ export class Journal {
     for (const sent of commands) {
       if (this.isErased(sent)) return ERASED;
       const before = decisions.findLast(({ after }) => nameOf(after) === nameOf(sent))?.after ?? this.stream(sent);
-      const decision = decide(this.#module(sent.type), before, sent.command.name, JSON.parse(sent.command.body), cause);
+      const decision = decide(this.#module(sent.type), before, sent.command.name, JSON.parse(sent.command.body), { ...cause, ...this.random });
       if (!decision.reply.events) return decision.reply;
       decisions.push(decision);
     }

@@ -32,7 +32,7 @@ export function runTransaction(module, journal, { name, body, hasOneShard }, cau
 
   const { now, principal, occurredAt } = cause;
   const context = { now, principal, occurredAt, sequences: streams.map((it) => it.sequence) };
-  const reply = module.run((runner) => transact(runner, name, streams.map((it) => it.state), asSent(body, name), context));
+  const reply = module.run((runner) => transact(runner, name, streams.map((it) => it.state), asSent(body, name), context), journal.random);
   if (reply.rejection) module.conform(module.described("transactions", name), "rejections", reply.rejection.code, reply.rejection.fields);
   if (!reply.commands) return reply;
   if (reply.commands.length > MAX_ITEMS) return TOO_LARGE;

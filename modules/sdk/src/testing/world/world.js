@@ -67,6 +67,12 @@ export class World {
     return this;
   }
 
+  /** @param {import("../../../types/testing.js").FixedRandom} fixed */
+  random({ uuid, randomHex }) {
+    this.#journal.random = { uuid, randomHex };
+    return this;
+  }
+
   oneShard() {
     this.#hasOneShard = true;
     return this;

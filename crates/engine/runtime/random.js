@@ -1,0 +1,63 @@
+// `context.uuid()` and `context.randomHex()`. Only `decide` has them, because it is never replayed.
+
+import { ContractError } from "./json.js";
+
+const MAX_BYTES = 1024;
+
+/** @typedef {{uuid?: () => string, randomHex?: (bytes: number) => string}} Fixed */
+
+export class Random {
+  /**
+   * A test's replacements.
+   * @type {Fixed}
+   */
+  fixed = {};
+  #generate;
+  #isDeciding = false;
+  /** They are not enumerable, so that a context stays JSON. */
+  #methods = { uuid: { value: () => this.#uuid() }, randomHex: { value: (/** @type {number} */ bytes) => this.#hex(bytes) } };
+
+  /** @param {(bytes: number) => string} generate Hex digits from the system's secure generator. */
+  constructor(generate) {
+    this.#generate = generate;
+  }
+
+  /**
+   * Calls the `decide` of a command or a transaction, with the two methods in its context.
+   * @param {Record<string, any>} definition
+   * @param {unknown} state
+   * @param {unknown} body
+   * @param {object} context
+   * @returns {unknown}
+   */
+  decide(definition, state, body, context) {
+    this.#isDeciding = true;
+    try {
+      return definition.decide(state, body, Object.freeze(Object.defineProperties(context, this.#methods)));
+    } finally {
+      this.#isDeciding = false;
+    }
+  }
+
+  /** Version 4 of RFC 9562. */
+  #uuid() {
+    this.#checkPlace();
+    if (this.fixed.uuid) return this.fixed.uuid();
+    const hex = this.#generate(16);
+    const variant = "89ab"[parseInt(hex.charAt(16), 16) % 4];
+    return `${hex.slice(0, 8)}-${hex.slice(8, 12)}-4${hex.slice(13, 16)}-${variant}${hex.slice(17, 20)}-${hex.slice(20)}`;
+  }
+
+  /** @param {number} bytes */
+  #hex(bytes) {
+    this.#checkPlace();
+    if (!Number.isInteger(bytes) || bytes < 1 || bytes > MAX_BYTES) {
+      throw new ContractError(`\`randomHex\` takes a whole number of bytes from 1 to ${MAX_BYTES}`);
+    }
+    return (this.fixed.randomHex ?? this.#generate)(bytes);
+  }
+
+  #checkPlace() {
+    if (!this.#isDeciding) throw new ContractError("random values are available only in `decide`; store them in the event");
+  }
+}

@@ -1,0 +1,45 @@
+//! The random bytes behind `context.uuid()` and `context.randomHex()`.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+
+use rand::TryRngCore as _;
+use rand::rngs::OsRng;
+
+/// The system's generator. Development records a call's values, so that its repetition gets the same.
+#[derive(Debug, Default)]
+pub(crate) struct Random {
+    recorded: RefCell<VecDeque<String>>,
+    replayed: RefCell<VecDeque<String>>,
+}
+
+impl Random {
+    pub(crate) fn begin_call(&self) {
+        self.recorded.borrow_mut().clear();
+    }
+
+    /// Gives out the values of `first`'s last call before any new ones.
+    pub(crate) fn replay(&self, first: &Self) {
+        self.replayed.swap(&first.recorded);
+    }
+
+    /// Two lower-case digits for each byte.
+    pub(crate) fn hex(&self, count: u16, records: bool) -> String {
+        if let Some(hex) = self.replayed.borrow_mut().pop_front() {
+            return hex;
+        }
+        let mut bytes = vec![0_u8; usize::from(count)];
+        // The module is not at fault here, so the engine ends.
+        OsRng
+            .try_fill_bytes(&mut bytes)
+            .expect("the system has random bytes");
+        let digits = bytes.into_iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+        let hex: String = digits
+            .filter_map(|digit| char::from_digit(u32::from(digit), 16))
+            .collect();
+        if records {
+            self.recorded.borrow_mut().push_back(hex.clone());
+        }
+        hex
+    }
+}
