@@ -5,6 +5,7 @@ pub mod effects;
 pub mod evolution;
 pub mod inbox;
 pub mod names;
+pub mod presentation;
 pub mod projection;
 pub mod publication;
 pub mod request;

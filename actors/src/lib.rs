@@ -78,7 +78,8 @@ pub mod testkit;
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
 pub use crate::api::{
-    aggregate, effects, evolution, inbox, names, projection, publication, request, transaction,
+    aggregate, effects, evolution, inbox, names, presentation, projection, publication, request,
+    transaction,
 };
 #[doc(hidden)]
 pub use crate::compat::{
@@ -119,6 +120,7 @@ pub mod prelude {
         effects::{Attempt, Call, CallError, Effects},
         evolution::{self, Retired, Upcast, Upcasters},
         inbox::{self, Inbox},
+        presentation::Presenter,
         projection::{
             self, EventMeta, Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
         },

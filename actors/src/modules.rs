@@ -14,6 +14,7 @@ mod inboxes;
 pub mod manifest;
 mod module;
 mod names;
+mod presentation;
 mod readers;
 mod replay;
 mod request;

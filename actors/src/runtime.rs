@@ -4,6 +4,7 @@ mod activation_queue;
 pub mod activations;
 mod actor;
 pub mod admission;
+pub mod audience;
 pub mod envelope;
 pub mod inboxes;
 pub mod leadership;

@@ -27,6 +27,7 @@ use serde::Serialize;
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::schema_of;
+use crate::api::presentation::Viewer;
 use crate::format::effects::Action;
 use crate::format::payload::{self, Encoding};
 
@@ -38,6 +39,7 @@ pub use self::publication::{Publishing, publishing};
 pub use self::shapes::shapes;
 pub use self::what_if::{WhatIf, what_if};
 pub use self::world::{TransactionError, World, world};
+pub use crate::api::presentation::Identity;
 
 /// Starts a test with the aggregate's past events.
 #[must_use]
@@ -123,6 +125,15 @@ impl<A: Aggregate> Given<A> {
     /// The state after the history.
     pub fn state(&self) -> &A::State {
         &self.state
+    }
+
+    /// The state as this caller reads it over HTTP: see [`Aggregate::present`].
+    ///
+    /// # Panics
+    /// When it cannot be written as JSON.
+    #[must_use]
+    pub fn presented(&self, caller: &Identity) -> serde_json::Value {
+        presented::<A>(&self.state, &self.aggregate_id, caller)
     }
 
     /// Decides one command, applies its events, and collects its effects.
@@ -219,6 +230,14 @@ fn later(time: Timestamp, duration: Duration) -> Timestamp {
         Ok(time) => time,
         Err(error) => panic!("the time cannot advance by {duration:?}: {error}"),
     }
+}
+
+fn presented<A: Aggregate>(state: &A::State, id: &str, identity: &Identity) -> serde_json::Value {
+    let Some(presenter) = A::present() else {
+        return as_json(state);
+    };
+    let json = (presenter.render)(state, &Viewer { id, identity });
+    as_json(&json.expect("a presented state must be serializable as JSON"))
 }
 
 /// What is shown over HTTP.

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::effects::{Effects, Guard, GuardError};
 use super::evolution::Upcasters;
+use super::presentation::Presenter;
 
 /// A consistency boundary: one stream of events, one state, and the rules for changing it.
 ///
@@ -113,6 +114,14 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     #[must_use]
     fn reconsider(_state: &Self::State, event: &Self::Event) -> Self::Event {
         event.clone()
+    }
+
+    /// What HTTP clients see in place of the state: in fresh reads, `?state=true` and watches. By default they see
+    /// all of it. Past states, guards, transactions, views and the typed client always get the real state.
+    ///
+    /// A panic in the presenter fails only that read.
+    fn present() -> Option<Presenter<Self::State>> {
+        None
     }
 
     /// The reasons that clients may give for a fresh read of this aggregate.

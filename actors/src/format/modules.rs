@@ -156,6 +156,11 @@ pub(super) fn needs_format_4(record: &Record) -> bool {
     content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":4,"#))
 }
 
+/// Like [`needs_format_4`], for keys that the releases of format 4 would ignore.
+pub(super) fn needs_format_5(record: &Record) -> bool {
+    content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":5,"#))
+}
+
 /// The first record of a stream of [`ModuleLog`], for a journal that is written without a node.
 ///
 /// # Errors

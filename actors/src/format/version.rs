@@ -24,6 +24,7 @@ pub fn required(record: &Record) -> u32 {
         && RecordView::open(&record.bytes).is_ok_and(|it| matches!(it.step_id(), Ok(Some(_))));
     let section = effects::section(record).unwrap_or_default();
     if is_command((SCHEDULE_TYPE, SCHEDULE_WITH_AUTHORITY))
+        || modules::needs_format_5(record)
         || cron::has_continuing(&section.effects)
     {
         5

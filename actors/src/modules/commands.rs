@@ -16,6 +16,7 @@ use super::rules::{Scripted, read_object};
 use super::state::{Cached, Event, Source, State, next_token, present};
 use crate::api::aggregate::Context;
 use crate::api::effects::{EffectError, Guard, GuardError};
+use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::StoredEffect;
@@ -415,6 +416,26 @@ impl Decider for Scripted {
 
     fn is_erasable(&self, _: &Context<'_>) -> bool {
         self.manifest().is_erasable
+    }
+
+    fn presents(&self) -> bool {
+        self.manifest().presented.is_some()
+    }
+
+    fn presented_schema(&self) -> Option<Value> {
+        Some(self.manifest().presented.as_ref()?.schema.clone())
+    }
+
+    fn present(
+        &self,
+        state: &DynState,
+        viewer: &Viewer<'_>,
+    ) -> Result<Option<Box<RawValue>>, Failure> {
+        let schema = self.manifest().presented.as_ref();
+        let presented = schema.map(|it| self.call_present(it, state.get(), viewer));
+        presented
+            .transpose()
+            .map_err(|error| self.present_failure(error))
     }
 
     fn guard(&self, _: &Guard<'_>) -> Result<(), GuardError> {

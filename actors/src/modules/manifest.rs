@@ -74,6 +74,9 @@ pub struct AggregateManifest {
     /// As JSON.
     pub initial: String,
     pub state: Value,
+    /// The schema of what `present` returns. Set exactly if the type has that function.
+    #[serde(default)]
+    pub presented: Option<Variant>,
     pub state_version: u16,
     pub justifications: Vec<JustificationManifest>,
     pub rejections: Vec<Variant>,

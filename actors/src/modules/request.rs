@@ -12,6 +12,7 @@ use super::manifest::Pins;
 use super::transactions::TransactionContext;
 use crate::api::aggregate::Context;
 use crate::api::inbox::Headers;
+use crate::api::presentation::Identity;
 use crate::api::projection::{EventMeta, HandlerError};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::CodecError;
@@ -148,6 +149,12 @@ pub(super) enum Request<'a> {
         state: &'a RawValue,
         context: &'a ScriptContext<'a>,
     },
+    Present {
+        r#type: &'a str,
+        state: &'a RawValue,
+        id: &'a str,
+        identity: &'a Identity,
+    },
     /// `invalid` says that the body violates a schema which the node checks.
     Participants {
         transaction: &'a str,
@@ -263,6 +270,7 @@ impl Request<'_> {
             is_command: matches!(
                 self,
                 Self::Decide { .. }
+                    | Self::Present { .. }
                     | Self::Participants { .. }
                     | Self::Transact { .. }
                     | Self::Receive { .. }

@@ -38,6 +38,7 @@ pub(super) struct ScriptedType {
     pub(super) commands: VariantSchemas,
     pub(super) events: VariantSchemas,
     pub(super) rejections: VariantSchemas,
+    pub(super) presented: VariantSchemas,
 }
 
 /// Why a stored event cannot be given to the module.
@@ -75,6 +76,7 @@ impl Scripted {
             commands: VariantSchemas::compile(name, &manifest.commands)?,
             events: VariantSchemas::compile(name, &manifest.events)?,
             rejections: VariantSchemas::compile(name, &manifest.rejections)?,
+            presented: VariantSchemas::compile(name, manifest.presented.as_slice())?,
         })))
     }
 

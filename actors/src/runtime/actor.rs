@@ -334,8 +334,14 @@ impl AggregateState {
                     stored,
                 )
             }
-            AggregateMessage::Read(reply) => {
-                let read = live.read(&self.stream, &self.shard_term, &self.occupancy, reply);
+            AggregateMessage::Read(reply, audience) => {
+                let read = live.read(
+                    &self.stream,
+                    &self.shard_term,
+                    &self.occupancy,
+                    audience,
+                    reply,
+                );
                 read.map(|()| None)
             }
             AggregateMessage::Lend(_)

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::api::names::StreamName;
 use crate::api::request::StateView;
+use crate::replay::rules::DynState;
 
 /// States up to this size are bounded well enough by the number of requests.
 const SMALL_STATE_BYTES: usize = 16 * 1024;
@@ -250,7 +251,15 @@ pub struct Occupancy {
     /// The revision that activated the module whose code its actor holds; 0 for a type in Rust.
     pub(crate) revision: AtomicU64,
     /// The answer to the last read, if that state is committed and no command has come since.
-    rendered: Mutex<Option<Box<StateView>>>,
+    rendered: Mutex<Option<Box<Rendered>>>,
+}
+
+/// A committed state, kept for reads. It is the real one, never a caller's form.
+#[derive(Debug, Clone)]
+pub(crate) struct Rendered {
+    pub(crate) view: StateView,
+    /// Set exactly if the type has `present`, which needs it.
+    pub(crate) state: Option<Arc<DynState>>,
 }
 
 /// A command is being decided until this is dropped.
@@ -301,12 +310,13 @@ impl Occupancy {
     }
 
     /// Keeps a committed state for later reads, until the next command is decided.
-    pub(crate) fn keep_rendered(&self, view: &StateView) {
-        *self.rendered.lock() = Some(Box::new(view.clone()));
+    pub(crate) fn keep_rendered(&self, view: &StateView, state: Option<Arc<DynState>>) {
+        let view = view.clone();
+        *self.rendered.lock() = Some(Box::new(Rendered { view, state }));
     }
 
     /// The kept state, unless a request is in flight, which a read must not overtake.
-    pub(crate) fn rendered(&self) -> Option<StateView> {
+    pub(crate) fn rendered(&self) -> Option<Rendered> {
         let rendered = self.is_idle().then(|| self.rendered.lock())?;
         rendered.as_deref().cloned()
     }

@@ -18,7 +18,8 @@ pub use self::past::comparison_weight;
 use super::activation_queue::ActivationPermit;
 use super::actor::Key;
 use super::actor::room::check_partition_gate;
-use super::admission::Permit;
+use super::admission::{Permit, Rendered};
+use super::audience::Audience;
 use super::envelope::{CommandEnvelope, Lasting};
 use super::leadership::Leadership;
 use super::publications::PublicationRegistry;
@@ -390,10 +391,26 @@ impl CommandModel {
 
     /// Reads an aggregate's state from memory.
     pub async fn read(&self, stream: StreamName) -> Answer {
-        if let Ok((_, term)) = self.serving(&stream)
-            && let Some(view) = term.read_unchanged(&stream)
-        {
-            return Answer::State(view);
+        self.read_for(stream, None).await
+    }
+
+    /// Answers a read without the actor, if that has kept its state. Only those of Rust types do.
+    fn read_unchanged(&self, stream: &StreamName, audience: Option<&Audience>) -> Option<Answer> {
+        let (_, term) = self.serving(stream).ok()?;
+        let Rendered { view, state } = term.read_unchanged(stream)?;
+        let Some(audience) = audience.filter(|it| it.must_present || state.is_some()) else {
+            return Some(Answer::State(view));
+        };
+        let rules = &*self.0.types.erased(stream.aggregate_type())?.rules;
+        let shown = audience.show(rules, state.as_deref()?, view, &self.0.services);
+        Some(shown.map_or_else(Answer::Failed, Answer::State))
+    }
+
+    /// [`Self::read`] in the form for a client; the real state for `None`.
+    #[doc(hidden)]
+    pub async fn read_for(&self, stream: StreamName, audience: Option<&Audience>) -> Answer {
+        if let Some(answer) = self.read_unchanged(&stream, audience) {
+            return answer;
         }
         let admitted = match self
             .admit(stream.aggregate_type(), &stream, None, 256)
@@ -403,7 +420,7 @@ impl CommandModel {
             Err(failure) => return Answer::Failed(failure),
         };
         let receiver = admitted.enter(|erased, shard_term, reply| {
-            erased.read(shard_term, &stream, reply);
+            erased.read(shard_term, &stream, audience.cloned(), reply);
         });
         receiver.await.unwrap_or_else(|_| {
             Answer::Failed(Failure::new(

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use super::activation_queue::ActivationQueue;
 use super::activations::Activations;
 use super::actor::{AggregateActor, AggregateArguments, AggregateMessage, Lend};
-use super::admission::{Admission, Exhausted, Occupancy};
+use super::admission::{Admission, Exhausted, Occupancy, Rendered};
 use super::metrics::{CommandMetrics, ResidencyMetrics, SequencerMetrics, TransactionMetrics};
 use super::sequencer::{Reply, Sequencer, closed};
 use super::spare_actors::SpareActors;
@@ -24,7 +24,7 @@ use super::state_cache::{CachedState, Partition, StateCache};
 use super::types::TypeRegistry;
 use super::types::decider::Decider;
 use crate::api::names::{ShardId, StreamName};
-use crate::api::request::{Failure, FailureKind, StateView};
+use crate::api::request::{Failure, FailureKind};
 use crate::modules::{Revisions, not_installed};
 use crate::replay::ports::{Clock, Journal};
 use crate::replay::unverified::Unverified;
@@ -326,7 +326,7 @@ impl ShardTerm {
     }
 
     /// The state of an idle aggregate that has not changed since its last read, if the lease holds.
-    pub(crate) fn read_unchanged(&self, stream: &StreamName) -> Option<StateView> {
+    pub(crate) fn read_unchanged(&self, stream: &StreamName) -> Option<Rendered> {
         let resident = self.registry.get(stream)?;
         let view = resident.occupancy.rendered()?;
         resident.occupancy.touch(self.services.clock.monotonic_ns());

@@ -312,6 +312,20 @@ impl TypeRegistry {
         (self.erased(aggregate_type)).is_some_and(|known| known.rules.is_erasable(&context))
     }
 
+    /// Whether a type has `present`; `None` if it is not registered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn presents(&self, aggregate_type: &str) -> Option<bool> {
+        Some(self.erased(aggregate_type)?.rules.presents())
+    }
+
+    /// The JSON Schema of what a type's `present` returns, if it has one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn presented_schema(&self, aggregate_type: &str) -> Option<Value> {
+        self.erased(aggregate_type)?.rules.presented_schema()
+    }
+
     /// The part of this type's error text that is safe to log.
     #[doc(hidden)]
     #[must_use]

@@ -263,6 +263,16 @@ impl World {
         instance.map_or_else(A::State::default, |one| one.given.state.clone())
     }
 
+    /// An aggregate's state as this caller reads it over HTTP: see [`Aggregate::present`].
+    ///
+    /// # Panics
+    /// When the type was not added.
+    #[must_use]
+    #[track_caller]
+    pub fn presented<A: Aggregate>(&self, id: &str, caller: &super::Identity) -> serde_json::Value {
+        super::presented::<A>(&self.state::<A>(id), id, caller)
+    }
+
     /// All events of an aggregate, in order.
     ///
     /// ```

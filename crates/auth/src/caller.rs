@@ -3,11 +3,12 @@
 pub(super) mod view_claims;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use phalanx_actors::presentation::Identity;
 use phalanx_base::util::rate_limit::now_ns;
 use serde_json::Value;
 
@@ -97,6 +98,8 @@ pub struct Caller {
     /// For each view claim, the derived caller with the newest reading.
     derived: Mutex<BTreeMap<String, Arc<Self>>>,
     is_personal: bool,
+    /// Built at the first read of a state.
+    pub(super) identity: OnceLock<Arc<Identity>>,
     pub(super) expires: Option<Timestamp>,
     pub(super) credential: Credential,
     /// The issuer's roles claim, if the token lacks it. It explains a 403.
@@ -121,6 +124,7 @@ impl Caller {
             view_claims: Vec::new(),
             token: None,
             derived: Mutex::default(),
+            identity: OnceLock::new(),
             is_personal: roles.iter().any(|role| role.is_personal()),
             principal,
             roles,

@@ -19,6 +19,7 @@ mod catalog;
 mod claims;
 mod denial;
 mod fields;
+mod identity;
 mod issuer;
 mod jwt;
 mod overlap;

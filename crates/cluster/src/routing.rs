@@ -19,6 +19,7 @@
 pub mod authorizer;
 #[doc(hidden)]
 pub mod calls;
+mod client_reads;
 mod forwarding;
 mod head;
 mod leader_calls;
@@ -39,6 +40,7 @@ use phalanx_actors::modules::Revisions;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
 use phalanx_actors::request::{Answer, Failure, FailureKind, StateView};
+use phalanx_actors::runtime::audience::Audience;
 use phalanx_actors::runtime::model::shutting_down;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
@@ -229,10 +231,21 @@ impl Router {
         stream: &StreamName,
         within: Duration,
     ) -> (Result<Answer, RequestError>, NodeId) {
+        self.read_fresh_for(stream, None, within).await
+    }
+
+    /// [`Self::read_fresh`] in the form for a client; the real state for `None`.
+    #[doc(hidden)]
+    pub async fn read_fresh_for(
+        &self,
+        stream: &StreamName,
+        audience: Option<&Audience>,
+        within: Duration,
+    ) -> (Result<Answer, RequestError>, NodeId) {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
             return (
-                RequestError::check(model.read(stream.clone()).await),
+                RequestError::check(model.read_for(stream.clone(), audience).await),
                 model.node_id(),
             );
         };
@@ -241,7 +254,7 @@ impl Router {
         if cluster.is_here(model.node_id(), shard, false) {
             let result = tokio::select! {
                 biased;
-                answer = model.read(stream.clone()) => cluster.limit_answer(answer),
+                answer = model.read_for(stream.clone(), audience) => cluster.limit_answer(answer),
                 failure = cluster.cut_off(shard) => Err(failure.into()),
             };
             let passes = [FailureKind::NoLeader, FailureKind::NotReady];
@@ -249,7 +262,9 @@ impl Router {
                 return (result, model.node_id());
             }
         }
-        self.answer_elsewhere(cluster, stream, OperationRef::Read, span)
+        let operation =
+            audience.map_or(OperationRef::Read, |it| OperationRef::ClientRead(it, None));
+        self.answer_elsewhere(cluster, stream, operation, span)
             .await
     }
 
@@ -435,6 +450,15 @@ impl Router {
             } => {
                 let page = Box::pin(model.history(stream, from_sequence, limit, PAGE_BYTES));
                 Ok(Reply::History(cut(page.await?)))
+            }
+            OperationRef::ClientRead(audience, None) => {
+                let answer = model.read_for(stream.clone(), Some(audience)).await;
+                RequestError::check(answer).map(Reply::Answer)
+            }
+            OperationRef::ClientRead(audience, Some(sequence)) => {
+                let at = At::Sequence(sequence);
+                let view = Box::pin(model.state_for(stream, at, Some(audience))).await?;
+                Ok(Reply::Answer(view.map_or(Answer::NotFound, Answer::State)))
             }
             OperationRef::Past(at) => {
                 let view = Box::pin(model.state_at(stream, at)).await?;

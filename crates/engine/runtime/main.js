@@ -109,6 +109,7 @@ export function start(module, cacheBytes, nextEvent, randomHex) {
     cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
     fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, state, events, reconsiders, nextEvent), count: runner.step }),
     erase: ({ type, state, context }) => runner.erase(type, state, context),
+    present: ({ type, state, id, identity }) => ({ presented: runner.present(type, state, { id, ...identity }) }),
     participants: ({ transaction, body, now, invalid }) => participants(runner, transaction, body, now, invalid),
     transact: ({ transaction, states, body, context }) => transact(runner, transaction, states, body, context),
     receive: ({ inbox, json, headers }) => receive(runner, inbox, json, headers),

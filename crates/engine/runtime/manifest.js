@@ -42,6 +42,7 @@ export function describe(definition) {
     ...(inboxes.length > 0 && { format: 4, inboxes }),
     ...(transactions.length > 0 && { format: 4, transactions }),
     ...(calls.length > 0 && { format: 4, calls }),
+    ...(aggregates.some((it) => it.presented) && { format: 5 }),
     description: description(module, "the default export"),
     aggregates,
     views,
@@ -74,7 +75,7 @@ function each(collection, path, form, describeOne) {
  * @param {string} path
  */
 function aggregate(value, path) {
-  const keys = ["description", "initial", "state", "stateVersion", "justifications", "rejections", "commands", "events", "erase"];
+  const keys = ["description", "initial", "state", "stateVersion", "justifications", "rejections", "commands", "events", "erase", "present", "presented"];
   const it = fields(value, path, keys);
   if (it.erase !== undefined) callable(it.erase, `${path}.erase`);
   return {
@@ -87,7 +88,19 @@ function aggregate(value, path) {
     commands: each(it.commands, `${path}.commands`, VARIANT, command),
     events: each(it.events, `${path}.events`, VARIANT, event),
     isErasable: it.erase !== undefined,
+    // By the key, so that a mistyped function's name does not expose the state.
+    ...(("present" in it || it.presented !== undefined) && { presented: presented(it, path) }),
   };
+}
+
+/**
+ * @param {Record<string, any>} it An aggregate.
+ * @param {string} path
+ */
+function presented(it, path) {
+  callable(it.present, `${path}.present`);
+  const schema = jsonSchemaOf(it.presented ?? {}, "output", `${path}.presented`);
+  return { name: "presented", description: "", schema, isStandard: Boolean(it.presented?.["~standard"]) };
 }
 
 /**

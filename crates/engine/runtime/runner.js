@@ -258,6 +258,21 @@ export class Runner {
   }
 
   /**
+   * The form of a state that a caller sees.
+   * @param {string} type
+   * @param {unknown} state It must be sealed.
+   * @param {object} caller
+   * @returns {unknown}
+   */
+  present(type, state, caller) {
+    const aggregate = this.module.aggregates[type];
+    this.enter(type, "", "present");
+    const result = aggregate.present(state, caller);
+    if (result === undefined) throw new ContractError("it must return what the caller sees, but returned undefined");
+    return seal(conform(aggregate.presented, result, "the result"), "the result");
+  }
+
+  /**
    * Runs a view's handlers over the `known` rows. Once an event needs a missing row, later events run only to collect
    * their missing rows. A handler's error is thrown only for single-event batches.
    * @param {string} name

@@ -60,6 +60,20 @@ pub(super) fn lost_in_upcast(kind: &str, event: &str, path: &str) -> String {
     format!("upcasting the event `{event}` of `{kind}` loses the field `{path}`; pass it on")
 }
 
+/// Warns of the types that lose their `present`, as in a rollback.
+pub(super) fn exposed_states(active: &Installed, next: &Installed) -> Vec<String> {
+    let warnings = active.aggregates().filter_map(|(_, old)| {
+        let (_, new) = next.aggregate(&old.name)?;
+        (old.presented.is_some() && new.presented.is_none()).then(|| {
+            format!(
+                "`{}` loses its `present`, so `read:` shows its whole state",
+                old.name
+            )
+        })
+    });
+    warnings.collect()
+}
+
 /// Names the fields of events that a rollback or an accepted loss leaves unread.
 pub(super) fn unread_fields(
     active: &Installed,

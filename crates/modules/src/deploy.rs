@@ -312,6 +312,9 @@ impl Modules {
             entry.declared_refold = None;
         }
         let next = self.loader.load_index(&index, texts, before)?;
+        if next.manifests().any(|(_, it)| it.format > 4) {
+            self.router.require_format(5, "this deployment").await?;
+        }
         let mut unreadable =
             Box::pin(self.check(before, &next, versions, deployment, outbox)).await?;
         let is_built = |index: &Index, view: &str| {
@@ -372,6 +375,7 @@ impl Modules {
         let rebuilds = views.filter(|view| !is_built(&index, view)).collect();
         let of_endpoints = self.endpoint_warnings(&next).await;
         let mut warnings = [
+            compatibility::exposed_states(before, &next),
             of_endpoints,
             std::mem::take(&mut unreadable.warnings),
             review.warnings,

@@ -23,6 +23,16 @@ export interface Random {
   randomHex(bytes: number): string;
 }
 
+/** Who reads a state. Without authentication, `principal` is `null` and the collections are empty. */
+export interface Caller {
+  /** The aggregate's id. */
+  readonly id: string;
+  readonly principal: string | null;
+  readonly roles: readonly string[];
+  /** The values of the token's claims. Of a JWT, only those that the caller's roles reference as `{claim:NAME}`. */
+  readonly claims: { readonly [name: string]: readonly string[] | undefined };
+}
+
 /** The types of one aggregate. All but `state` are maps by name. */
 export interface AggregateTypes {
   state: unknown;
@@ -158,11 +168,18 @@ interface RetiredEvent<Data, Events, Names> {
  * `Commands` and `Events` map names to schemas. The names are inferred separately, because TypeScript infers no
  * map at all where no entry has a schema.
  */
-export interface Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName extends string, EventName extends string> {
+export interface Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName extends string, EventName extends string, Presented = unknown> {
   description?: string;
   /** Types and documents the state. States are not validated. */
   state?: StateSchema & (StandardSchema<unknown, unknown> | JsonSchema);
   initial?: StateSchema extends StandardSchema<unknown, unknown> ? NoInfer<Frozen<Output<StateSchema>>> : Initial;
+  /** What a caller sees in place of the state: in fresh reads, `?state=true` and watches. It is pure, and has no clock. */
+  present?: (
+    state: NoInfer<Frozen<State<Initial, StateSchema>>>,
+    caller: Caller,
+  ) => Returns<EventName, Presented extends StandardSchema<unknown, unknown> ? Frozen<Input<Presented>> : {} | null>;
+  /** Validates the result of `present`, and types it in OpenAPI and the clients. */
+  presented?: Presented & (StandardSchema<unknown, unknown> | JsonSchema);
   /** Raise it when the same events give another state. */
   stateVersion?: number;
   /** The reasons for reading the state, each with its reads per second. */

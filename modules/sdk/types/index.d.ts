@@ -6,7 +6,7 @@ import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefini
 import type { Columns, PrivateTables, Publication, Sources, StateSource, TablesOf, View } from "./readers.js";
 import type { Input, Outputs } from "./schema.js";
 
-export type { Aggregate, AnyEffect, CommandOf, Context, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
+export type { Aggregate, AnyEffect, Caller, CommandOf, Context, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
 export type { Call, CallRequest, CallResponse, CallResult } from "./calls.js";
 export type { CloudEvent, Transaction, TransactionContext } from "./senders.js";
 export type { Column, ForeignEvents, Meta, Row, Rows } from "./readers.js";
@@ -40,8 +40,9 @@ export function defineAggregate<
   Rejections = {},
   CommandName extends string = never,
   EventName extends string = never,
+  Presented = unknown,
 >(
-  aggregate: Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName>,
+  aggregate: Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName, Presented>,
 ): Aggregate<Types<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName>>;
 
 /** Gives a call a type of its own, for `satisfies Call<typeof charge>` on an effect. It returns its argument. */

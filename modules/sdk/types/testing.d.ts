@@ -1,6 +1,6 @@
 // The test kit. A `then...` method throws an `AssertionError` unless it holds, so any test runner will do.
 
-import type { AggregateTypes, AnyEffect, Context, Effect, TypesOf } from "./aggregate.js";
+import type { AggregateTypes, AnyEffect, Caller, Context, Effect, TypesOf } from "./aggregate.js";
 import type { Module } from "./index.js";
 import type { Meta, NewRow, Row, Sources, TablesOf } from "./readers.js";
 import type { Frozen, OneEvent, Outputs } from "./schema.js";
@@ -25,7 +25,13 @@ export interface Given<T extends AggregateTypes> {
   ): Outcome<T>;
   whenErased(context?: Circumstances): Erasure<T>;
   thenState(state: Frozen<T["state"]>): this;
+  /** The state as this caller reads it. */
+  presented(caller?: Identity): unknown;
+  thenPresented(expected: unknown, caller?: Identity): this;
 }
+
+/** Anonymous by default. */
+export type Identity = Partial<Omit<Caller, "id">>;
 
 /** By default `now` is 0, and the others are `null`. */
 export type Circumstances = Partial<Pick<Context, "now" | "principal" | "occurredAt">> & FixedRandom;

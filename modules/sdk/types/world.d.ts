@@ -5,7 +5,7 @@ import type { Module } from "./index.js";
 import type { TablesOf } from "./readers.js";
 import type { Empty, Frozen, Json, Outputs } from "./schema.js";
 import type { Transaction } from "./senders.js";
-import type { FixedRandom, PublicationTest, ViewTest } from "./testing.js";
+import type { FixedRandom, Identity, PublicationTest, ViewTest } from "./testing.js";
 
 /** Epoch milliseconds, or RFC 3339 text. */
 export type Time = number | string | Date;
@@ -119,6 +119,8 @@ export interface World<M> {
   erase(type: Types<M>, id: string, sender?: Sender): Answer<never, Record<"erasure-refused" | "aggregate-not-found", Empty>>;
 
   state<Type extends Types<M>>(type: Type, id: string): StateOf<Part<M, "aggregates", Type>>;
+  /** The state as this caller reads it. */
+  presented(type: Types<M>, id: string, caller?: Identity): unknown;
   events<Type extends Types<M>>(type: Type, id: string): Events<M, Type>[];
   isErased(type: Types<M>, id: string): boolean;
   /** Runs the view over the events so far. It throws where a node would make a dead letter. */

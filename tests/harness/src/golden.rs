@@ -16,10 +16,15 @@ impl Golden {
             // Version 6 differs in the ids that it accepts, and in no message. The leader calls of
             // version 7 are pinned in `leader_calls`, and version 8 keeps their envelope.
             5..=7 => include_str!("../../golden/protocol_5.txt"),
-            // Versions 9 and 10 say that a node reads data formats 4 and 5.
-            8..=10 => concat!(
+            // Version 9 says that a node reads data format 4.
+            8..=9 => concat!(
                 include_str!("../../golden/protocol_5.txt"),
                 include_str!("../../golden/protocol_8.txt"),
+            ),
+            10 => concat!(
+                include_str!("../../golden/protocol_5.txt"),
+                include_str!("../../golden/protocol_8.txt"),
+                include_str!("../../golden/protocol_10.txt"),
             ),
             _ => panic!("version {version} has no file"),
         };

@@ -10,6 +10,7 @@ use super::{DynEvent, DynState, RuleError, Rules, decode_each};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::Reactor;
 use crate::api::evolution::{self, EventSchema, Upcast};
+use crate::api::presentation::Presenter;
 use crate::api::request::Failure;
 use crate::format::codec::CodecError;
 use crate::format::payload::{self, Encoding};
@@ -24,6 +25,7 @@ pub(crate) struct Native<A: Aggregate> {
     schema: &'static EventSchema<A::Event>,
     /// Set only for actors that decide commands.
     pub(crate) reactors: Option<Arc<Vec<Reactor<A>>>>,
+    pub(crate) presenter: Option<Presenter<A::State>>,
 }
 
 impl<A: Aggregate> Native<A> {
@@ -31,6 +33,7 @@ impl<A: Aggregate> Native<A> {
         Self {
             schema: evolution::schema_of::<A>(),
             reactors: None,
+            presenter: A::present(),
         }
     }
 

@@ -3,6 +3,7 @@
 //! Downcasting to the wrong type is a bug, and panics.
 
 use std::any::Any;
+use std::fmt;
 
 const OTHER_TYPE: &str = "a value reaches only the rules of its own aggregate type";
 
@@ -39,6 +40,12 @@ impl DynState {
 
     pub(crate) fn into_inner<T: Any>(self) -> T {
         unbox(self.0)
+    }
+}
+
+impl fmt::Debug for DynState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DynState").finish_non_exhaustive()
     }
 }
 

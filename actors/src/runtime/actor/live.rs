@@ -39,6 +39,7 @@ use crate::modules::check_targets;
 use crate::replay::fold::{self, Replayed};
 use crate::replay::rules::{DynEvent, RuleError};
 use crate::runtime::admission::Occupancy;
+use crate::runtime::audience::Audience;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::{NewRecord, Reply};
 use crate::runtime::shard_term::{ShardTerm, overloaded};
@@ -87,6 +88,7 @@ impl Live {
         stream: &StreamName,
         shard_term: &ShardTerm,
         occupancy: &Occupancy,
+        audience: Option<Audience>,
         reply: Reply,
     ) -> Result<(), String> {
         let answer = if self.folded.sequence == 0 {
@@ -128,9 +130,18 @@ impl Live {
                 && !self.folded.is_unverified
                 && shard_term.sequencer().has_committed(self.ticket)
             {
-                occupancy.keep_rendered(&view);
+                let state = self
+                    .rules
+                    .presents()
+                    .then(|| Arc::new(self.folded.state.clone()));
+                occupancy.keep_rendered(&view, state);
             }
-            Answer::State(view)
+            match audience {
+                Some(audience) => audience
+                    .show(&*self.rules, &self.folded.state, view, services)
+                    .map_or_else(Answer::Failed, Answer::State),
+                None => Answer::State(view),
+            }
         };
         shard_term
             .sequencer()

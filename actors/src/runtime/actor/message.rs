@@ -10,14 +10,15 @@ use crate::format::effects::EffectId;
 use crate::format::idempotency::{self, Fingerprint};
 use crate::format::lasting::Refusal;
 use crate::format::record::hash_key;
+use crate::runtime::audience::Audience;
 use crate::runtime::envelope::Lasting;
 use crate::runtime::sequencer::Reply;
 
 pub(crate) enum AggregateMessage {
     /// Decide a command.
     Command(Box<CommandMessage>),
-    /// Reply with the state.
-    Read(Reply),
+    /// Reply with the state: the real one, unless it is for a client.
+    Read(Reply, Option<Audience>),
     /// Lend the state to a transaction, and wait until it is back.
     Lend(Lend),
     /// No requests are in flight or will follow: snapshot or cache the state, and drop it.
@@ -141,7 +142,7 @@ impl AggregateMessage {
         match self {
             Self::Command(command) => Some(&command.key),
             Self::Lend(lend) => lend.own_request().map(|request| &request.key),
-            Self::Read(_) | Self::Passivate | Self::Assign(_) => None,
+            Self::Read(..) | Self::Passivate | Self::Assign(_) => None,
         }
     }
 
@@ -154,7 +155,7 @@ impl AggregateMessage {
     pub(crate) fn into_reply(self) -> Option<Reply> {
         match self {
             Self::Command(command) => Some(command.reply),
-            Self::Read(reply) => Some(reply),
+            Self::Read(reply, _) => Some(reply),
             Self::Lend(_) | Self::Passivate | Self::Assign(_) => None,
         }
     }
@@ -163,7 +164,7 @@ impl AggregateMessage {
     pub(crate) fn fail(self, failure: Failure) {
         match self {
             Self::Command(command) => command.reply.fail(failure),
-            Self::Read(reply) => reply.fail(failure),
+            Self::Read(reply, _) => reply.fail(failure),
             Self::Lend(lend) => lend.decline(0, failure),
             Self::Passivate | Self::Assign(_) => {}
         }

@@ -14,6 +14,7 @@ use crate::replay::fold::LoadError;
 use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 use crate::replay::ports::{self, JournalError};
 use crate::runtime::admission::{Charge, Permit};
+use crate::runtime::audience::Audience;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::{ShardTerm, overloaded};
 
@@ -110,6 +111,17 @@ impl CommandModel {
         stream: &StreamName,
         at: At,
     ) -> Result<Option<StateView>, Failure> {
+        self.state_for(stream, at, None).await
+    }
+
+    /// [`Self::state_at`] in the form for a client; the real state for `None`.
+    #[doc(hidden)]
+    pub async fn state_for(
+        &self,
+        stream: &StreamName,
+        at: At,
+        audience: Option<&Audience>,
+    ) -> Result<Option<StateView>, Failure> {
         let erased = self.erased(stream.aggregate_type(), stream)?;
         let visibility = match at {
             At::Time(_) => Visibility::Decided,
@@ -123,13 +135,20 @@ impl CommandModel {
             .await
             .map_err(|error| error.into_failure(stream))?;
         still_serves(&shard_term)?;
-        let term = shard_term.term();
-        let charge = self.charge(found.as_ref().map_or(0, |view| view.state.get().len()))?;
-        Ok(found.map(|view| StateView {
-            term,
-            charge,
-            ..view
-        }))
+        let Some((mut view, state)) = found else {
+            return Ok(None);
+        };
+        view.term = shard_term.term();
+        view.charge = self.charge(view.state.get().len())?;
+        if let Some(audience) = audience {
+            let needs_engine = erased.rules.is_module() && erased.rules.presents();
+            let _turn = match needs_engine {
+                true => self.revisions().turn().await,
+                false => None,
+            };
+            view = audience.show(&*erased.rules, &state, view, &self.0.services)?;
+        }
+        Ok(Some(view))
     }
 
     /// Two states of an aggregate: at two points in its history (clamped to its end), or the actual and a

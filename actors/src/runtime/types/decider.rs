@@ -4,12 +4,15 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::sync::SemaphorePermit;
 
 use super::erased::malformed;
 use super::{CommandSchemas, SchemaError, TypeRegistry};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{EffectError, Effects, Guard, GuardError};
+use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::{AnyCommand, rejected};
 use crate::format::effects::StoredEffect;
@@ -118,6 +121,19 @@ pub(crate) trait Decider: Rules {
         !matches!(refusal, Ok(Some(reason)) if reason == NOT_ERASABLE)
     }
 
+    /// Whether the type has `present`.
+    fn presents(&self) -> bool;
+
+    /// The schema of what `present` returns.
+    fn presented_schema(&self) -> Option<Value>;
+
+    /// The state for a caller; `None` without `present`. It does not panic, and a failure never quotes the state.
+    fn present(
+        &self,
+        state: &DynState,
+        viewer: &Viewer<'_>,
+    ) -> Result<Option<Box<RawValue>>, Failure>;
+
     /// Checks a command that an aggregate of this type has sent.
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
 }
@@ -187,5 +203,33 @@ impl<A: Aggregate> Decider for Native<A> {
 
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
         A::guard(guard)
+    }
+
+    fn presents(&self) -> bool {
+        self.presenter.is_some()
+    }
+
+    fn presented_schema(&self) -> Option<Value> {
+        self.presenter.as_ref().map(|it| (it.schema)())
+    }
+
+    fn present(
+        &self,
+        state: &DynState,
+        viewer: &Viewer<'_>,
+    ) -> Result<Option<Box<RawValue>>, Failure> {
+        let Some(presenter) = &self.presenter else {
+            return Ok(None);
+        };
+        let render = || {
+            (presenter.render)(state.get::<A::State>(), viewer).map_err(|error| error.to_string())
+        };
+        fold::guarded(render).map(Some).map_err(|reason| {
+            let (kind, id) = (A::TYPE, viewer.id);
+            tracing::error!(kind, id, %reason, "failed to present a state");
+            let detail =
+                format!("`present` of {kind} has failed; the log of the shard's leader says why");
+            Failure::new(FailureKind::Internal, detail)
+        })
     }
 }

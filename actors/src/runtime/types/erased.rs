@@ -27,14 +27,17 @@ use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
 use crate::replay::import::{Importing, StreamImport};
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
-use crate::replay::rules::{RuleError, Rules};
+use crate::replay::rules::{DynState, RuleError, Rules};
 use crate::replay::states;
 use crate::replay::verify::{self, StreamCheck};
 use crate::runtime::actor::{AggregateMessage, CommandMessage, Instruction, Key, stored_views};
+use crate::runtime::audience::Audience;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::Decider;
+
+type PastState = (StateView, DynState);
 
 #[derive(Debug)]
 pub(crate) struct ErasedType {
@@ -204,14 +207,16 @@ impl ErasedType {
     }
 
     /// Asks the aggregate for its state.
-    pub(crate) fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {
-        shard_term.deliver(
-            &self.rules,
-            stream,
-            &self.metrics,
-            reply,
-            AggregateMessage::Read,
-        );
+    pub(crate) fn read(
+        &self,
+        shard_term: &Arc<ShardTerm>,
+        stream: &StreamName,
+        audience: Option<Audience>,
+        reply: Reply,
+    ) {
+        shard_term.deliver(&self.rules, stream, &self.metrics, reply, |reply| {
+            AggregateMessage::Read(reply, audience)
+        });
     }
 
     /// Makes the aggregate a participant of the transaction that has this reply.
@@ -293,14 +298,14 @@ impl ErasedType {
         self.rules.event_version(event)
     }
 
-    /// The state at `at`.
+    /// The state at `at`, as JSON and as a value.
     pub(crate) fn state_at<'a>(
         &'a self,
         journal: &'a dyn Journal,
         shard: ShardId,
         stream: &'a StreamName,
         at: At,
-    ) -> BoxFuture<'a, Result<Option<StateView>, LoadError>> {
+    ) -> BoxFuture<'a, Result<Option<PastState>, LoadError>> {
         Box::pin(async move {
             let bound = match at {
                 At::Sequence(sequence) => Bound {
@@ -320,7 +325,7 @@ impl ErasedType {
                 .rules
                 .state_json(&folded.state)
                 .map_err(|error| LoadError::of_code(folded.sequence, error))?;
-            Ok(Some(StateView {
+            let view = StateView {
                 stream: stream.clone(),
                 sequence_number: folded.sequence,
                 position: Position {
@@ -330,7 +335,8 @@ impl ErasedType {
                 state,
                 term: 0,
                 charge: None,
-            }))
+            };
+            Ok(Some((view, folded.state)))
         })
     }
 

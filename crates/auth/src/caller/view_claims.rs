@@ -128,6 +128,7 @@ impl Caller {
             view_claims,
             token: self.token.clone().or_else(|| Some(Arc::downgrade(self))),
             derived: Mutex::default(),
+            identity: self.identity.clone(),
             is_personal: self.is_personal,
             expires: self.expires,
             credential: self.credential.clone(),

@@ -2,11 +2,13 @@
 
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
 use phalanx_actors::request::{Accepted, Answer};
+use phalanx_actors::runtime::audience::Audience;
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::model::{comparison_weight, weight};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_net::handshake::{
     PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3, PROTOCOL_WITH_FORMAT_4,
+    PROTOCOL_WITH_FORMAT_5,
 };
 use phalanx_net::leader_cache::LeaderHint;
 use phalanx_net::rpc::transport::{CallKind, Lane};
@@ -31,12 +33,15 @@ pub(crate) enum OperationRef<'a> {
     Past(At),
     /// Compare two states.
     Compare(&'a Comparison),
+    /// Read a state for a client: from memory, or at a sequence number.
+    ClientRead(&'a Audience, Option<u64>),
 }
 
 impl OperationRef<'_> {
     /// The oldest supported protocol version that has this operation.
     pub(crate) fn known_since(self) -> u32 {
         match self {
+            Self::ClientRead(audience, _) if audience.must_present => PROTOCOL_WITH_FORMAT_5,
             // An older node would store the rejection.
             Self::Command(command) if command.has_retryable() => PROTOCOL_WITH_FORMAT_4,
             Self::Command(command) if command.is_trusted() => PROTOCOL_WITH_FORMAT_3,
@@ -47,23 +52,40 @@ impl OperationRef<'_> {
             | Self::Read
             | Self::History { .. }
             | Self::Past(_)
+            | Self::ClientRead(..)
             | Self::Compare(_) => PROTOCOL_MIN,
+        }
+    }
+
+    /// The form for a peer of this protocol version. An older release presents nothing, and needs no audience.
+    pub(crate) fn for_protocol(self, version: u32) -> Self {
+        match self {
+            Self::ClientRead(audience, sequence)
+                if version < PROTOCOL_WITH_FORMAT_5 && !audience.must_present =>
+            {
+                sequence.map_or(Self::Read, |it| Self::Past(At::Sequence(it)))
+            }
+            _ => self,
         }
     }
 
     pub(crate) fn kind(self) -> CallKind {
         match self {
             Self::Command(_) | Self::Transaction(_) => CallKind::Command,
-            Self::Read => CallKind::Read,
+            Self::Read | Self::ClientRead(_, None) => CallKind::Read,
             Self::History { .. } => CallKind::History,
-            Self::Past(_) | Self::Compare(_) => CallKind::Past,
+            Self::Past(_) | Self::Compare(_) | Self::ClientRead(_, Some(_)) => CallKind::Past,
         }
     }
 
     /// The connection that carries it.
     pub(crate) fn lane(self) -> Lane {
         match self {
-            Self::Command(_) | Self::Transaction(_) | Self::Read | Self::Past(_) => Lane::Command,
+            Self::Command(_)
+            | Self::Transaction(_)
+            | Self::Read
+            | Self::Past(_)
+            | Self::ClientRead(..) => Lane::Command,
             Self::History { .. } | Self::Compare(_) => Lane::Bulk,
         }
     }
@@ -73,7 +95,11 @@ impl OperationRef<'_> {
         match self {
             Self::Command(command) => !command.request.dry_run,
             Self::Transaction(transaction) => !transaction.request.dry_run,
-            Self::Read | Self::History { .. } | Self::Past(_) | Self::Compare(_) => false,
+            Self::Read
+            | Self::History { .. }
+            | Self::Past(_)
+            | Self::Compare(_)
+            | Self::ClientRead(..) => false,
         }
     }
 
@@ -82,7 +108,7 @@ impl OperationRef<'_> {
         match self {
             Self::Command(command) => weight(&command.request),
             Self::Transaction(transaction) => transaction.weight(),
-            Self::Read | Self::History { .. } | Self::Past(_) => 256,
+            Self::Read | Self::History { .. } | Self::Past(_) | Self::ClientRead(..) => 256,
             Self::Compare(comparison) => comparison_weight(comparison),
         }
     }
@@ -108,6 +134,8 @@ pub(crate) enum Operation {
     Past(At),
     /// See [`OperationRef::Compare`].
     Compare(Comparison),
+    /// See [`OperationRef::ClientRead`].
+    ClientRead(Audience, Option<u64>),
 }
 
 impl Operation {
@@ -125,6 +153,7 @@ impl Operation {
             },
             Self::Past(at) => OperationRef::Past(*at),
             Self::Compare(comparison) => OperationRef::Compare(comparison),
+            Self::ClientRead(audience, sequence) => OperationRef::ClientRead(audience, *sequence),
         }
     }
 }

@@ -146,7 +146,9 @@ pub fn read_question(message: &Bytes) -> Result<(RequestHeader, Request), WireEr
             idempotency_key: command.released_key().map(Cow::into_owned),
             ..command.request
         }),
-        Operation::Transaction(_) => return Err(WireError::Impossible { what: "form" }),
+        Operation::Transaction(_) | Operation::ClientRead(..) => {
+            return Err(WireError::Impossible { what: "form" });
+        }
         Operation::Read => Request::Read,
         Operation::History {
             from_sequence,

@@ -78,6 +78,8 @@ enum What<'a> {
         request_id: Option<u64>,
         request_digest: Option<[u8; 16]>,
     },
+    /// At this sequence number, or else fresh. The audience follows as JSON. Since protocol 10.
+    ClientRead(Option<u64>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -157,12 +159,17 @@ pub(crate) fn encode(
     operation: OperationRef<'_>,
 ) -> Result<Bytes, WireError> {
     let key;
+    let json;
     let (what, body) = match operation {
         OperationRef::Command(envelope) => {
             key = envelope.released_key();
             (command(envelope, key.as_deref()), &*envelope.request.body)
         }
         OperationRef::Transaction(envelope) => (transaction(envelope), &*envelope.request.body),
+        OperationRef::ClientRead(audience, sequence) => {
+            json = serde_json::to_vec(audience).map_err(impossible_audience)?;
+            (What::ClientRead(sequence), &json[..])
+        }
         OperationRef::Read => (What::Read, &[][..]),
         OperationRef::History {
             from_sequence,
@@ -201,6 +208,10 @@ pub(crate) fn encode(
         out.extend_from_slice(body);
         Ok(())
     })
+}
+
+fn impossible_audience(_: serde_json::Error) -> WireError {
+    WireError::Impossible { what: "audience" }
 }
 
 fn command<'a>(envelope: &'a CommandEnvelope, key: Option<&'a str>) -> What<'a> {
@@ -278,6 +289,7 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
             | What::Trusted { .. }
             | What::Transaction { .. }
             | What::Hypothetical
+            | What::ClientRead(_)
     );
     if !rest.is_empty() && !has_body {
         return Err(WireError::Impossible { what: "length" });
@@ -335,6 +347,10 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
             });
             envelope.request_digest = request_digest;
             Operation::Transaction(envelope)
+        }
+        What::ClientRead(sequence) => {
+            let audience = serde_json::from_slice(rest).map_err(impossible_audience)?;
+            Operation::ClientRead(audience, sequence)
         }
         What::Read => Operation::Read,
         What::History {

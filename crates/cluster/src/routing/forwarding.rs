@@ -308,7 +308,8 @@ impl<'a> ForwardingAttempts<'a> {
             hops,
             time_left: self.left(),
         };
-        let message = match protocol::encode_operation(&header, self.operation) {
+        let operation = self.operation.for_protocol(self.cluster.peers.protocol(to));
+        let message = match protocol::encode_operation(&header, operation) {
             Ok(message) => message,
             Err(error) => {
                 let failed = Err(RequestError::new(FailureKind::Internal, error.to_string()));

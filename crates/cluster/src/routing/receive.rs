@@ -68,6 +68,9 @@ impl Router {
         let Some(cluster) = &self.0.cluster else {
             return Err(ReceiveError::NotClustered);
         };
+        if let Err(error) = self.check_reader(cluster, from, &header.stream, &received) {
+            return self.encode(&Err(error));
+        }
         let deadline = Instant::now() + header.time_left;
         let shard = header.stream.shard(self.shards());
         let mut route = self.route(cluster, from, shard, &header, &received);
@@ -211,7 +214,7 @@ impl Router {
         received: &Operation,
         left: Duration,
     ) -> Result<Bytes, ReceiveError> {
-        let operation = received.borrowed();
+        let operation = received.borrowed().for_protocol(cluster.peers.protocol(to));
         if let Some(reason) = too_old(cluster, to, &header.stream, operation) {
             let result = Err(RequestError::new(FailureKind::NoLeader, reason));
             return self.encode(&result);

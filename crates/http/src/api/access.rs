@@ -4,6 +4,7 @@
 //! row filter with a view query, but never the token. Denials are logged and counted but not stored, so that
 //! unauthenticated clients cannot grow the journal.
 
+pub(crate) mod audience;
 pub(crate) mod audit;
 pub(crate) mod claims;
 mod commands;
@@ -405,7 +406,12 @@ pub(crate) fn until_revoked(
 pub(crate) fn keep_private(parts: &request::Parts, reply: &mut Reply) {
     if caller(parts).is_some() {
         let headers = reply.headers_mut();
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
+        if headers
+            .get(CACHE_CONTROL)
+            .is_none_or(|it| *it != audience::NEVER_STORED)
+        {
+            headers.insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
+        }
         headers.append(VARY, HeaderValue::from_static("Authorization"));
     }
 }

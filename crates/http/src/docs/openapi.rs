@@ -52,7 +52,14 @@ pub(crate) fn document(
         if tags.iter().all(|Tag(name, _)| *name != description.name) {
             tags.push(Tag(description.name, description.description));
         }
-        add_type(description, &operations, &mut paths, &mut schemas);
+        let presented = registry.presented_schema(description.name);
+        add_type(
+            description,
+            presented.as_ref(),
+            &operations,
+            &mut paths,
+            &mut schemas,
+        );
     }
     for description in registry.transactions() {
         add_transaction(description, &operations, &mut paths, &mut schemas);
@@ -141,12 +148,13 @@ impl Rendered<'_> {
 
 fn add_type(
     description: &TypeDescription,
+    presented: Option<&Value>,
     operations: &[Rendered<'_>],
     paths: &mut Value,
     schemas: &mut Components,
 ) {
     let name = description.name;
-    let (mut slots, bodies) = variants::slots(description, schemas);
+    let (mut slots, bodies) = variants::slots(description, presented, schemas);
     let (of_commands, others): (Vec<_>, Vec<_>) = operations
         .iter()
         .partition(|it| it.suffix("command").is_some());

@@ -191,7 +191,7 @@ impl LocalApi {
         let shard = stream.shard(app.router.shards());
         let after = after.iter().copied().find(|it| it.shard == shard);
         let limit = app.limits.request_timeout();
-        let read = timeout(limit, state::fresh(app, stream, after)).await;
+        let read = timeout(limit, state::fresh(app, stream, None, after)).await;
         let (view, _) = read.map_err(|_| timed_out(false, limit))??;
         Ok(view)
     }

@@ -93,11 +93,13 @@ pub(crate) fn add(manifest: &str, pins: BTreeMap<String, Pins>) -> serde_json::R
     if pins.values().flat_map(Pins::values).all(Versions::is_empty) {
         return Ok(manifest.into());
     }
-    let fields = manifest
-        .trim_start_matches('{')
-        .trim_start_matches(r#""format":4,"#);
+    let fields = manifest.trim_start_matches('{');
+    let stated = fields
+        .split_once(',')
+        .filter(|(first, _)| first.starts_with(r#""format":"#));
+    let (format, fields) = stated.unwrap_or((r#""format":4"#, fields));
     Ok(format!(
-        r#"{{"format":4,"pins":{},{fields}"#,
+        r#"{{{format},"pins":{},{fields}"#,
         serde_json::to_string(&pins)?
     )
     .into())

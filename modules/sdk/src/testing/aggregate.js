@@ -71,6 +71,20 @@ export class Given {
     };
   }
 
+  /** @param {import("../../types/testing.js").Identity} [caller] */
+  presented(caller) {
+    return this.#module.present(this.stream(), caller);
+  }
+
+  /**
+   * @param {unknown} expected
+   * @param {import("../../types/testing.js").Identity} [caller]
+   */
+  thenPresented(expected, caller) {
+    assert.deepEqual(this.presented(caller), seal(expected, "the expected state"));
+    return this;
+  }
+
   /** @param {unknown} state */
   thenState(state) {
     assert.deepEqual(this.state, seal(state, "the expected state"));

@@ -30,6 +30,7 @@ export class LoadedModule {
     for (const group of /** @type {Group[]} */ (["aggregates", "publications", "calls", "transactions"])) {
       for (const owner of this.all(group)) {
         if (owner.schema) this.#validators.set(owner, validator(owner, definition[group][owner.name], `${group}.${owner.name}`, this.api));
+        if (owner.presented?.isStandard === false) this.#validators.set(owner.presented, compile(owner.presented.schema, `${group}.${owner.name}.presented`));
         for (const kind of ["commands", "events", "rejections"]) {
           for (const part of owner[kind] ?? []) {
             const written = definition[group][owner.name][kind][part.name];
@@ -141,6 +142,21 @@ export class LoadedModule {
   conform(owner, kind, name, value) {
     const mismatch = this.mismatch(owner, kind, name, value);
     if (mismatch) throw new ContractError(`\`${name}\` of ${owner.name} ${violation(mismatch)}`);
+  }
+
+  /**
+   * A state as a caller reads it.
+   * @param {import("./decide.js").Stream} stream
+   * @param {import("../../types/testing.js").Identity} identity
+   * @returns {unknown}
+   */
+  present({ type, id, state }, { principal = null, roles = [], claims = {} } = {}) {
+    const { presented } = this.aggregate(type);
+    if (!presented) return state;
+    const result = this.run((runner) => runner.present(type, state, { id, principal, roles, claims }));
+    const mismatch = this.#validators.get(presented)?.(result);
+    if (mismatch) throw new ContractError(`the result of \`present\` of ${type} ${violation(mismatch)}`);
+    return result;
   }
 
   /**

@@ -134,3 +134,33 @@ fn a_trusted_command_needs_version_8() {
     assert_eq!(format!("{found:?}"), format!("{sent:?}"));
     golden.end();
 }
+
+#[test]
+fn only_a_read_that_must_be_presented_needs_version_10() {
+    use phalanx_actors::presentation::Identity;
+    use phalanx_actors::runtime::audience::Audience;
+
+    let mut golden = Golden::version(10);
+    let heading = RequestHeader {
+        stream: StreamName::new("account", "a-1").unwrap(),
+        term: 300,
+        hops: 1,
+        time_left: Duration::from_millis(4_500),
+    };
+    let ada = Identity::named("ada")
+        .role("teller")
+        .claim("tenant", ["acme"]);
+    let sent = Operation::ClientRead(Audience::new(Some(ada.into()), true), Some(7));
+    assert_eq!(sent.borrowed().for_protocol(9).known_since(), 10);
+    let written = encode_operation(&heading, sent.borrowed()).unwrap();
+    let (_, found) = decode_operation(&golden.check("question.client_read", &written)).unwrap();
+    assert_eq!(format!("{found:?}"), format!("{sent:?}"));
+    golden.end();
+
+    let plain = Operation::ClientRead(Audience::new(None, false), None);
+    assert_eq!(plain.borrowed().known_since(), 5);
+    assert!(matches!(
+        plain.borrowed().for_protocol(9),
+        OperationRef::Read
+    ));
+}

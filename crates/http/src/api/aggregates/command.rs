@@ -327,7 +327,7 @@ pub(crate) async fn answer(
         Err(_) => return Err(Box::new(timed_out(!dry_run, limit))),
     };
     let state = match state_until {
-        Some(until) => Some(Box::pin(state_member(app, &accepted, until)).await),
+        Some(until) => Some(Box::pin(state_member(app, parts, &accepted, until)).await),
         None => None,
     };
     let settled = match wait_until {
@@ -350,8 +350,14 @@ pub(crate) async fn answer(
 
 /// Renders the reply's `state` member. The command is already stored, so a failed read yields `state_error`
 /// instead of a problem.
-async fn state_member(app: &App, accepted: &Accepted, deadline: Instant) -> String {
-    let read = tokio::time::timeout_at(deadline, state::as_left_by(app, accepted)).await;
+async fn state_member(
+    app: &App,
+    parts: &request::Parts,
+    accepted: &Accepted,
+    deadline: Instant,
+) -> String {
+    let audience = access::audience::of(app, parts, &accepted.stream);
+    let read = tokio::time::timeout_at(deadline, state::as_left_by(app, accepted, &audience)).await;
     let late = |_| Err(Box::new(timed_out(false, app.limits.request_timeout())));
     match read.unwrap_or_else(late) {
         Ok(Some(view)) => format!("\"state\":{}", view.state.get()),

@@ -5,18 +5,19 @@
 
 use axum::Extension;
 use axum::extract::State;
-use http::header::{CONTENT_TYPE, ETAG};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG};
 use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::history::At;
 use phalanx_actors::request::{Accepted, Answer, StateView};
+use phalanx_actors::runtime::audience::Audience;
 use phalanx_auth::Caller;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::{read_conditions, versioned};
 use crate::api::Endpoint;
-use crate::api::access;
+use crate::api::access::{self, audience};
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection};
 use crate::api::positions::{may_be_refolded, require_kept, require_reached};
@@ -50,7 +51,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "aggregate_id": string(),
             "sequence_number": integer(),
             "position": string(),
-            "state": slot("state"),
+            "state": slot("presented"),
             "served_by": {"type": "object", "properties": served_by},
         }),
     );
@@ -72,7 +73,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Read the current or a past state",
             )
             .details(
-                "A fresh read needs `after` or a justification; `at_sequence` and `as_of` do not.",
+                "A fresh read needs `after` or a justification; `at_sequence` and `as_of` do not. If the type \
+                 has `present`, a fresh read gives that form. A past state is always the real one, as typed \
+                 in `diff`.",
             )
             .specialized_as("read")
             .parameters([
@@ -143,12 +146,14 @@ pub(crate) async fn answer(
         )?,
         Some(_) => None,
     };
+    let audience = audience::of(app, parts, &stream);
+    let is_presented = past.is_none() && audience.must_present;
     let mut timer = connection.borrow_timer();
     let limit = app.limits.request_timeout();
     let read = async {
         match past {
             None => {
-                let (view, node) = fresh(app, &stream, after).await?;
+                let (view, node) = fresh(app, &stream, Some(&audience), after).await?;
                 if after.is_some() {
                     justify_by_write(app, &view, headers.justification, caller).await?;
                 }
@@ -161,12 +166,18 @@ pub(crate) async fn answer(
     let (view, node) = view.unwrap_or_else(|_| Err(Box::new(timed_out(false, limit))))?;
     let names_it =
         |tags: &Tags| !matches!(tags, Tags::Star) && tags.matches(view.sequence_number, true);
+    // The tag stays the sequence number, for `If-Match`. It names neither the caller nor the code.
     if headers.if_none_match.as_ref().is_some_and(names_it)
-        && Box::pin(may_be_refolded(app, &view)).await
+        && (is_presented || Box::pin(may_be_refolded(app, &view)).await)
     {
         headers.if_none_match = None;
     }
-    Ok(render_state(node, &view, &headers)?)
+    let mut reply = render_state(node, &view, &headers)?;
+    if is_presented {
+        let never_stored = HeaderValue::from_static(audience::NEVER_STORED);
+        reply.headers_mut().insert(CACHE_CONTROL, never_stored);
+    }
+    Ok(reply)
 }
 
 /// Checks a fresh read's justification. Returns the position that the read must reflect.
@@ -238,15 +249,19 @@ fn timestamp(text: &str) -> Result<jiff::Timestamp, Problem> {
     })
 }
 
-/// The state from memory, and the node that holds it.
+/// The state from memory, and the node that holds it. Without an audience, it is the real state.
 pub(crate) async fn fresh(
     app: &App,
     stream: &StreamName,
+    audience: Option<&Audience>,
     after: Option<Position>,
 ) -> Result<(StateView, u64), Box<Problem>> {
     let within = app.limits.answer_within();
-    let (answer, node) = app.router.read_fresh(stream, within).await;
-    let answer = answer.map_err(Problem::from)?;
+    let (answer, node) = app.router.read_fresh_for(stream, audience, within).await;
+    let answer = answer.map_err(|error| match audience {
+        Some(audience) => audience::masked(audience, error.into()),
+        None => Problem::from(error),
+    })?;
     // Usually the state's own position already proves that the shard has reached `after`.
     let unproven = after.filter(|after| match &answer {
         Answer::State(view) => view.position.number < after.number,
@@ -271,6 +286,7 @@ pub(crate) async fn fresh(
 pub(super) async fn as_left_by(
     app: &App,
     accepted: &Accepted,
+    audience: &Audience,
 ) -> Result<Option<StateView>, Box<Problem>> {
     let (stream, number) = (&accepted.stream, accepted.sequence_number);
     if number == 0 {
@@ -279,12 +295,15 @@ pub(super) async fn as_left_by(
     if let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) {
         reasons.admit_after_write();
     }
-    let (view, _) = fresh(app, stream, None).await?;
+    let (view, _) = fresh(app, stream, Some(audience), None).await?;
     if view.sequence_number == number {
         return Ok(Some(view));
     }
     drop(view);
-    let (view, _) = of_the_past(app, stream, At::Sequence(number)).await?;
+    let view = audience::state_at(app, stream, audience, number).await?;
+    if view.sequence_number < number {
+        return Err(Box::new(not_reached(view.sequence_number)));
+    }
     Ok(Some(view))
 }
 

@@ -349,12 +349,13 @@ fn named_refusal(answer: TransactionAnswer) -> Problem {
 }
 
 /// Removes the event data of the aggregates that the caller may not read, and says whether there was any.
+/// Events would reveal what `present` hides, so for such a type `read:` is not enough.
 fn withhold_data(app: &App, parts: &request::Parts, results: &mut [Accepted]) -> bool {
     let mut withheld = false;
     for result in results {
         let (kind, id) = (result.stream.aggregate_type(), result.stream.id());
         if result.events.iter().all(|event| event.data.is_none())
-            || access::may(app, parts, Need::Read(kind, id))
+            || (access::may(app, parts, Need::Read(kind, id)) && !app.router.presents(kind))
             || access::may(app, parts, Need::History(kind, Some(id)))
         {
             continue;

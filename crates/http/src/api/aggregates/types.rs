@@ -53,7 +53,8 @@ async fn all(State(app): AppState, _: NoQuery) -> Answered {
 }
 
 async fn one(State(app): AppState, TypePath(name): TypePath, _: NoQuery) -> Answered {
-    let description = app.router.current_types().get(name).map(describe);
+    let registry = app.router.current_types();
+    let description = registry.get(name).map(|it| describe(&registry, it));
     Ok(json_reply(description.unwrap_or_default().to_string()))
 }
 
@@ -86,7 +87,7 @@ async fn event_schema(
 
 /// Renders `/v1/types`.
 pub(crate) fn render_all(registry: &TypeRegistry, shards: u32) -> String {
-    let types: Vec<Value> = registry.iter().map(describe).collect();
+    let types: Vec<Value> = registry.iter().map(|it| describe(registry, it)).collect();
     let transactions = registry.transactions().map(|transaction| {
         json!({
             "name": transaction.name,
@@ -99,8 +100,8 @@ pub(crate) fn render_all(registry: &TypeRegistry, shards: u32) -> String {
     json!({"types": types, "transactions": transactions, "shards": shards}).to_string()
 }
 
-fn describe(description: &TypeDescription) -> Value {
-    json!({
+fn describe(registry: &TypeRegistry, description: &TypeDescription) -> Value {
+    let mut described = json!({
         "name": description.name,
         "description": description.description,
         "commands": variants(&description.commands),
@@ -109,7 +110,11 @@ fn describe(description: &TypeDescription) -> Value {
         "state": description.state,
         "justifications": description.justifications,
         "views": description.views,
-    })
+    });
+    if let Some(schema) = registry.presented_schema(description.name) {
+        described["presented"] = schema;
+    }
+    described
 }
 
 /// Like [`variants`], plus `schema_version`.

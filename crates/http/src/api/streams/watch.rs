@@ -21,8 +21,9 @@ use axum::extract::State;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::request;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::replay::history::{At, HistoryPage};
+use phalanx_actors::replay::history::HistoryPage;
 use phalanx_actors::request::StateView;
+use phalanx_actors::runtime::audience::Audience;
 use tokio::time::Instant;
 
 pub(crate) use self::hub::Hub;
@@ -33,13 +34,14 @@ use self::hub::Subscription;
 use self::shown::{Shown, hash_of};
 use super::events::{no_feed, no_reachable_replica, unreadable};
 use crate::api::Endpoint;
+use crate::api::access::audience::{Recipient, masked, state_at};
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection};
 use crate::api::positions::{CHECKSUM_TIMEOUT, Checksum, Checksums, other_history};
 use crate::api::sse::{self, LastEventId, StreamSlot, Wakeup};
 use crate::api::{access, roles};
 use crate::request::query;
-use crate::response::answers::{not_found, timed_out};
+use crate::response::answers::timed_out;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::render::{put_identity, put_number};
@@ -97,7 +99,16 @@ async fn answer(
     let limit = app.limits.request_timeout();
     let history = Need::History(stream.aggregate_type(), Some(stream.id()));
     let may_see_past = access::may(&app, &parts, history);
-    let begun = Box::pin(begin(&app, &stream, known, checksums, may_see_past));
+    let recipient = Recipient::new(&app, &parts);
+    let audience = recipient.audience(&app, &stream);
+    let begun = Box::pin(begin(
+        &app,
+        &stream,
+        &audience,
+        known,
+        checksums,
+        may_see_past,
+    ));
     let begun = tokio::time::timeout(limit, begun).await;
     let begun = begun.map_err(|_| timed_out(false, limit))?;
     let (seen, first) = begun?;
@@ -107,10 +118,11 @@ async fn answer(
         Duration::ZERO
     };
     let hash = first.as_ref().map(|it| it.state_hash);
-    let shown = Box::pin(Shown::new(&app, &stream, hash, seen)).await;
+    let shown = Box::pin(Shown::new(&app, &stream, &audience, hash, seen)).await;
     let watcher = Watcher {
         app: Arc::clone(&app),
         shown,
+        recipient,
         stream,
         subscription,
         seen,
@@ -154,31 +166,36 @@ async fn id_of(app: &App, view: &StateView, with_checksum: bool) -> String {
     number.to_string()
 }
 
-/// The starting sequence number, and the initial `state` message unless the client resumes.
+/// The starting sequence number, and the initial `state` message unless the client resumes with a state that still holds.
 async fn begin(
     app: &App,
     stream: &StreamName,
+    audience: &Audience,
     known: Option<(u64, Option<Checksum>)>,
     checksums: bool,
     may_see_past: bool,
 ) -> Result<(u64, Option<Change>), Problem> {
+    let mut sequence = u64::MAX;
     if let Some((known, checksum)) = known {
-        let resumed = resume(app, stream, known).await?;
+        let resumed = resume(app, stream, audience, known).await?;
         if let Some(claimed) = checksum {
             let deadline = Instant::now() + app.limits.answer_within();
-            let position = state_at(app, stream, known).await?.position;
+            let position = state_at(app, stream, audience, known).await?.position;
             if claimed != Checksums::new(app).at(position, deadline).await? {
                 return Err(other_history(position));
             }
         }
-        // Catching up over several pages shows the state after each, which would let a caller without
-        // `history:` read any past state.
-        let missed = read(app, stream, known.saturating_add(1), MAX_EVENTS);
-        if may_see_past || missed.await?.next_sequence.is_none() {
+        let missed = |limit| read(app, stream, audience, known.saturating_add(1), limit);
+        if audience.must_present && missed(1).await?.events.is_empty() {
+            // The client's form may be that of other roles or of other code.
+            sequence = known;
+        } else if may_see_past || missed(MAX_EVENTS).await?.next_sequence.is_none() {
+            // Catching up over several pages shows the state after each, which would let a caller without
+            // `history:` read any past state.
             return Ok(resumed);
         }
     }
-    let view = newest(app, stream).await?;
+    let view = state_at(app, stream, audience, sequence).await?;
     let id = id_of(app, &view, checksums).await;
     let first = Change {
         sequence_number: view.sequence_number,
@@ -188,30 +205,25 @@ async fn begin(
     Ok((view.sequence_number, Some(first)))
 }
 
-async fn newest(app: &App, stream: &StreamName) -> Result<StateView, Problem> {
-    state_at(app, stream, u64::MAX).await
-}
-
-async fn state_at(app: &App, stream: &StreamName, sequence: u64) -> Result<StateView, Problem> {
-    let within = app.limits.answer_within();
-    let at = At::Sequence(sequence);
-    let found = app.router.read_past(stream, at, within).await;
-    let (found, _) = found.map_err(Problem::from)?;
-    found.ok_or_else(not_found)
-}
-
 async fn resume(
     app: &App,
     stream: &StreamName,
+    audience: &Audience,
     known: u64,
 ) -> Result<(u64, Option<Change>), Problem> {
     let deadline = Instant::now() + ID_AHEAD_TIMEOUT;
     loop {
-        if !read(app, stream, known, 1).await?.events.is_empty() {
+        if !read(app, stream, audience, known, 1)
+            .await?
+            .events
+            .is_empty()
+        {
             return Ok((known, None));
         }
         // The history omits events that upcasters drop; the state's sequence number includes them.
-        let current = newest(app, stream).await?.sequence_number;
+        let current = state_at(app, stream, audience, u64::MAX)
+            .await?
+            .sequence_number;
         if current >= known {
             return Ok((known, None));
         }
@@ -230,13 +242,14 @@ async fn resume(
 async fn read(
     app: &App,
     stream: &StreamName,
+    audience: &Audience,
     from: u64,
     limit: usize,
 ) -> Result<HistoryPage, Problem> {
     let within = app.limits.answer_within();
     let router = &app.router;
     let page = router.history(stream, from, limit, MAX_BYTES, within).await;
-    page.map_err(Problem::from)
+    page.map_err(|failure| masked(audience, failure.into()))
 }
 
 /// One client's watch of one aggregate.
@@ -247,6 +260,7 @@ struct Watcher {
     /// The last event that the client knows of.
     seen: u64,
     shown: Shown,
+    recipient: Recipient,
     /// Whether ids carry a checksum.
     checksums: bool,
     first: Option<Bytes>,
@@ -272,7 +286,8 @@ impl sse::Reader for Watcher {
             }
             if self.is_due() {
                 let (app, stream, seen) = (Arc::clone(&self.app), self.stream.clone(), self.seen);
-                let polled = Box::pin(change(&app, &stream, seen, self.checksums));
+                let audience = self.recipient.audience(&app, &stream);
+                let polled = Box::pin(change(&app, &stream, &audience, seen, self.checksums));
                 let polled = self.stream_slot.unless_stopping(polled).await?;
                 if let Some(piece) = self.handle_poll(polled) {
                     return Some(piece);
@@ -280,9 +295,14 @@ impl sse::Reader for Watcher {
                 continue;
             }
             if self.shown.is_due(&self.app, &self.stream) {
-                let check = self
-                    .shown
-                    .check(&self.app, &self.stream, self.seen, self.checksums);
+                let audience = self.recipient.audience(&self.app, &self.stream);
+                let check = self.shown.check(
+                    &self.app,
+                    &self.stream,
+                    &audience,
+                    self.seen,
+                    self.checksums,
+                );
                 match self.stream_slot.unless_stopping(Box::pin(check)).await? {
                     Ok(Some(message)) => return Some(message),
                     Err(problem) if !problem.is_retryable() => {
@@ -408,17 +428,20 @@ struct Change {
 async fn change(
     app: &App,
     stream: &StreamName,
+    audience: &Audience,
     seen: u64,
     checksums: bool,
 ) -> Result<Option<Change>, Problem> {
-    let page = read(app, stream, seen + 1, MAX_EVENTS).await?;
+    let page = read(app, stream, audience, seen + 1, MAX_EVENTS).await?;
     let Some(last) = page.events.last().map(|event| event.sequence_number) else {
         return Ok(None);
     };
     let within = app.limits.answer_within();
-    let at = At::Sequence(last);
-    let found = app.router.read_past(stream, at, within).await;
-    let (found, _) = found.map_err(Problem::from)?;
+    let found = app
+        .router
+        .read_past_for(stream, last, audience, within)
+        .await;
+    let found = found.map_err(|error| masked(audience, error.into()))?;
     let Some(view) = found.filter(|view| view.sequence_number == last) else {
         return Ok(None);
     };

@@ -12,6 +12,7 @@ use crate::routes::operation::{any_object, reference, string};
 pub(super) fn general_slots() -> Value {
     json!({
         "state": any_object(),
+        "presented": any_object(),
         "command": any_object(),
         "reply": reference("CommandReply"),
         "rejection": reference("Rejection"),
@@ -28,10 +29,12 @@ pub(super) fn general_slots() -> Value {
 /// Adds the components of a type. Returns its slot values and its commands' body schemas.
 pub(super) fn slots(
     description: &TypeDescription,
+    presented: Option<&Value>,
     components: &mut Components,
 ) -> (Value, Vec<Value>) {
     let name = description.name;
     let state = components.import(name, "State", &description.state);
+    let presented = presented.map(|schema| components.import(name, "Presented", schema));
     let commands = import(
         components,
         &format!("{name}.command"),
@@ -53,7 +56,10 @@ pub(super) fn slots(
     };
     let cloud_event = event_union("CloudEvent", cloud_event());
     let inserted_event = event_union("InsertedEvent", inserted_event());
-    let reply = command_reply(&event_union("ReplyEvent", reply_event()));
+    let mut reply = command_reply(&event_union("ReplyEvent", reply_event()));
+    if let Some(presented) = &presented {
+        reply["properties"]["state"]["anyOf"] = json!([presented, {"type": "null"}]);
+    }
     let problems: Vec<Value> = rejections
         .iter()
         .map(|fields| rejection_with(fields, components))
@@ -68,6 +74,7 @@ pub(super) fn slots(
     let usable = reasons.iter().find(|it| it.rate_limit_per_second > 0);
     let slots = json!({
         "state": state,
+        "presented": presented.as_ref().unwrap_or(&state),
         "reply": components.add(&format!("{name}.CommandReply"), reply),
         "rejection": union(components, &format!("{name}.Rejected"), "rejection", problems),
         "cloud_event": cloud_event,

@@ -149,6 +149,15 @@ export class World {
   /**
    * @param {string} type
    * @param {string} id
+   * @param {import("../../../types/testing.js").Identity} [caller]
+   */
+  presented(type, id, caller) {
+    return this.#modules.owner("aggregates", type).present(this.#read().stream({ type, id }), caller);
+  }
+
+  /**
+   * @param {string} type
+   * @param {string} id
    */
   events(type, id) {
     return this.isErased(type, id) ? [] : this.#journal.entries.filter((it) => it.type === type && it.id === id).map((it) => it.stored);

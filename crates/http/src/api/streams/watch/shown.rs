@@ -4,10 +4,12 @@ use bytes::Bytes;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::refresh::SHORT_STREAM_EVENTS;
 use phalanx_actors::request::StateView;
+use phalanx_actors::runtime::audience::Audience;
 use phalanx_base::util::Backoff;
 use tokio::time::Instant;
 
-use super::{RETRY_BACKOFF, id_of, state_at, state_message};
+use super::{RETRY_BACKOFF, id_of, state_message};
+use crate::api::access::audience::state_at;
 use crate::api::app::App;
 use crate::api::positions::may_be_refolded;
 use crate::response::problem::Problem;
@@ -35,11 +37,17 @@ fn code_revision(app: &App, stream: &StreamName) -> u64 {
 impl Shown {
     /// An initial state needs a check: the leader may not yet have installed this node's revision. A resumed
     /// client's state needs one if a deployment followed the event `seen`.
-    pub(super) async fn new(app: &App, stream: &StreamName, hash: Option<u64>, seen: u64) -> Self {
+    pub(super) async fn new(
+        app: &App,
+        stream: &StreamName,
+        audience: &Audience,
+        hash: Option<u64>,
+        seen: u64,
+    ) -> Self {
         let active = code_revision(app, stream);
         let is_current = hash.is_none()
             && active > 0
-            && match state_at(app, stream, seen).await {
+            && match state_at(app, stream, audience, seen).await {
                 Ok(view) => !may_be_refolded(app, &view).await,
                 Err(_) => false,
             };
@@ -69,6 +77,7 @@ impl Shown {
         &mut self,
         app: &App,
         stream: &StreamName,
+        audience: &Audience,
         seen: u64,
         checksums: bool,
     ) -> Result<Option<Bytes>, Problem> {
@@ -86,7 +95,7 @@ impl Shown {
             Some(modules) => modules.is_checked().await?,
             None => true,
         };
-        let view = state_at(app, stream, seen).await?;
+        let view = state_at(app, stream, audience, seen).await?;
         let (hash, mut message) = (Some(hash_of(&view)), None);
         if hash != self.hash {
             let id = id_of(app, &view, checksums).await;

@@ -1,0 +1,61 @@
+//! Runs the `present` of an aggregate type in a module.
+
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::manifest::Variant;
+use super::request::{Request, ScriptError};
+use super::rules::Scripted;
+use super::state::State;
+use crate::api::presentation::Viewer;
+use crate::api::request::Failure;
+use crate::format::variant::Mismatch;
+use crate::replay::rules::Rules as _;
+
+#[derive(Debug, Deserialize)]
+struct Presented {
+    presented: Box<RawValue>,
+}
+
+impl Scripted {
+    /// The state for a caller, checked against `schema`.
+    pub(super) fn call_present(
+        &self,
+        schema: &Variant,
+        state: &State,
+        viewer: &Viewer<'_>,
+    ) -> Result<Box<RawValue>, ScriptError> {
+        let (code, kind, state) = (&self.0.code, self.name(), self.json(state)?);
+        let request = Request::Present {
+            r#type: kind,
+            state: &state,
+            id: viewer.id,
+            identity: viewer.identity,
+        };
+        let Presented { presented } = request.send(&*code.script)?;
+        if self.0.presented.is_checked_here(&schema.name) {
+            let value: Value =
+                serde_json::from_str(presented.get()).map_err(ScriptError::failed)?;
+            if let Err(Mismatch { pointer, detail }) = self.0.presented.check(&schema.name, &value)
+            {
+                let reason = format!(
+                    "the result violates `presented{pointer}`: {detail} (in `present` of {kind})"
+                );
+                return Err(ScriptError::failed(code.refusal(&reason)));
+            }
+        }
+        Ok(presented)
+    }
+
+    /// What the caller learns of an error. The module's own text may quote the state, so only its log has that.
+    pub(super) fn present_failure(&self, error: ScriptError) -> Failure {
+        let (module, kind) = (&self.0.code.name, self.name());
+        match error {
+            ScriptError::Unavailable(_) => error.into(),
+            ScriptError::Failed { .. } => Failure::module_failed(format!(
+                "{module}.js: `present` of {kind} has failed; `phalanx modules logs {module}` says why"
+            )),
+        }
+    }
+}

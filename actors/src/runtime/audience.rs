@@ -1,0 +1,66 @@
+//! Decides which form of a state a client's read gets.
+//!
+//! The leader presents, so a state and its form come from one version of the code. Invariant: a client gets the
+//! real state only if neither the leader's code nor that of the node it asked has `present`.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::shard_term::{Services, overloaded};
+use super::types::decider::Decider;
+use crate::api::presentation::{Identity, Viewer};
+use crate::api::request::{Failure, FailureKind, StateView};
+use crate::replay::rules::DynState;
+
+/// The client that a state is read for. It is sent between nodes, so a change needs a new protocol version.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Audience {
+    identity: Option<Arc<Identity>>,
+    /// Whether the type has `present` at the node that the client asked.
+    pub must_present: bool,
+}
+
+impl Audience {
+    /// `identity` is `None` for an anonymous client.
+    #[must_use]
+    pub fn new(identity: Option<Arc<Identity>>, must_present: bool) -> Self {
+        Self {
+            identity,
+            must_present,
+        }
+    }
+
+    /// Replaces the real state in `view`, which is the JSON of `state`, if the type has `present`.
+    pub(crate) fn show(
+        &self,
+        rules: &dyn Decider,
+        state: &DynState,
+        mut view: StateView,
+        services: &Services,
+    ) -> Result<StateView, Failure> {
+        let anonymous = Identity::default();
+        let viewer = Viewer {
+            id: view.stream.id(),
+            identity: self.identity.as_deref().unwrap_or(&anonymous),
+        };
+        match rules.present(state, &viewer)? {
+            Some(presented) => {
+                // Free the real state's share first.
+                drop(view.charge.take());
+                let charge = services.admission.charge(presented.get().len());
+                view.charge = charge.map_err(|exhausted| overloaded(services, exhausted))?;
+                view.state = presented;
+                Ok(view)
+            }
+            None if self.must_present => {
+                let detail = format!(
+                    "the shard's leader runs a version of `{}` without `present`",
+                    rules.name()
+                );
+                Err(Failure::new(FailureKind::NotReady, detail))
+            }
+            None => Ok(view),
+        }
+    }
+}

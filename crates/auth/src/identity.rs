@@ -1,0 +1,49 @@
+//! What an aggregate type's `present` learns of a caller.
+
+use std::sync::Arc;
+
+use phalanx_actors::presentation::Identity;
+
+use super::Authenticator;
+use super::caller::{Caller, Credential};
+use super::policy::Role;
+
+impl Caller {
+    /// Its principal, its roles and its token's claims.
+    pub fn identity(&self) -> Arc<Identity> {
+        Arc::clone(
+            self.identity
+                .get_or_init(|| self.identity_with(&self.roles)),
+        )
+    }
+
+    fn identity_with(&self, roles: &[Arc<Role>]) -> Arc<Identity> {
+        let mut identity = Identity::named(&self.principal);
+        for role in roles {
+            identity = identity.role(&role.name);
+        }
+        // A claim from a view is read only when a permission needs it, so it would come and go.
+        for (name, values) in self.claims() {
+            if self.view_claim(name).is_none() {
+                identity = identity.claim(name, values);
+            }
+        }
+        Arc::new(identity)
+    }
+}
+
+impl Authenticator {
+    /// [`Caller::identity`] under the current policy. A stream outlasts the loss of a role that adds no permission.
+    pub fn current_identity(&self, caller: &Caller) -> Arc<Identity> {
+        let snapshot = self.snapshot();
+        match &caller.credential {
+            Credential::ApiToken(digest) => match snapshot.tokens.get(digest) {
+                Some(current) => current.identity(),
+                None => caller.identity_with(&[]),
+            },
+            Credential::Jwt(_) => {
+                caller.identity_with(&snapshot.policy.roles_named(&caller.role_names()))
+            }
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Reads of states for clients, which the shard's leader presents.
+
+use std::time::Duration;
+
+use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::history::At;
+use phalanx_actors::request::{Answer, FailureKind, StateView};
+use phalanx_actors::runtime::audience::Audience;
+use phalanx_net::NodeId;
+use phalanx_net::handshake::PROTOCOL_WITH_FORMAT_5;
+
+use super::forwarding::Span;
+use super::{Cluster, Router, wrong_response_type};
+use crate::protocol::{Operation, OperationRef, RequestError};
+
+impl Router {
+    /// Whether this node's code for a type has `present`. For a type in Rust, it writes no shared memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn presents(&self, kind: &str) -> bool {
+        let compiled = self.compiled_types().presents(kind);
+        compiled.or_else(|| self.current_types().presents(kind)) == Some(true)
+    }
+
+    /// [`Self::read_past`] in the form for a client.
+    #[doc(hidden)]
+    pub async fn read_past_for(
+        &self,
+        stream: &StreamName,
+        sequence: u64,
+        audience: &Audience,
+        within: Duration,
+    ) -> Result<Option<StateView>, RequestError> {
+        let Some(cluster) = &self.0.cluster else {
+            let at = At::Sequence(sequence);
+            return Ok(self.0.model.state_for(stream, at, Some(audience)).await?);
+        };
+        let operation = OperationRef::ClientRead(audience, Some(sequence));
+        let span = Span::from_now(within);
+        let (result, _) = self
+            .answer_elsewhere(cluster, stream, operation, span)
+            .await;
+        match result? {
+            Answer::State(view) => Ok(Some(view)),
+            Answer::NotFound => Ok(None),
+            _ => Err(wrong_response_type()),
+        }
+    }
+
+    /// Keeps the real state of a type with `present` from an older release, which does not say whom it reads for.
+    pub(super) fn check_reader(
+        &self,
+        cluster: &Cluster,
+        from: NodeId,
+        stream: &StreamName,
+        operation: &Operation,
+    ) -> Result<(), RequestError> {
+        let kind = stream.aggregate_type();
+        // Until a protocol is negotiated with the sender, it may be an older one.
+        if matches!(
+            operation,
+            Operation::Read | Operation::Past(At::Sequence(_))
+        ) && self.presents(kind)
+            && !self.accepts_format_now(5)
+            && cluster.peers.last_protocol(from) < Some(PROTOCOL_WITH_FORMAT_5)
+        {
+            let detail = format!(
+                "node {from} runs a release that cannot present the state of `{kind}`. Upgrade that node"
+            );
+            return Err(RequestError::new(FailureKind::NotReady, detail));
+        }
+        Ok(())
+    }
+}

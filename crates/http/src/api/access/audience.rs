@@ -1,0 +1,86 @@
+//! Says whom a state is read for. Every state that the permission `read:` gives is read with an [`Audience`].
+
+use std::sync::Arc;
+
+use http::request;
+use phalanx_actors::names::StreamName;
+use phalanx_actors::presentation::Identity;
+use phalanx_actors::request::StateView;
+use phalanx_actors::runtime::audience::Audience;
+use phalanx_auth::Caller;
+
+use super::caller;
+use crate::api::app::App;
+use crate::response::answers::not_found;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+
+/// The `Cache-Control` of a presented state.
+pub(crate) const NEVER_STORED: &str = "private, no-store";
+
+/// The audience of a request that is answered at once.
+pub(crate) fn of(app: &App, parts: &request::Parts, stream: &StreamName) -> Audience {
+    Audience::new(
+        identity(app, parts),
+        app.router.presents(stream.aggregate_type()),
+    )
+}
+
+fn identity(app: &App, parts: &request::Parts) -> Option<Arc<Identity>> {
+    if let Some(caller) = caller(parts) {
+        return Some(caller.identity());
+    }
+    // Only `http.require_principal` refuses a read with an invalid header.
+    let principal = app.callers.principal(parts).ok()??;
+    Some(Arc::new(Identity::named(&principal)))
+}
+
+/// The sender of a watch, during which its roles and the type's code may change.
+#[derive(Debug)]
+pub(crate) struct Recipient {
+    caller: Option<Arc<Caller>>,
+    identity: Option<Arc<Identity>>,
+}
+
+impl Recipient {
+    pub(crate) fn new(app: &App, parts: &request::Parts) -> Self {
+        Self {
+            caller: caller(parts).cloned(),
+            identity: identity(app, parts),
+        }
+    }
+
+    pub(crate) fn audience(&self, app: &App, stream: &StreamName) -> Audience {
+        let identity = match (&app.callers.authenticator, &self.caller) {
+            (Some(authenticator), Some(caller)) => Some(authenticator.current_identity(caller)),
+            _ => self.identity.clone(),
+        };
+        Audience::new(identity, app.router.presents(stream.aggregate_type()))
+    }
+}
+
+/// The state at a sequence number, or the newest if the stream is shorter.
+pub(crate) async fn state_at(
+    app: &App,
+    stream: &StreamName,
+    audience: &Audience,
+    sequence: u64,
+) -> Result<StateView, Problem> {
+    let within = app.limits.answer_within();
+    let found = app
+        .router
+        .read_past_for(stream, sequence, audience, within)
+        .await;
+    found
+        .map_err(|error| masked(audience, error.into()))?
+        .ok_or_else(not_found)
+}
+
+/// Withholds why a type with `present` fails to replay, since its code's error may quote the state.
+pub(crate) fn masked(audience: &Audience, problem: Problem) -> Problem {
+    if audience.must_present && problem.code() == Code::AggregateQuarantined {
+        let detail = "the aggregate's code has failed; the node's or the module's log says why";
+        return Problem::new(Code::AggregateQuarantined, detail);
+    }
+    problem
+}
