@@ -6,6 +6,7 @@ mod deployments;
 mod logs;
 mod members;
 mod overtaken;
+mod presentation;
 mod stores;
 mod typescript;
 mod unknown_names;

@@ -26,6 +26,7 @@ mod members;
 mod openraft_storage;
 mod outbox;
 mod own_aggregate;
+mod presentation;
 mod program;
 mod public_paths;
 mod releases;

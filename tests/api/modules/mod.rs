@@ -27,6 +27,7 @@ mod measurements;
 mod outages;
 mod outdated;
 mod parity;
+mod presentation;
 mod publications;
 mod quoted_errors;
 mod random;

@@ -1,5 +1,5 @@
-//! Measures a command through an own route against the stock route. They take turns on one node under the same
-//! load, and the order changes from round to round.
+//! Measures a command through an own route, and a presented read, against the stock ones. They take turns under the
+//! same load, and the order changes from round to round.
 
 use std::thread;
 use std::time::Instant;
@@ -8,6 +8,7 @@ use harness::http::{Connection, Request};
 use harness::{measured, number_from_env};
 
 use super::*;
+use crate::presentation::{OPEN, PrivateAccount};
 
 const DEPOSIT: &str = r#"{"amount_cents":1}"#;
 
@@ -50,8 +51,47 @@ fn measure_a_command_through_an_own_route() {
         ));
         own.push(Request::post(&format!("{account}/deposits"), DEPOSIT));
     }
+    let median = median_ratio("commands a second", (&node, stock), (&node, own));
+    measured("own route to stock route, median", format!("{median:.2}"));
+}
+
+#[test]
+#[ignore = "a measurement, for an optimised build: PHALANX_ROUNDS=7 PHALANX_SECONDS=3 PHALANX_CONNECTIONS=64"]
+fn measure_a_presented_read() {
+    let plain = TestNode::start(program());
+    let presenting = TestNode::start(Node::builder().aggregate::<PrivateAccount>());
+    let reads = |node: &TestNode| {
+        let mut reads = Vec::new();
+        for id in 0..number_from_env("PHALANX_CONNECTIONS", 64) {
+            let reply = node
+                .command("account", &id.to_string(), "OpenAccount", OPEN)
+                .send()
+                .json();
+            let position = reply["position"].as_str().unwrap();
+            reads.push(Request::get(&format!(
+                "/v1/aggregates/account/{id}?after={position}"
+            )));
+        }
+        reads
+    };
+    let median = median_ratio(
+        "reads a second",
+        (&plain, reads(&plain)),
+        (&presenting, reads(&presenting)),
+    );
+    measured(
+        "presented read to plain read, median",
+        format!("{median:.2}"),
+    );
+}
+
+/// A node, and a request for each connection.
+type Load<'a> = (&'a TestNode, Vec<Request>);
+
+/// The rate of `own` over that of `stock`.
+fn median_ratio(unit: &str, stock: Load<'_>, own: Load<'_>) -> f64 {
     let duration = Duration::from_secs(number_from_env("PHALANX_SECONDS", 3));
-    let rate = |requests: &[Request]| rate(address(&node), requests, duration);
+    let rate = |load: &Load<'_>| rate(address(load.0), &load.1, duration);
 
     let mut ratios = Vec::new();
     for round in 0..number_from_env("PHALANX_ROUNDS", 7) {
@@ -61,14 +101,10 @@ fn measure_a_command_through_an_own_route() {
             let of_own = rate(&own);
             (rate(&stock), of_own)
         };
-        measured(
-            "commands a second",
-            format!("stock {of_stock:.0}, own {of_own:.0}"),
-        );
+        measured(unit, format!("stock {of_stock:.0}, own {of_own:.0}"));
         ratios.push(of_own / of_stock);
     }
 
     ratios.sort_by(f64::total_cmp);
-    let median = ratios[ratios.len() / 2];
-    measured("own route to stock route, median", format!("{median:.2}"));
+    ratios[ratios.len() / 2]
 }
