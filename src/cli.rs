@@ -4,8 +4,8 @@
 //! a variant of `Command`, a module and an arm in `run_with`.
 //!
 //! Exit codes: 0 done, 1 failed, 2 wrong arguments or settings. 3 means not found for `entity`, not yet purged for
-//! `erase` and `purge`, and findings for `doctor`. Invariant: results go to standard output and messages to standard
-//! error; a broken pipe is not an error.
+//! `erase` and `purge`, not all released for `claims`, and findings for `doctor`. Invariant: results go to standard
+//! output and messages to standard error; a broken pipe is not an error.
 
 mod backup;
 #[doc(hidden)]
@@ -108,6 +108,8 @@ enum Command {
     Erase(erasure::Erase),
     /// Remove the data of all erased aggregates now, or show how far that is
     Purge(erasure::Purge),
+    /// Free the unique values that erased aggregates still hold
+    Claims(erasure::Claims),
     /// Create API tokens for the policy file
     Token(token::Arguments),
     /// Show the backup's status, create a restore point, or verify a backup
@@ -181,6 +183,7 @@ where
         Command::Entity(arguments) => arguments.run(),
         Command::Erase(arguments) => arguments.run(),
         Command::Purge(arguments) => arguments.run(),
+        Command::Claims(arguments) => arguments.run(),
         Command::Token(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),
         Command::Backup(arguments) => arguments.run(),

@@ -2,6 +2,7 @@
 //!
 //! Each test first shows that its search finds the text.
 
+mod claims;
 mod failures;
 mod upgrade;
 

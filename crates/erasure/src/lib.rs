@@ -18,6 +18,7 @@
 )]
 
 mod awaiting;
+mod claims;
 mod client;
 mod completion;
 mod leftovers;
@@ -33,6 +34,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::claims::{ClaimCursor, ReleaseBatch, release_claims};
 pub use self::client::{progress, purge_now, status};
 pub use self::leftovers::{LeftoverSearch, Leftovers};
 pub use self::metrics::NodeGauges;

@@ -8,7 +8,7 @@ use phalanx_cluster::routing::calls::{Bincode, Reply, ServiceCall};
 use serde::{Deserialize, Serialize};
 
 use super::Obstacle;
-use super::leftovers::pages::{ClaimPage, HeldClaim, LogSummary};
+use super::leftovers::pages::{ClaimPage, HeldClaim, LogSummary, OrphanedClaim};
 
 pub(super) const CONCURRENT_SHARDS: usize = 16;
 
@@ -38,6 +38,8 @@ pub enum Call {
     Claims(Option<StreamName>, Reply<ClaimPage>),
     OfErased(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
     StillHeld(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
+    /// From protocol 10 on.
+    Orphaned(Vec<HeldClaim>, Reply<Vec<OrphanedClaim>>),
 }
 
 impl ServiceCall for Call {
@@ -131,6 +133,7 @@ mod tests {
         pinned(&Call::Claims(None, Reply::default()), b"\x06\0");
         pinned(&Call::OfErased(Vec::new(), Reply::default()), b"\x07\0");
         pinned(&Call::StillHeld(Vec::new(), Reply::default()), b"\x08\0");
+        pinned(&Call::Orphaned(Vec::new(), Reply::default()), b"\x09\0");
         let question = Question {
             position: 7,
             backup_url: Some("u".to_owned()),

@@ -163,6 +163,7 @@ impl Service {
             Call::Claims(after, reply) => reply.with(pages.claims(after).await?),
             Call::OfErased(held, reply) => reply.with(pages.of_erased(held).await?),
             Call::StillHeld(held, reply) => reply.with(pages.still_held(held).await?),
+            Call::Orphaned(held, reply) => reply.with(pages.orphaned(held).await?),
         }
     }
 

@@ -1,7 +1,8 @@
-//! `phalanx erase` and `phalanx purge`: erase an aggregate, remove the erased data, and show the progress.
+//! `phalanx erase`, `purge` and `claims`: erase an aggregate, remove the erased data, and free its unique values.
 //!
 //! Invariant: with `--status` or `--wait`, the exit code is 0 only if the node says that the data is purged.
 
+mod claims;
 mod erase;
 mod letters;
 mod purge;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::de::DeserializeOwned;
 
+pub(super) use self::claims::Claims;
 pub(super) use self::erase::Erase;
 pub(super) use self::purge::Purge;
 use super::client::{self, NodeUrl, RequestError};

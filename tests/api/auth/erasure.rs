@@ -72,3 +72,17 @@ fn a_scheduled_erasure_is_seen_and_cancelled_with_the_permission_to_erase() {
     let cancelled = secured.send("eve", Request::new("DELETE", path));
     assert_eq!(cancelled.json()["status"], "cancelled");
 }
+
+#[test]
+fn releasing_claims_needs_operate_and_is_audited() {
+    let secured = secured();
+    let path = "/v1/erasures/release-claims";
+    for principal in ["ada", "eve", "audit"] {
+        let refused = secured.send(principal, Request::new("POST", path));
+        assert_problem(&refused, 403, "forbidden");
+    }
+    assert_eq!(secured.send("ops", Request::new("POST", path)).status, 200);
+    let recorded = entries(&secured, 1);
+    assert_eq!(recorded[0]["principal"], "ops");
+    assert_eq!(recorded[0]["path"], path);
+}

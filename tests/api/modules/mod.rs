@@ -12,6 +12,7 @@ mod deployments;
 mod doctor;
 mod effects;
 mod engines;
+mod erased_claims;
 mod erasure;
 mod evolution;
 mod failures;

@@ -6,10 +6,12 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::effects::claims::Claim;
 use phalanx_actors::format::effects;
 use phalanx_actors::format::erasure::{self, REFUSED_CODE};
-use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::format::lasting::Cause;
+use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::fold::{self, Bound};
 use phalanx_actors::replay::ports::{Feed as _, FeedCursor};
 use phalanx_actors::request::Failure;
+use phalanx_base::timeline::record_at;
 use phalanx_cluster::effects::client::unreadable;
 use phalanx_journal::Journal;
 use serde::{Deserialize, Serialize};
@@ -34,15 +36,25 @@ pub struct LogSummary {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldClaim {
-    claim: StreamName,
-    pub(super) owner: StreamName,
+    pub(crate) claim: StreamName,
+    pub(crate) owner: StreamName,
+}
+
+/// A claim whose owner is erased.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrphanedClaim {
+    pub(crate) held: HeldClaim,
+    /// Whether an effect of the owner is pending or parked.
+    pub(crate) has_effects: bool,
+    /// `None` if the log has only stubs of the owner, whose erasure is then final.
+    pub(crate) tombstone: Option<Cause>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimPage {
-    pub(super) held: Vec<HeldClaim>,
+    pub(crate) held: Vec<HeldClaim>,
     /// The next page begins after this claim.
-    pub(super) next: Option<StreamName>,
+    pub(crate) next: Option<StreamName>,
 }
 
 /// Reads one shard.
@@ -100,18 +112,51 @@ impl Pages<'_> {
 
     /// Keeps the claims whose owners, all in this shard, are erased and have no pending effects.
     pub(crate) async fn of_erased(&self, all: Vec<HeldClaim>) -> Result<Vec<HeldClaim>, Failure> {
+        let orphans = self.orphaned(all).await?;
+        let settled = orphans.into_iter().filter(|it| !it.has_effects);
+        Ok(settled.map(|it| it.held).collect())
+    }
+
+    /// Keeps the claims whose owners, all in this shard, are erased.
+    pub(crate) async fn orphaned(
+        &self,
+        all: Vec<HeldClaim>,
+    ) -> Result<Vec<OrphanedClaim>, Failure> {
         let mut kept = Vec::new();
         for held in all {
             // Use the index, which shows an erasure together with its effects.
             let (shard, owner) = (self.shard, held.owner.clone());
             let erasure = self.journal.read(move |it| it.erasure(shard, &owner)).await;
-            if erasure.map_err(unreadable)?.is_some()
-                && !has_effects(self.journal, shard, &held.owner).await?
-            {
-                kept.push(held);
-            }
+            let Some(erasure) = erasure.map_err(unreadable)? else {
+                continue;
+            };
+            let tombstone = match erasure.tombstone {
+                Some(number) => Some(self.cause_at(number).await?),
+                None => None,
+            };
+            let has_effects = has_effects(self.journal, shard, &held.owner).await?;
+            kept.push(OrphanedClaim {
+                held,
+                has_effects,
+                tombstone,
+            });
         }
         Ok(kept)
+    }
+
+    /// The tombstone at this position, as the cause of a command.
+    async fn cause_at(&self, number: u64) -> Result<Cause, Failure> {
+        let shard = self.shard;
+        let record = record_at(self.journal, shard, number).await;
+        let record = record.map_err(unreadable)?;
+        let record = record.ok_or_else(|| unreadable("the tombstone is not readable yet"))?;
+        Ok(Cause {
+            event_id: format!("{}/{}", record.stream, record.first_sequence),
+            correlation_id: String::new(),
+            depth: 1,
+            timer_due_us: None,
+            position: Position { shard, number },
+        })
     }
 
     pub(crate) async fn still_held(&self, all: Vec<HeldClaim>) -> Result<Vec<HeldClaim>, Failure> {

@@ -1,12 +1,15 @@
-//! Erases an aggregate, starts the purge, and shows the progress of both.
+//! Erases an aggregate, starts the purge, and shows the progress of both. It also releases the claims that erased
+//! aggregates have left.
 //!
 //! An erasure is a built-in command, so it takes a command's query parameters and headers.
+
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, StatusCode, request};
+use http::{HeaderValue, StatusCode, Uri, request};
 use phalanx_actors::format::erasure::{ERASE_COMMAND, NOT_ERASABLE};
 use phalanx_actors::format::variant;
 use phalanx_actors::names::{Position, StreamName};
@@ -14,7 +17,7 @@ use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Pre
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_cluster::effects::outcome::Settlement;
-use phalanx_erasure::{Obstacle, Status};
+use phalanx_erasure::{ClaimCursor, Obstacle, Status};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -25,12 +28,18 @@ use crate::api::effects::wait;
 use crate::api::extract::{AggregatePath, AppState, NoQuery};
 use crate::api::problem_reply::problem_reply_under;
 use crate::request::headers::{CommandHeaders, IDEMPOTENT_REPLAY, POSITION};
+use crate::request::query;
 use crate::response::answers::{erasure_refusal, timed_out};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, Content, Reply, json, rendered};
-use crate::routes::operation::{JSON, Response, Tag, any_object, array, integer, object, string};
+use crate::routes::operation::{
+    self, JSON, Response, Tag, any_object, array, integer, nullable_string, object, string,
+};
 use crate::routes::{NodeRole, Permission};
+
+/// The longest time for one batch of releases. The command line waits longer.
+const MAX_RELEASE_DURATION: Duration = Duration::from_secs(10);
 
 /// What an erasure shares with a command.
 const COMMAND_PARAMETERS: [&str; 7] = [
@@ -121,7 +130,32 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 ),
             )
             .problems(&[400, 500, 503, 504, 507]),
+        release_endpoint(),
     ]
+}
+
+fn release_endpoint() -> Endpoint {
+    let counts = |description: &str| json!({"type": "object", "additionalProperties": integer(), "description": description});
+    let batch = json!({
+        "released": counts("The number of released claims, by their holder's `type/id`."),
+        "blocked": counts("Likewise those that stay, because their holder has pending effects."),
+        "next_cursor": nullable_string(),
+    });
+    let batch = object(&["released", "blocked", "next_cursor"], batch);
+    Endpoint::post("/v1/erasures/release-claims", release_claims)
+        .access(Permission::Operate, NodeRole::Any)
+        .describe(
+            "releaseErasedClaims",
+            Tag::OPERATION,
+            "Release the claims of erased aggregates",
+        )
+        .details("Repeat it with `cursor` until `next_cursor` is null. A retry is safe.")
+        .parameters([
+            operation::query("cursor", "The last reply's `next_cursor`.", string()),
+            operation::query("dry_run", "Release nothing.", json!({"type": "boolean"})),
+        ])
+        .reply_schema(200, "One batch is done.", batch)
+        .problems(&[400, 500, 503, 504, 507])
 }
 
 /// `POST /v1/aggregates/{type}/{id}/erase`.
@@ -345,6 +379,34 @@ async fn purge(State(app): AppState, _: NoQuery, body: Body) -> Answered {
     let mut reply = rendered(&json!({ "aggregates": count }))?;
     *reply.status_mut() = StatusCode::ACCEPTED;
     Ok(reply)
+}
+
+/// `POST /v1/erasures/release-claims`.
+async fn release_claims(State(app): AppState, uri: Uri, body: Body) -> Answered {
+    let [cursor, dry_run] = query::parse(uri.query(), ["cursor", "dry_run"])?;
+    let dry_run = dry_run.map_or(Ok(false), |it| query::boolean("dry_run", &it))?;
+    let cursor = match cursor {
+        Some(text) => ClaimCursor::parse(&text, app.router.shards())
+            .ok_or_else(|| Problem::query("cursor", "this is no `next_cursor` of this route"))?,
+        None => ClaimCursor::default(),
+    };
+    let detail = "a release has no fields; give `cursor` or `dry_run` in the query";
+    refuse_fields(body, detail).await?;
+    let limit = app.limits.request_timeout();
+    let within = app.limits.answer_within().min(MAX_RELEASE_DURATION);
+    let asked = phalanx_erasure::release_claims(&app.router, cursor, dry_run, within);
+    let batch = tokio::time::timeout(limit, Box::pin(asked)).await;
+    let partly = |problem: Problem| match dry_run {
+        true => problem,
+        false => problem.and("some claims may have been released: ask again"),
+    };
+    let batch = batch.map_err(|_| partly(timed_out(!dry_run, limit)))?;
+    let batch = batch.map_err(|failure| partly(Problem::from(failure)))?;
+    rendered(&json!({
+        "released": batch.released,
+        "blocked": batch.blocked,
+        "next_cursor": batch.next.as_ref().map(ClaimCursor::to_string),
+    }))
 }
 
 fn names(obstacles: &[Obstacle]) -> Vec<String> {

@@ -130,8 +130,8 @@ pub(super) const ERASURE_REFUSED: Kind = Kind(
 );
 pub(super) const CLAIM_OF_ERASED: Kind = Kind(
     "claim-of-erased",
-    "Release claims in the type's `erase`, for later erasures. These values stay taken; accept that with \
-     `--ignore claim-of-erased`.",
+    "Free them with `phalanx claims release --erased`, and release claims in the type's `erase` for later \
+     erasures. If the values are meant to stay taken, use `--ignore claim-of-erased`.",
 );
 pub(super) const STORE_NOT_KEPT: Kind = Kind(
     "store-not-kept",
