@@ -101,6 +101,7 @@ fn new_projects_and_production_examples_enforce_justified_reads() {
         let loaded = load(text, &[]).unwrap();
         assert_eq!(loaded.settings.http.after_write_window_s, 60);
         assert!(!loaded.settings.http.allowed_hosts.is_empty());
+        assert_eq!(loaded.settings.cluster.shards, 1);
     }
     let kubernetes = include_str!("../../../config/kubernetes/phalanx.yaml");
     assert!(kubernetes.contains("\n    after_write_window_s = 60\n"));
