@@ -144,8 +144,10 @@ impl Participants {
         let is_apart = |other: &&StreamName| partition.is_none() || other.partition() != partition;
         match others.iter().find(is_apart) {
             Some(other) if shards > 1 => Err(InvalidTransaction::CrossPartition(format!(
-                "{first} and {other} share no partition: the ids in a transaction must have the same \
-                 text before a `!`, as `acme!a-1` and `acme!a-2` do"
+                "{first} and {other} share no partition, which a transaction needs with several shards: \
+                 give the ids the same text before a `!`, as in `acme!a-1` and `acme!a-2`; or use a saga; \
+                 or run one shard, with `cluster.shards = 1` and, for existing data, \
+                 `phalanx restore --shards 1`"
             ))),
             _ => Ok(self.streams),
         }

@@ -20,7 +20,7 @@ use phalanx_outbox::Outbox;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::checks::{MAX_LISTED, Unreadable, refuse, refuse_with};
+use self::checks::{MAX_LISTED, Unreadable, partition_warning, refuse, refuse_with};
 use self::review::Reviewer;
 use super::Modules;
 use super::compatibility::{self, ReasonCode};
@@ -382,6 +382,7 @@ impl Modules {
             compatibility::warnings(before, &next),
             found.warnings,
             Vec::from_iter(has_backlog.then(|| CHECK_BACKLOG.to_owned())),
+            Vec::from_iter(partition_warning(&next, versions, self.router.shards())),
         ]
         .concat();
         // Several shards may report the same warning.

@@ -98,7 +98,8 @@ codes! {
         "The aggregates of the transaction have no common partition"
         "A transaction over several aggregates needs the same text before the `!` of all their ids, as in \
          `acme!a-1` and `acme!a-2`. Only a cluster of one shard takes any ids."
-        "Give aggregates that change together ids of one partition. Across partitions, use a saga.";
+        "Give aggregates that change together ids of one partition, or use a saga across partitions. Or run one shard: \
+         set `cluster.shards = 1`, and move existing data there with `phalanx restore --shards 1`.";
     InvalidHeader "invalid-header" BAD_REQUEST false NotApplied
         "A request header is not allowed"
         "A header that this route uses has an invalid value, or appears too often. `header` names it."

@@ -89,6 +89,27 @@ fn check_claims(deployment: &Deployment, active: &Revision, next: &Revision) -> 
     reasons.collect()
 }
 
+/// Warns of the deployed modules' transactions, which take any ids only with one shard, as under `phalanx dev`.
+pub(super) fn partition_warning(
+    next: &Installed,
+    versions: &[NewVersion],
+    shards: u32,
+) -> Option<String> {
+    let names: Vec<String> = next
+        .manifests()
+        .filter(|(module, _)| versions.iter().any(|it| it.name == *module))
+        .flat_map(|(_, it)| &it.transactions)
+        .map(|it| format!("`{}`", it.body.name))
+        .collect();
+    (shards > 1 && !names.is_empty()).then(|| {
+        format!(
+            "this cluster has {shards} shards, so the ids in a transaction ({}) need a common partition, \
+             as in `acme!a-1` and `acme!a-2`; others get 400 `cross-partition`",
+            names.join(", ")
+        )
+    })
+}
+
 impl Modules {
     /// The checks that replay nothing.
     pub(super) async fn check(
