@@ -82,6 +82,7 @@ fn all_claims_of_erased_holders_are_released_and_no_others() {
     assert!(!takes(&site.node, "rival", "kept"));
 
     site.ok(&erase_request("script/heir"));
+    finds(&site, &["claim-of-erased"]);
     release(&site, &[]).ok();
     assert!(takes(&site.node, "next", "0-0"));
 }
