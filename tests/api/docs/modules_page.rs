@@ -189,3 +189,33 @@ fn the_steps_of_the_page_give_what_it_shows() {
         "shop version 1 is active\nHeld\nseat-taken\nSold\n\"status\":\"sold\"\n{\"rows\":[";
     assert!(shows(&printed, shown), "{shown}\nis not in\n{printed}");
 }
+
+#[test]
+fn the_guide_on_rules_gives_what_it_shows() {
+    if !has_curl_with_json() {
+        return skipped("the guide on rules", "no curl of 7.82 or newer");
+    }
+    let fixture = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 1));
+    let mut terminal = Terminal {
+        home: fixture.directory().to_owned(),
+        directory: fixture.directory().to_owned(),
+        address: fixture.setup.address.to_string(),
+        variables: String::new(),
+    };
+    let page = include_str!("../../../docs/rules.md");
+    let (mut printed, mut compared) = (String::new(), 0);
+    for block in page.split("\n```").skip(1).step_by(2) {
+        match block.split_once('\n').unwrap() {
+            ("js", source) => {
+                let (path, text) = terminal.file(source);
+                fs::write(path, text).unwrap();
+            }
+            ("sh", commands) => printed = terminal.run(commands).1,
+            (_, shown) => {
+                assert!(shows(&printed, shown), "{shown}\nis not in\n{printed}");
+                compared += 1;
+            }
+        }
+    }
+    assert_eq!(compared, 2);
+}

@@ -38,6 +38,7 @@ mod replay_limits;
 mod restored_effects;
 mod round_trips;
 mod routes;
+mod rules;
 mod scopes;
 mod second_api;
 mod shared_rows;
