@@ -10,3 +10,4 @@ pub mod projection;
 pub mod publication;
 pub mod request;
 pub mod transaction;
+pub mod unique;

@@ -21,5 +21,7 @@ pub mod retries;
 pub mod schedule_id;
 pub(crate) mod shape;
 pub mod state_hash;
+#[doc(hidden)]
+pub mod unique;
 pub mod variant;
 pub mod version;

@@ -79,7 +79,7 @@ pub mod testkit;
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
 pub use crate::api::{
     aggregate, effects, evolution, inbox, names, presentation, projection, publication, request,
-    transaction,
+    transaction, unique,
 };
 #[doc(hidden)]
 pub use crate::compat::{
@@ -127,5 +127,6 @@ pub mod prelude {
         publication::{Mappings, Publication},
         testkit,
         transaction::{Abort, Participants, Transaction, Tx},
+        unique::Unique,
     };
 }

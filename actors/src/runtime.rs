@@ -21,3 +21,5 @@ mod state_cache;
 pub mod tasks;
 pub mod transaction;
 pub mod types;
+#[doc(hidden)]
+pub mod unique;

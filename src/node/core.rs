@@ -41,6 +41,7 @@ use super::{NodeError, format_gate, hidden_types, members};
 pub use crate::compat::node::core::Ground;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{ExtraSettings, MESSAGE_OVERHEAD_BYTES, Settings};
+use phalanx_base::timeline::Timeline;
 use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
 use phalanx_erasure::{ErasureDeps, NodeGauges};
 use phalanx_journal::Journal;
@@ -103,6 +104,13 @@ impl Core {
             ClusterClock::new(Arc::clone(&deps.clock)),
         );
         let mut core = Box::pin(Self::start_guarded(settings, &extra, deps, &clock, None)).await?;
+        let unique = phalanx_cluster::unique::start(
+            &core.router,
+            &core.model,
+            journal.clone(),
+            Timeline::default(),
+        );
+        core.background.extend(unique);
         let deps = ErasureDeps {
             router: core.router.clone(),
             manager: Arc::clone(&core.steward),

@@ -3,12 +3,14 @@
 use phalanx_actors::effects::claims::Claim;
 use phalanx_actors::format::modules::ModuleLog;
 use phalanx_actors::format::retries::RetryLog;
+use phalanx_actors::format::unique::UniqueClaim;
 use phalanx_actors::runtime::leadership::Bookkeeping;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use phalanx_auth::audit::Audit;
 use phalanx_cluster::effects::calls::outcomes::CallLog;
 use phalanx_cluster::effects::schedule::Schedule;
 use phalanx_cluster::membership::members::Members;
+use phalanx_cluster::unique::PassLog;
 use phalanx_erasure::PurgeRequest;
 use phalanx_outbox::OutboxLog;
 
@@ -26,5 +28,7 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
     types.register_hidden::<PurgeRequest>()?;
     types.register_hidden::<ModuleLog>()?;
     types.register_hidden::<RetryLog>()?;
+    types.register_hidden::<UniqueClaim>()?;
+    types.register_hidden::<PassLog>()?;
     Ok(())
 }

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use super::effects::{Effects, Guard, GuardError};
 use super::evolution::Upcasters;
 use super::presentation::Presenter;
+use super::unique::Unique;
 
 /// A consistency boundary: one stream of events, one state, and the rules for changing it.
 ///
@@ -39,6 +40,13 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// state from the same events. Snapshots of another version or another shape are dropped, and the stream
     /// is replayed.
     const STATE_SCHEMA_VERSION: u16 = 1;
+
+    /// The values that at most one aggregate of this type may have, such as
+    /// `&[Unique::one("email", |state, _id| state.email.clone())]`.
+    ///
+    /// A command that would give one to a second aggregate is rejected with `value-taken`. A value is free again
+    /// once its holder's state has lost it, or the holder is erased.
+    const UNIQUE: &'static [Unique<Self::State>] = &[];
 
     /// The aggregate's state. `Default` is the state before the first event.
     type State: Clone + Debug + Default + DeserializeOwned + JsonSchema + Send + Serialize + Sync;

@@ -37,7 +37,7 @@ pub struct Section {
     pub receipt: Option<Receipt>,
     /// Bookkeeping records only: updates to this shard's pending effects.
     pub updates: Vec<Update>,
-    /// Where the outcomes of the settled effects are stored.
+    /// Where the outcomes of the settled effects are stored, or the claims that the events have taken over.
     pub outcomes: Vec<Position>,
 }
 
@@ -364,7 +364,12 @@ pub fn section(record: &Record) -> Result<Section, CodecError> {
 pub fn dependencies(record: &Record) -> Result<Vec<Position>, CodecError> {
     let section = section(record)?;
     let cause = section.cause.map(|cause| cause.position);
-    Ok(cause.into_iter().chain(section.outcomes).collect())
+    let losses = super::unique::dependencies(record)?;
+    Ok(cause
+        .into_iter()
+        .chain(section.outcomes)
+        .chain(losses)
+        .collect())
 }
 
 /// The stream that a record's idempotency key, and its shard, belong to: its own, but the target's for a

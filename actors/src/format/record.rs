@@ -33,7 +33,7 @@ use super::idempotency::Fingerprint;
 use super::state_hash::StateHash;
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution::EventSchema;
-use crate::api::names::StreamName;
+use crate::api::names::{Position, StreamName};
 
 /// Set when the command created the aggregate; its reply was 201.
 pub const FLAG_CREATED: u8 = 1;
@@ -351,6 +351,35 @@ impl Draft {
             bytes,
             event_count: head.event_count,
         })
+    }
+
+    /// The same record of events, with these [dependencies](super::effects::dependencies).
+    pub(crate) fn depending_on(self, positions: Vec<Position>) -> Result<Self, CodecError> {
+        let sealed = self.finish(0);
+        let view = RecordView::open(&sealed)?;
+        let head = RecordHead {
+            flags: view.head.flags | FLAG_EFFECTS,
+            ..view.head.clone()
+        };
+        let events = EncodedEvents {
+            version: view.event_schema_version,
+            bytes: view.events[..view.events.len() - view.after_events()?.len()].to_vec(),
+        };
+        let trailer = RecordTrailer {
+            circumstances: view.metadata()?,
+            request_id: view.request_id()?,
+            state: view.state_hash(),
+        };
+        let mut section = view.effects()?;
+        section.outcomes.extend(positions);
+        let section = Some((&section, view.step_id()?));
+        Self::build(
+            &head,
+            &events,
+            trailer,
+            view.fingerprint()?.canonical,
+            section,
+        )
     }
 
     /// Appends zeros up to this length. The record must have no state hash, which is read from its end.

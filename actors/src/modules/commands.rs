@@ -16,17 +16,20 @@ use super::rules::{Scripted, read_object};
 use super::state::{Cached, Event, Source, State, next_token, present};
 use crate::api::aggregate::Context;
 use crate::api::effects::{EffectError, Guard, GuardError};
+use crate::api::names::hash_name;
 use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::AnyCommand;
+use crate::api::unique::Values;
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
 use crate::format::variant::{self, Mismatch};
 use crate::replay::fold::guarded;
 use crate::replay::ports::BoxFuture;
-use crate::replay::rules::{DynEvent, DynState, Rules as _, unbox};
+use crate::replay::rules::{DynEvent, DynState, RuleError, Rules as _, unbox};
 use crate::runtime::types::decider::{Decider, Decision, Declared, Refused, typed_command};
 use crate::runtime::types::{CommandSchemas, SchemaError, malformed};
+use crate::runtime::unique::Change;
 
 /// From this size on, a state stays in its engine.
 const LARGE_STATE_BYTES: usize = 1024;
@@ -78,6 +81,7 @@ struct Decided {
     effects: Vec<Effect>,
     #[serde(deserialize_with = "present")]
     state: Option<Box<RawValue>>,
+    unique: Option<Box<Change>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -278,6 +282,7 @@ impl Scripted {
                 .into_iter()
                 .map(|it| self.event(it))
                 .collect(),
+            unique: decided.unique,
             outcome: Box::new(Outcome {
                 effects: effects.inspect_err(|failure| self.log_refusal(failure))?,
                 next: next.ok_or_else(|| Failure::module_failed("the decision has no state"))?,
@@ -416,6 +421,31 @@ impl Decider for Scripted {
 
     fn is_erasable(&self, _: &Context<'_>) -> bool {
         self.manifest().is_erasable
+    }
+
+    fn has_unique(&self) -> bool {
+        !self.manifest().unique.is_empty()
+    }
+
+    fn unique_signature(&self) -> u64 {
+        let texts = self
+            .manifest()
+            .unique
+            .iter()
+            .map(|it| format!("{} {}", it.name, it.code_hash));
+        texts
+            .map(|text| hash_name(text.as_bytes()))
+            .fold(0, u64::wrapping_add)
+    }
+
+    fn unique_values(&self, state: &DynState, id: &str) -> Result<Values, RuleError> {
+        let state = self.json(state.get())?;
+        let request = Request::Unique {
+            r#type: self.name(),
+            state: &state,
+            id,
+        };
+        Ok(request.send(&*self.0.code.script)?)
     }
 
     fn presents(&self) -> bool {

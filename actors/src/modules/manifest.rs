@@ -77,6 +77,8 @@ pub struct AggregateManifest {
     /// The schema of what `present` returns. Set exactly if the type has that function.
     #[serde(default)]
     pub presented: Option<Variant>,
+    #[serde(default)]
+    pub unique: Vec<UniqueManifest>,
     pub state_version: u16,
     pub justifications: Vec<JustificationManifest>,
     pub rejections: Vec<Variant>,
@@ -97,6 +99,15 @@ impl AggregateManifest {
     pub fn event(&self, name: &str) -> Option<&Variant> {
         self.events.iter().find(|it| it.name == name)
     }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct UniqueManifest {
+    pub name: String,
+    /// Of the function's text.
+    pub code_hash: u32,
 }
 
 #[derive(Debug, Deserialize)]

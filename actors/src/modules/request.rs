@@ -149,6 +149,11 @@ pub(super) enum Request<'a> {
         state: &'a RawValue,
         context: &'a ScriptContext<'a>,
     },
+    Unique {
+        r#type: &'a str,
+        state: &'a RawValue,
+        id: &'a str,
+    },
     Present {
         r#type: &'a str,
         state: &'a RawValue,

@@ -54,6 +54,10 @@ impl Builds {
         [&self.earlier[..], &[self.running]].concat()
     }
 
+    pub(crate) fn running(&self) -> u64 {
+        self.running
+    }
+
     pub(crate) fn sign(&self, mut snapshot: Vec<u8>) -> Vec<u8> {
         if self.running != UNSIGNED {
             snapshot.extend_from_slice(&self.running.to_le_bytes());

@@ -253,13 +253,27 @@ pub(crate) async fn replay(
             Err(error) => return Err(error),
         }
     }
+    Ok((
+        replay_from_start(rules, journal, shard, stream, bound).await?,
+        0,
+    ))
+}
+
+/// Like [`replay`], without a snapshot.
+pub(crate) async fn replay_from_start(
+    rules: &dyn Rules,
+    journal: &dyn Journal,
+    shard: ShardId,
+    stream: &StreamName,
+    bound: Bound,
+) -> Result<Replayed, LoadError> {
     let initial = guarded(|| Ok(Replayed::new(rules.initial())));
     let mut folded = initial.map_err(|reason| LoadError::Fold {
         sequence: 1,
         reason,
     })?;
     fold_from_journal(rules, journal, shard, stream, &mut folded, bound).await?;
-    Ok((folded, 0))
+    Ok(folded)
 }
 
 async fn resume(

@@ -165,8 +165,8 @@ impl Actor for AggregateActor {
             (Ok(stored), AggregateMessage::Lend(lend)) => {
                 Box::pin(state.take_part(lend, stored)).await?;
             }
-            (Ok(stored), message) if state.rules.is_module() => {
-                Box::pin(state.handle_in_module(message, &stored)).await;
+            (Ok(stored), message) if state.rules.is_module() || state.rules.has_unique() => {
+                Box::pin(state.handle_with_waits(message, &stored)).await;
             }
             (Ok(stored), message) => state.handle(message, &stored),
             (Err(error), message) => {
@@ -351,24 +351,39 @@ impl AggregateState {
         self.conclude(result);
     }
 
-    /// [`Self::handle`], after waiting for an engine without holding a thread.
-    async fn handle_in_module(&mut self, message: AggregateMessage, stored: &Stored) {
-        let term = Arc::clone(&self.shard_term);
-        match (&mut self.phase, message) {
-            // A batch takes one command per aggregate, so batching would slow a hot aggregate.
-            (Phase::Live(live), AggregateMessage::Command(command)) if !self.occupancy.is_hot() => {
-                let deciding = self.occupancy.decide();
-                let result = live
-                    .module_command(&self.stream, &term, &self.metrics, command, stored)
-                    .await;
-                drop(deciding);
-                self.conclude(result);
+    /// [`Self::handle`] for a type that may wait for an engine or for claims, without holding a thread.
+    async fn handle_with_waits(&mut self, message: AggregateMessage, stored: &Stored) {
+        let (term, is_module) = (Arc::clone(&self.shard_term), self.rules.is_module());
+        // A batch takes one command per aggregate, so batching would slow a hot aggregate.
+        let is_batched = is_module
+            && matches!(
+                (&self.phase, &message),
+                (Phase::Live(_), AggregateMessage::Command(_))
+            )
+            && !self.occupancy.is_hot();
+        let turn = match is_module && !is_batched {
+            true => term.services().revisions.turn().await,
+            false => None,
+        };
+        let (live, command) = match (&mut self.phase, message) {
+            (Phase::Live(live), AggregateMessage::Command(command)) => (live, command),
+            (_, message) => return self.handle(message, stored),
+        };
+        let (stream, metrics) = (&self.stream, &*self.metrics);
+        let deciding = self.occupancy.decide();
+        let result = match is_batched {
+            true => {
+                live.module_command(stream, &term, metrics, command, stored)
+                    .await
             }
-            (_, message) => {
-                let _turn = term.services().revisions.turn().await;
-                self.handle(message, stored);
-            }
+            false => live.command(stream, &term, metrics, command, stored),
+        };
+        drop(turn);
+        if let Some(held) = live.held.take() {
+            Box::pin(live.claim_and_store(stream, &term, metrics, held)).await;
         }
+        drop(deciding);
+        self.conclude(result);
     }
 
     fn conclude(&mut self, result: Result<Option<Tombstone>, String>) {

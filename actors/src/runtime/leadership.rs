@@ -11,6 +11,7 @@ use super::admission::Gauge;
 use super::sequencer::{NewRecord, Reply, closed};
 use super::shard_term::{ShardTerm, overloaded};
 use super::types::AnswerReceiver;
+use super::unique::ShardValues;
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{Accepted, Answer, Failure, FailureKind};
@@ -56,6 +57,13 @@ impl Leadership {
     pub fn require_revision(&self, revision: u64) {
         self.term.marked_revision.get_or_init(|| revision);
         self.term.services().revisions.has(revision);
+    }
+
+    /// Reads the unique values of the shard's aggregates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unique_values(&self) -> ShardValues {
+        ShardValues(Arc::clone(&self.term))
     }
 
     /// Frees the idle actors that hold the texts of modules. Each member reads a text once.

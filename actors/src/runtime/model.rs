@@ -8,8 +8,8 @@ mod transact;
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
@@ -28,6 +28,7 @@ use super::shard::ShardHandle;
 use super::shard_term::{Services, ShardTerm, overloaded};
 use super::types::{AnswerReceiver, ErasedType, unknown_type};
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
+use super::unique::Claims;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
@@ -116,6 +117,12 @@ impl CommandModel {
     /// Refuses commands that have more than `count` effects.
     pub fn limit_effects(&self, count: usize) {
         self.0.services.max_effects.store(count, Ordering::Relaxed);
+    }
+
+    /// Enables unique values.
+    #[doc(hidden)]
+    pub fn take_claims_through(&self, claims: Weak<dyn Claims>) {
+        self.0.services.claims.get_or_init(|| claims);
     }
 
     /// The term in which this node serves a shard now.

@@ -4,7 +4,7 @@
 //! actors stop and pending requests are answered; the next one starts from the log.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use dashmap::DashMap;
@@ -23,6 +23,7 @@ use super::spare_actors::SpareActors;
 use super::state_cache::{CachedState, Partition, StateCache};
 use super::types::TypeRegistry;
 use super::types::decider::Decider;
+use super::unique::Claims;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
 use crate::modules::{Revisions, not_installed};
@@ -80,6 +81,8 @@ pub struct Services {
     /// Set by the command model, through which every command comes.
     pub(crate) types: OnceLock<Arc<TypeRegistry>>,
     pub(crate) revisions: Arc<Revisions>,
+    /// Weak, because it holds the command model.
+    pub(crate) claims: OnceLock<Weak<dyn Claims>>,
     pub(crate) max_effects: AtomicUsize,
     pub(crate) restricts_replays: AtomicBool,
 }
@@ -129,6 +132,7 @@ impl Services {
             turns: Arc::default(),
             types: OnceLock::new(),
             revisions: Arc::default(),
+            claims: OnceLock::new(),
             max_effects: AtomicUsize::new(usize::MAX),
             restricts_replays: AtomicBool::new(false),
         }

@@ -27,3 +27,5 @@ pub mod remote;
 pub mod routing;
 #[cfg(test)]
 mod test_peers;
+#[doc(hidden)]
+pub mod unique;

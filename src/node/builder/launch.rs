@@ -115,6 +115,7 @@ impl NodeBuilder {
             Arc::clone(&read_side) as Arc<dyn ViewRunner>,
             Arc::clone(&feed),
         ));
+        launch.start_unique_values();
         launch.start_erasure(&backup, &read_side, Arc::clone(&modules));
         launch.keep(members.listen(services));
         let refusals = launch.start_checks(outsiders);
@@ -322,6 +323,13 @@ impl<'a> Launch<'a> {
         );
         self.keep(shippers);
         backup
+    }
+
+    fn start_unique_values(&mut self) {
+        let (journal, timeline) = (self.journal.clone(), self.timeline.clone());
+        let tasks =
+            phalanx_cluster::unique::start(&self.core.router, &self.core.model, journal, timeline);
+        self.keep(tasks);
     }
 
     fn start_erasure(

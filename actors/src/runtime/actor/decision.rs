@@ -1,6 +1,6 @@
 //! Decides a transaction on the states that its participants have lent, and appends its group.
 //!
-//! It is synchronous, and ends before the fsync: the next commands are decided on top of it.
+//! It waits for nothing but the claims of unique values, and ends before the fsync: the next commands are decided on top of it.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use super::room::{Space, check_room};
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, Failure};
 use crate::api::transaction::members::{Aborted, AnyCommand, Members, internal};
+use crate::api::unique::value_taken;
 use crate::format::effects::StoredEffect;
 use crate::format::group::{Header, Item};
 use crate::format::idempotency::Fingerprint;
@@ -24,6 +25,7 @@ use crate::runtime::sequencer::NewRecord;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{TransactionAnswer, TransactionReply, summary, without_events};
 use crate::runtime::types::Prepared;
+use crate::runtime::unique::{self, Gain, Verdict};
 
 /// A transaction that is being decided.
 struct Decision<'a> {
@@ -59,7 +61,7 @@ struct Member {
 }
 
 /// Decides, appends the events, and hands the reply to the sequencer. `loans` has every participant.
-pub(super) fn decide(
+pub(super) async fn decide(
     term: &ShardTerm,
     request: &TransactionRequest,
     prepared: Prepared,
@@ -70,7 +72,11 @@ pub(super) fn decide(
     let occupancies: Vec<_> = loans.iter().map(|it| Arc::clone(it.occupancy())).collect();
     let _deciding: Vec<_> = occupancies.iter().map(|it| it.decide()).collect();
     let mut decision = Decision::new(term, request, loans);
-    let header = match prepared.decide(&mut decision) {
+    let mut decided = prepared.decide(&mut decision);
+    if decided.is_ok() && decision.loans.iter().any(|it| it.has_unique()) {
+        decided = Box::pin(decision.claim()).await;
+    }
+    let header = match decided {
         Ok(()) => decision.header(),
         Err(aborted) => Err(decision.abort(*aborted)),
     };
@@ -132,6 +138,58 @@ impl<'a> Decision<'a> {
             event_count: result.events.len() as u32,
         });
         self.results.push(result);
+    }
+
+    /// Takes the claims of the unique values that the resulting states have gained.
+    async fn claim(&mut self) -> Result<(), Box<Aborted>> {
+        let (term, mut gains) = (self.term, Vec::new());
+        let failed = |failure| Aborted::whole(Answer::Failed(failure));
+        for loan in self.loans.iter_mut() {
+            gains.extend(loan.take_gains(term));
+        }
+        if gains.is_empty() {
+            return Ok(());
+        }
+        // Participants are judged here, so a value can move between them.
+        for loan in self.loans.iter() {
+            let stream = loan.stream();
+            let is_rival = |it: &&Gain| {
+                it.holder != *stream && it.code.aggregate_type == stream.aggregate_type()
+            };
+            let mut rivals = gains.iter().filter(is_rival).peekable();
+            if rivals.peek().is_some() {
+                let values = loan.unique_values().map_err(failed)?;
+                if let Some(gain) = rivals.find(|it| values.contains(&it.value)) {
+                    return Err(self.taken(gain));
+                }
+            }
+        }
+        let participants = Vec::from_iter(self.loans.iter().map(|it| it.stream().clone()));
+        let verdict = unique::take(term, &gains, &participants, self.request.dry_run).await;
+        let mut claims = match verdict.map_err(failed)? {
+            Verdict::Granted(claims) => claims,
+            Verdict::Taken(index) => return Err(self.taken(&gains[index])),
+        };
+        for record in std::mem::take(&mut self.records) {
+            let own = gains
+                .iter()
+                .zip(&mut claims)
+                .filter(|(gain, _)| gain.holder == record.stream);
+            let positions = own.filter_map(|(_, claim)| claim.take()).collect();
+            self.records
+                .push(unique::depend_on(record, positions).map_err(failed)?);
+        }
+        Ok(())
+    }
+
+    /// Blames the last command with events of the aggregate that would gain the value.
+    fn taken(&self, gain: &Gain) -> Box<Aborted> {
+        let is_cause = |it: &Accepted| it.stream == gain.holder && !it.events.is_empty();
+        let index = self.results.iter().rposition(is_cause);
+        Box::new(Aborted {
+            item: index.map(|index| (index, gain.holder.clone())),
+            answer: value_taken(&gain.value.name),
+        })
     }
 
     fn abort(&self, aborted: Aborted) -> Box<TransactionAnswer> {

@@ -1,8 +1,8 @@
 //! Brings the states of a transaction's participants together.
 //!
 //! Each participant gets a [`Lend`] in its mailbox, lends its state and waits. The one that arrives last
-//! decides the transaction in its own handler and hands the states back. No task is spawned, and nothing
-//! depends on the caller.
+//! decides the transaction in its own handler and hands the states back. A task is spawned only to wait for the claims
+//! of unique values, and nothing depends on the caller.
 //!
 //! A single module revision decides. A participant whose code was replaced while it waited reloads, and arrives
 //! again before taking its next message. A module's transaction prepared under a replaced revision is refused here,
@@ -12,6 +12,7 @@
 
 use std::cell::LazyCell;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -197,7 +198,7 @@ impl Barrier {
         }
     }
 
-    fn conclude(&self, waiting: Waiting) {
+    fn conclude(self: &Arc<Self>, waiting: Waiting) {
         let Waiting {
             prepared,
             reply,
@@ -243,10 +244,33 @@ impl Barrier {
             let answer = TransactionAnswer::Failed(failure);
             reply.refuse(self.term.sequencer(), ticket, answer);
         } else {
-            decision::decide(&self.term, &self.request, prepared, &mut loans, reply);
+            return self.decide(prepared, loans, reply);
         }
         for loan in loans {
             loan.hand_back(None);
+        }
+    }
+
+    fn decide(
+        self: &Arc<Self>,
+        prepared: Prepared,
+        mut loans: Vec<Box<Loan>>,
+        reply: TransactionReply,
+    ) {
+        let barrier = Arc::clone(self);
+        let mut deciding = Box::pin(async move {
+            decision::decide(&barrier.term, &barrier.request, prepared, &mut loans, reply).await;
+            for loan in loans {
+                loan.hand_back(None);
+            }
+        });
+        if deciding
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+        {
+            // A panic drops the loans, which restarts the shard.
+            tokio::spawn(deciding);
         }
     }
 

@@ -1,9 +1,11 @@
 //! A loaded aggregate: its state, and the handling of commands and reads.
 //!
-//! Everything except loading and the wait for an engine is synchronous. An `Err` from a method
+//! Everything except loading and the waits for an engine and for claims is synchronous. An `Err` from a method
 //! quarantines the aggregate, because its state is no longer reliable.
 
+mod claiming;
 mod command;
+mod effects;
 mod erasure;
 mod loan;
 mod residency;
@@ -12,30 +14,29 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
+use self::claiming::Held;
+use self::effects::checked_effects;
 pub(super) use self::loan::Loan;
 use super::erased::Tombstone;
 use super::keys::{Keys, PendingKey, principal_hash};
 use super::lookup::Stored;
 use super::message::{CommandMessage, Instruction};
 use super::quarantined;
-use super::request::{Content, Request, circumstances, receipt_record};
-use super::room::{Space, check_effect_gate, check_room};
+use super::request::{Content, OwnedRequest, Request, receipt_record};
+use super::room::{Space, check_room};
 use super::size::StateSize;
 use super::timers::changes_timers;
 use crate::api::aggregate::Context;
-use crate::api::effects::EffectError;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{
     Accepted, Answer, EventView, Failure, FailureKind, Precondition, StateView,
 };
 use crate::api::transaction::members::AnyCommand;
 use crate::format::codec::CodecError;
-use crate::format::effects::{Action, Section, StoredEffect, cron};
+use crate::format::effects::{Section, StoredEffect};
 use crate::format::lasting::Receipt;
 use crate::format::record::CommandMetadata;
-use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::state_hash::Hasher;
-use crate::modules::check_targets;
 use crate::replay::fold::{self, Replayed};
 use crate::replay::rules::{DynEvent, RuleError};
 use crate::runtime::admission::Occupancy;
@@ -43,7 +44,8 @@ use crate::runtime::audience::Audience;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::{NewRecord, Reply};
 use crate::runtime::shard_term::{ShardTerm, overloaded};
-use crate::runtime::types::decider::{Decider, Declared, Refused};
+use crate::runtime::types::decider::{Decider, Refused};
+use crate::runtime::unique::Change;
 
 /// A serving aggregate.
 pub(crate) struct Live {
@@ -61,6 +63,10 @@ pub(crate) struct Live {
     pub(super) timers_position: u64,
     /// The state includes events that were refused afterwards, so the aggregate must be loaded again.
     pub(crate) is_stale: bool,
+    /// What the current command or transaction has done to the unique values.
+    unique_change: Option<Box<Change>>,
+    /// The actor must finish this command before it takes another message.
+    pub(super) held: Option<Box<Held>>,
 }
 
 /// What a decision led to.
@@ -170,21 +176,21 @@ impl Live {
             origin,
             reply,
         } = message;
-        let request = Request {
-            name: &name,
-            key: &key,
+        let owned = OwnedRequest {
+            name,
+            key,
             fingerprint,
             representation,
             dry_run,
-            traceparent: traceparent.as_deref().unwrap_or_default(),
-            circumstances: origin.as_deref().map(circumstances).unwrap_or_default(),
-            group_time_us: None,
+            traceparent,
+            origin,
         };
+        let request = owned.borrowed();
         let is_erasure = matches!(command, Instruction::Erase);
         let plan = match command {
             Instruction::Answer(answer) => Ok(Plan::Answer(*answer)),
             Instruction::Erase if !self.has_events() && !stored.has_requests => {
-                Ok(Plan::Answer(erasure::not_found(&key)))
+                Ok(Plan::Answer(erasure::not_found(request.key)))
             }
             _ if !holds(precondition, self.folded.sequence) => {
                 Ok(Plan::Answer(Answer::SequenceMismatch {
@@ -192,8 +198,23 @@ impl Live {
                 }))
             }
             Instruction::Decide(command) => {
-                fold::guarded(|| self.plan(stream, shard_term, command, &request, now_us))
-                    .inspect(|plan| plan.count(metrics))
+                let plan =
+                    fold::guarded(|| self.plan(stream, shard_term, command, &request, now_us));
+                let gains = self.take_gains(stream, shard_term);
+                match plan {
+                    Ok(plan @ (Plan::Store(..) | Plan::Answer(Answer::Accepted(_))))
+                        if !gains.is_empty() =>
+                    {
+                        self.held = Some(Box::new(Held {
+                            plan,
+                            gains,
+                            request: owned,
+                            reply,
+                        }));
+                        return Ok(None);
+                    }
+                    plan => plan.inspect(|plan| plan.count(metrics)),
+                }
             }
             Instruction::Erase => {
                 fold::guarded(|| Ok(self.plan_erasure(stream, shard_term, &request, now_us)))
@@ -201,22 +222,16 @@ impl Live {
             }
         };
         match plan {
-            Ok(Plan::Answer(answer)) => self.answer(stream, shard_term, answer, &request, reply),
             Ok(Plan::Store(record, accepted, _)) if is_erasure => {
                 let sequence = record.first_sequence;
                 let position = self.append(shard_term, record, accepted, &request, reply);
                 return Ok(position.map(|position| Tombstone {
                     sequence,
                     position,
-                    request_id: key.request_id,
+                    request_id: request.key.request_id,
                 }));
             }
-            Ok(Plan::Store(record, accepted, effects)) => {
-                if let Some(position) = self.append(shard_term, record, accepted, &request, reply) {
-                    self.note_appended(&effects, position);
-                    self.snapshot_if_due(stream, shard_term);
-                }
-            }
+            Ok(plan) => self.carry_out(stream, shard_term, plan, &request, reply),
             Err(reason) => {
                 shard_term
                     .sequencer()
@@ -225,6 +240,25 @@ impl Live {
             }
         }
         Ok(None)
+    }
+
+    fn carry_out(
+        &mut self,
+        stream: &StreamName,
+        term: &ShardTerm,
+        plan: Plan,
+        request: &Request<'_>,
+        reply: Reply,
+    ) {
+        match plan {
+            Plan::Answer(answer) => self.answer(stream, term, answer, request, reply),
+            Plan::Store(record, accepted, effects) => {
+                if let Some(position) = self.append(term, record, accepted, request, reply) {
+                    self.note_appended(&effects, position);
+                    self.snapshot_if_due(stream, term);
+                }
+            }
+        }
     }
 
     /// The time of a command, which never precedes that of the last event.
@@ -299,12 +333,17 @@ impl Live {
         )?;
         let mut accepted = self.accepted(stream, shard_term, views);
         if !store {
-            return Ok(Plan::Answer(Answer::Accepted(accepted)));
+            let answer = self.try_out(decision, &context).map(|()| accepted);
+            return Ok(Plan::Answer(
+                answer.map_or_else(Answer::Failed, Answer::Accepted),
+            ));
         }
         accepted.created = self.folded.sequence == 0;
-        let declared = self.rules.apply(&mut self.folded.state, decision, &context);
+        let declared = self.apply(decision, &context);
         let limit = services.max_effects();
-        let effects = match checked_effects(&*self.rules, shard_term, stream, declared, limit) {
+        let checked =
+            declared.and_then(|it| checked_effects(&*self.rules, shard_term, stream, it, limit));
+        let effects = match checked {
             Ok(effects) => effects,
             Err(failure) => {
                 self.is_stale = true;
@@ -424,75 +463,6 @@ impl Live {
             number: self.folded.position,
         }
     }
-}
-
-/// The effects that a hook has declared, if they can be stored.
-fn checked_effects(
-    rules: &dyn Decider,
-    term: &ShardTerm,
-    source: &StreamName,
-    effects: Declared,
-    limit: usize,
-) -> Result<Vec<StoredEffect>, Failure> {
-    let types = rules.is_module().then(|| term.services().types()).flatten();
-    let effects = match effects {
-        effects if let Some(types) = &types => {
-            // A hook that has thrown is logged already.
-            let has_returned = effects.is_ok();
-            let list = effects.and_then(|list| deliverable(term, list, limit));
-            let checked = check_targets(types, source, list);
-            if has_returned && let Err(failure) = &checked {
-                rules.log_refusal(failure);
-            }
-            Ok(checked?)
-        }
-        // The node that accepted a scheduled command knew the target's type; this one may not yet.
-        Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list, limit),
-        effects => effects,
-    };
-    let mut effects = effects.map_err(|(index, error)| {
-        let detail = format!("nothing was stored: an effect is invalid: {error}");
-        Failure {
-            pointer: Some(format!("/events/{index}")),
-            ..Failure::new(FailureKind::Internal, detail)
-        }
-    })?;
-    if !effects.is_empty() {
-        term.services().require_format(2, "this")?;
-        if term.services().journal.accepts_format_5() {
-            cron::mark_continuing(&mut effects);
-        }
-    }
-    check_effect_gate(term, &effects)?;
-    Ok(effects)
-}
-
-/// Checks the number of effects and that their targets exist. Errors carry the event's index.
-fn deliverable(
-    term: &ShardTerm,
-    effects: Vec<StoredEffect>,
-    limit: usize,
-) -> Result<Vec<StoredEffect>, (u32, EffectError)> {
-    let services = term.services();
-    let count = effects.len();
-    if let Some(first_beyond) = effects.get(limit) {
-        return Err((first_beyond.event, EffectError::TooMany { count, limit }));
-    }
-    for StoredEffect { event, action } in &effects {
-        let Action::Deliver(delivery) = action else {
-            continue;
-        };
-        if let Some(name) = delivery.call_name()
-            && services.types().is_some_and(|t| t.call(name).is_none())
-        {
-            return Err((*event, EffectError::UnknownCall(name.to_owned())));
-        }
-        let kind = delivery.target.aggregate_type();
-        if services.types().is_some_and(|t| t.erased(kind).is_none()) {
-            return Err((*event, EffectError::UnknownTarget(kind.to_owned())));
-        }
-    }
-    Ok(effects)
 }
 
 fn event_views(

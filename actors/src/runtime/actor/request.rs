@@ -34,6 +34,36 @@ pub(super) struct Request<'a> {
     pub(super) group_time_us: Option<i64>,
 }
 
+/// The [`Request`] of a single command, which may have to wait for its claims.
+pub(super) struct OwnedRequest {
+    pub(super) name: String,
+    pub(super) key: Key,
+    pub(super) fingerprint: Fingerprint,
+    pub(super) representation: bool,
+    pub(super) dry_run: bool,
+    pub(super) traceparent: Option<Box<str>>,
+    pub(super) origin: Option<Box<Origin>>,
+}
+
+impl OwnedRequest {
+    pub(super) fn borrowed(&self) -> Request<'_> {
+        Request {
+            name: &self.name,
+            key: &self.key,
+            fingerprint: self.fingerprint,
+            representation: self.representation,
+            dry_run: self.dry_run,
+            traceparent: self.traceparent.as_deref().unwrap_or_default(),
+            circumstances: self
+                .origin
+                .as_deref()
+                .map(circumstances)
+                .unwrap_or_default(),
+            group_time_us: None,
+        }
+    }
+}
+
 /// What a record holds besides its request.
 pub(super) struct Content<'a> {
     pub(super) stream: &'a StreamName,

@@ -12,9 +12,11 @@ use super::erased::malformed;
 use super::{CommandSchemas, SchemaError, TypeRegistry};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{EffectError, Effects, Guard, GuardError};
+use crate::api::names::hash_name;
 use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::{AnyCommand, rejected};
+use crate::api::unique::{Values, values_of};
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
 use crate::format::variant;
@@ -22,6 +24,7 @@ use crate::modules::Revisions;
 use crate::replay::fold;
 use crate::replay::ports::BoxFuture;
 use crate::replay::rules::{DynEvent, DynState, Native, RuleError, Rules};
+use crate::runtime::unique::Change;
 
 /// A hook's effects, or the first error with its event's index.
 pub(crate) type Declared = Result<Vec<StoredEffect>, (u32, EffectError)>;
@@ -39,6 +42,8 @@ pub(crate) struct Decision {
     pub(crate) events: Vec<DynEvent>,
     /// Whatever else [`Decider::decide`] has computed for [`Decider::apply`].
     pub(crate) outcome: Box<dyn Any>,
+    /// Set by a module whose events change its unique values.
+    pub(crate) unique: Option<Box<Change>>,
 }
 
 /// Fails where a transaction sends the command of another Rust type with the same type name.
@@ -121,6 +126,14 @@ pub(crate) trait Decider: Rules {
         !matches!(refusal, Ok(Some(reason)) if reason == NOT_ERASABLE)
     }
 
+    fn has_unique(&self) -> bool;
+
+    /// See [`UniqueCode::signature`](crate::runtime::unique::UniqueCode::signature).
+    fn unique_signature(&self) -> u64;
+
+    /// The unique values of an aggregate that exists. It does not panic.
+    fn unique_values(&self, state: &DynState, id: &str) -> Result<Values, RuleError>;
+
     /// Whether the type has `present`.
     fn presents(&self) -> bool;
 
@@ -179,6 +192,7 @@ impl<A: Aggregate> Decider for Native<A> {
         Ok(Decision {
             events: events.into_iter().map(DynEvent::new).collect(),
             outcome: Box::new(()),
+            unique: None,
         })
     }
 
@@ -203,6 +217,19 @@ impl<A: Aggregate> Decider for Native<A> {
 
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
         A::guard(guard)
+    }
+
+    fn has_unique(&self) -> bool {
+        !A::UNIQUE.is_empty()
+    }
+
+    fn unique_signature(&self) -> u64 {
+        let hashes = A::UNIQUE.iter().map(|it| hash_name(it.name.as_bytes()));
+        hashes.fold(0, u64::wrapping_add)
+    }
+
+    fn unique_values(&self, state: &DynState, id: &str) -> Result<Values, RuleError> {
+        fold::guarded_rules(|| values_of(A::UNIQUE, state.get(), id).map_err(RuleError::new))
     }
 
     fn presents(&self) -> bool {

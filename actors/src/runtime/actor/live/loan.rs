@@ -4,6 +4,7 @@
 //! group is appended. So a failure or panic leaves no changes and causes no quarantine.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::value::RawValue;
@@ -24,6 +25,7 @@ use crate::runtime::actor::size::StateSize;
 use crate::runtime::admission::Occupancy;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::unique::{self, Gain, UniqueValue};
 
 /// How far a state has been folded.
 #[derive(Clone, Copy)]
@@ -149,6 +151,26 @@ impl Loan {
         plan.unwrap_or_else(|reason| failed(&self.stream, &reason))
     }
 
+    pub(in crate::runtime::actor) fn has_unique(&self) -> bool {
+        self.live.rules.has_unique()
+    }
+
+    /// The unique values that the transaction has given to the state.
+    pub(in crate::runtime::actor) fn take_gains(&mut self, term: &ShardTerm) -> Vec<Gain> {
+        self.live.take_gains(&self.stream, term)
+    }
+
+    /// The unique values of the resulting state.
+    pub(in crate::runtime::actor) fn unique_values(
+        &self,
+    ) -> Result<BTreeSet<UniqueValue>, Failure> {
+        let Live { rules, folded, .. } = &*self.live;
+        if folded.sequence == 0 {
+            return Ok(BTreeSet::new());
+        }
+        Ok(unique::values_if_readable(&**rules, &folded.state, &self.stream)?.unwrap_or_default())
+    }
+
     /// Tracks an appended record that ends at `position`.
     pub(in crate::runtime::actor) fn note_appended(
         &mut self,
@@ -173,6 +195,7 @@ impl Loan {
             owner,
             ..
         } = self;
+        live.unique_change = None;
         if let Some(savepoint) = savepoint {
             live.folded = savepoint.folded;
             live.hasher = savepoint.hasher;

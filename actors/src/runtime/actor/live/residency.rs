@@ -91,6 +91,8 @@ impl Live {
             snapshot_sequence,
             timers_position: 0,
             is_stale: false,
+            unique_change: None,
+            held: None,
         }
     }
 

@@ -1,0 +1,97 @@
+//! Values that at most one aggregate of a type may have, such as an e-mail address.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use super::request::Answer;
+
+/// The code of the rejection for a value that another aggregate has. Its field `unique` names the function.
+pub const VALUE_TAKEN: &str = "value-taken";
+
+/// The most values that one function may give for a state.
+pub const MAX_VALUES: usize = 16;
+
+/// A state's unique values, each after the name of its function.
+pub(crate) type Values = Vec<(Cow<'static, str>, String)>;
+
+/// A pure function from a state and its aggregate's id to unique values. See
+/// [`Aggregate::UNIQUE`](super::aggregate::Aggregate::UNIQUE).
+///
+/// Values are compared byte for byte, so the function should normalize them, for example to lower case.
+pub struct Unique<S> {
+    pub(crate) name: &'static str,
+    function: Function<S>,
+}
+
+enum Function<S> {
+    One(fn(&S, &str) -> Option<String>),
+    Many(fn(&S, &str) -> Vec<String>),
+}
+
+impl<S> Unique<S> {
+    /// A state has one such value, or none.
+    #[must_use]
+    pub const fn one(name: &'static str, value: fn(&S, &str) -> Option<String>) -> Self {
+        Self {
+            name,
+            function: Function::One(value),
+        }
+    }
+
+    /// A state has up to [`MAX_VALUES`] such values. A command that leads to more fails.
+    #[must_use]
+    pub const fn many(name: &'static str, values: fn(&S, &str) -> Vec<String>) -> Self {
+        Self {
+            name,
+            function: Function::Many(values),
+        }
+    }
+}
+
+impl<S> fmt::Debug for Unique<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Unique").field(&self.name).finish()
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the unique function `{name}` gives {count} values, but the limit is {MAX_VALUES}")]
+pub(crate) struct TooManyValues {
+    name: &'static str,
+    count: usize,
+}
+
+/// Runs all functions on the state of an aggregate that exists.
+pub(crate) fn values_of<S>(
+    all: &[Unique<S>],
+    state: &S,
+    id: &str,
+) -> Result<Values, TooManyValues> {
+    let mut values = Values::new();
+    for unique in all {
+        let name = unique.name;
+        let named = |value| (Cow::Borrowed(name), value);
+        match unique.function {
+            Function::One(function) => values.extend(function(state, id).map(named)),
+            Function::Many(function) => match function(state, id) {
+                list if list.len() > MAX_VALUES => {
+                    return Err(TooManyValues {
+                        name,
+                        count: list.len(),
+                    });
+                }
+                list => values.extend(list.into_iter().map(named)),
+            },
+        }
+    }
+    Ok(values)
+}
+
+/// The rejection names neither the value nor its holder, which may be another tenant's.
+pub(crate) fn value_taken(name: &str) -> Answer {
+    Answer::Rejected {
+        code: VALUE_TAKEN.to_owned(),
+        detail: format!("this value of `{name}` is taken"),
+        fields: [("unique".to_owned(), name.into())].into_iter().collect(),
+    }
+}

@@ -1,0 +1,95 @@
+//! The hidden streams that keep values unique: one *claim* for each type, function and value. Format 5.
+//!
+//! Invariant: a claim lists every aggregate whose state has its value. It may list others too, because nothing
+//! releases a claim. Its sequence number is its *generation*, and it changes only by compare-and-set.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::codec::CodecError;
+use super::record::{Record, RecordView};
+use crate::api::aggregate::{Aggregate, Context};
+use crate::api::effects::claims;
+use crate::api::names::{Position, ShardId, StreamName};
+use crate::replay::fold;
+
+/// The hidden type of claims.
+pub const UNIQUE_TYPE: &str = "_unique";
+/// The hidden type that records how far existing states have their claims.
+pub const PASSES_TYPE: &str = "_unique_passes";
+
+/// The claim of a value. Its id is a hash, so no stream holds the value itself.
+pub(crate) fn claim_stream(aggregate_type: &str, name: &str, value: &str) -> StreamName {
+    let id = claims::id(&format!("{aggregate_type}/{name}"), value);
+    StreamName::new(UNIQUE_TYPE, &id).expect("a hash is a valid id")
+}
+
+/// The command and the event of [`UniqueClaim`]. Stored: never reorder its variants or fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ClaimChange {
+    /// Replaces the list.
+    Listed {
+        /// The ids of the aggregates that may have the value.
+        holders: Vec<String>,
+        /// For each aggregate that leaves the list, the position of a record after which it lacked the value.
+        lost_at: Vec<(ShardId, u64)>,
+    },
+}
+
+/// Why a list is refused.
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+pub enum ClaimRejection {
+    /// Claims are taken over, never released.
+    #[error("a claim needs a holder")]
+    NoHolder {},
+}
+
+/// The type of claims. Its state is the list of ids.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct UniqueClaim;
+
+impl Aggregate for UniqueClaim {
+    const TYPE: &'static str = UNIQUE_TYPE;
+    const DESCRIPTION: &'static str = "The aggregates that may have a unique value.";
+
+    type State = Vec<String>;
+    type Command = ClaimChange;
+    type Event = ClaimChange;
+    type Rejection = ClaimRejection;
+
+    fn decide(
+        _: &Vec<String>,
+        change: ClaimChange,
+        _: &Context<'_>,
+    ) -> Result<Vec<ClaimChange>, ClaimRejection> {
+        let ClaimChange::Listed { holders, .. } = &change;
+        if holders.is_empty() {
+            return Err(ClaimRejection::NoHolder {});
+        }
+        Ok(vec![change])
+    }
+
+    fn evolve(state: &mut Vec<String>, ClaimChange::Listed { holders, .. }: &ClaimChange) {
+        state.clone_from(holders);
+    }
+}
+
+/// The records that a takeover depends on; none for any other record.
+pub(super) fn dependencies(record: &Record) -> Result<Vec<Position>, CodecError> {
+    if record.stream.aggregate_type() != UNIQUE_TYPE {
+        return Ok(Vec::new());
+    }
+    let events = fold::decode_events::<UniqueClaim>(&RecordView::open(&record.bytes)?);
+    let mut positions = Vec::new();
+    for event in events.map_err(CodecError::decoding)? {
+        for ClaimChange::Listed { lost_at, .. } in event.into_events() {
+            positions.extend(
+                lost_at
+                    .into_iter()
+                    .map(|(shard, number)| Position { shard, number }),
+            );
+        }
+    }
+    Ok(positions)
+}

@@ -1,0 +1,103 @@
+//! Notes the unique values that a decision gains, and holds a command until they are claimed.
+
+use super::{Live, Plan};
+use crate::api::aggregate::Context;
+use crate::api::names::StreamName;
+use crate::api::request::{Answer, Failure};
+use crate::api::transaction::members::internal;
+use crate::api::unique::value_taken;
+use crate::replay::fold;
+use crate::runtime::actor::request::OwnedRequest;
+use crate::runtime::metrics::CommandMetrics;
+use crate::runtime::sequencer::Reply;
+use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::types::decider::{Decision, Declared};
+use crate::runtime::unique::{self, Gain, Verdict};
+
+/// A command whose events are folded, but not appended.
+pub(in crate::runtime::actor) struct Held {
+    pub(super) plan: Plan,
+    pub(super) gains: Vec<Gain>,
+    pub(super) request: OwnedRequest,
+    pub(super) reply: Reply,
+}
+
+impl Live {
+    /// Folds a decision's events. They are in the state even on an error.
+    pub(super) fn apply(
+        &mut self,
+        decision: Decision,
+        context: &Context<'_>,
+    ) -> Result<Declared, Failure> {
+        let (declared, change) =
+            unique::apply(&*self.rules, &mut self.folded.state, decision, context)?;
+        match (&mut self.unique_change, change) {
+            // A transaction is judged by its resulting states.
+            (Some(earlier), Some(later)) => earlier.after = later.after,
+            (none @ None, change) => *none = change,
+            (Some(_), None) => {}
+        }
+        Ok(declared)
+    }
+
+    /// Notes the values of a dry run, and leaves the state as it is.
+    pub(super) fn try_out(
+        &mut self,
+        decision: Decision,
+        context: &Context<'_>,
+    ) -> Result<(), Failure> {
+        if !decision.events.is_empty() && self.rules.has_unique() {
+            let mut state = self.folded.state.clone();
+            let applied =
+                fold::guarded(|| Ok(unique::apply(&*self.rules, &mut state, decision, context)));
+            self.unique_change = applied.map_err(internal)??.1;
+        }
+        Ok(())
+    }
+
+    /// The values that the state has gained since the last call.
+    pub(super) fn take_gains(&mut self, stream: &StreamName, term: &ShardTerm) -> Vec<Gain> {
+        let change = self.unique_change.take();
+        change.map_or_else(Vec::new, |it| it.gains(&*self.rules, term, stream))
+    }
+
+    /// Takes the command's claims, and then stores or refuses it.
+    pub(in crate::runtime::actor) async fn claim_and_store(
+        &mut self,
+        stream: &StreamName,
+        term: &ShardTerm,
+        metrics: &CommandMetrics,
+        held: Box<Held>,
+    ) {
+        let participants = std::slice::from_ref(stream);
+        let verdict = unique::take(term, &held.gains, participants, held.request.dry_run).await;
+        let Held {
+            plan,
+            gains,
+            request,
+            reply,
+        } = *held;
+        let sequence_before = match &plan {
+            Plan::Store(record, ..) => Some(record.first_sequence - 1),
+            Plan::Answer(_) => None,
+        };
+        let plan = match (verdict, plan) {
+            (Ok(Verdict::Granted(claims)), Plan::Store(record, accepted, effects)) => {
+                match unique::depend_on(record, claims.into_iter().flatten().collect()) {
+                    Ok(record) => Plan::Store(record, accepted, effects),
+                    Err(failure) => Plan::Answer(Answer::Failed(failure)),
+                }
+            }
+            (Ok(Verdict::Granted(_)), dry_run) => dry_run,
+            (Ok(Verdict::Taken(index)), _) => Plan::Answer(value_taken(&gains[index].value.name)),
+            (Err(failure), _) => Plan::Answer(Answer::Failed(failure)),
+        };
+        // Loading again after a refusal is cheaper than copying the state before every command.
+        if let (Plan::Answer(_), Some(sequence)) = (&plan, sequence_before) {
+            self.is_stale = true;
+            self.folded.sequence = sequence;
+        }
+        plan.count(metrics);
+        self.carry_out(stream, term, plan, &request.borrowed(), reply);
+    }
+}

@@ -1,0 +1,80 @@
+//! Checks the effects that a decision has declared, before they are stored.
+
+use crate::api::effects::EffectError;
+use crate::api::names::StreamName;
+use crate::api::request::{Failure, FailureKind};
+use crate::format::effects::{Action, StoredEffect, cron};
+use crate::format::schedule_id::SCHEDULE_TYPE;
+use crate::modules::check_targets;
+use crate::runtime::actor::room::check_effect_gate;
+use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::types::decider::{Decider, Declared};
+
+/// The effects that a hook has declared, if they can be stored.
+pub(super) fn checked_effects(
+    rules: &dyn Decider,
+    term: &ShardTerm,
+    source: &StreamName,
+    effects: Declared,
+    limit: usize,
+) -> Result<Vec<StoredEffect>, Failure> {
+    let types = rules.is_module().then(|| term.services().types()).flatten();
+    let effects = match effects {
+        effects if let Some(types) = &types => {
+            // A hook that has thrown is logged already.
+            let has_returned = effects.is_ok();
+            let list = effects.and_then(|list| deliverable(term, list, limit));
+            let checked = check_targets(types, source, list);
+            if has_returned && let Err(failure) = &checked {
+                rules.log_refusal(failure);
+            }
+            Ok(checked?)
+        }
+        // The node that accepted a scheduled command knew the target's type; this one may not yet.
+        Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list, limit),
+        effects => effects,
+    };
+    let mut effects = effects.map_err(|(index, error)| {
+        let detail = format!("nothing was stored: an effect is invalid: {error}");
+        Failure {
+            pointer: Some(format!("/events/{index}")),
+            ..Failure::new(FailureKind::Internal, detail)
+        }
+    })?;
+    if !effects.is_empty() {
+        term.services().require_format(2, "this")?;
+        if term.services().journal.accepts_format_5() {
+            cron::mark_continuing(&mut effects);
+        }
+    }
+    check_effect_gate(term, &effects)?;
+    Ok(effects)
+}
+
+/// Checks the number of effects and that their targets exist. Errors carry the event's index.
+fn deliverable(
+    term: &ShardTerm,
+    effects: Vec<StoredEffect>,
+    limit: usize,
+) -> Result<Vec<StoredEffect>, (u32, EffectError)> {
+    let services = term.services();
+    let count = effects.len();
+    if let Some(first_beyond) = effects.get(limit) {
+        return Err((first_beyond.event, EffectError::TooMany { count, limit }));
+    }
+    for StoredEffect { event, action } in &effects {
+        let Action::Deliver(delivery) = action else {
+            continue;
+        };
+        if let Some(name) = delivery.call_name()
+            && services.types().is_some_and(|t| t.call(name).is_none())
+        {
+            return Err((*event, EffectError::UnknownCall(name.to_owned())));
+        }
+        let kind = delivery.target.aggregate_type();
+        if services.types().is_some_and(|t| t.erased(kind).is_none()) {
+            return Err((*event, EffectError::UnknownTarget(kind.to_owned())));
+        }
+    }
+    Ok(effects)
+}

@@ -1,0 +1,296 @@
+//! A shard's side of unique values: which values a decision gains, and which ones a stored state has.
+//!
+//! Claims lie in any shard, so they are taken through the port [`Claims`].
+//!
+//! Invariant: an aggregate counts as deciding from before it takes a claim until its events are appended or
+//! dropped. So whoever has read a claim, and then waited for that decision, sees its outcome in the log.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use super::sequencer::NewRecord;
+use super::shard_term::ShardTerm;
+use super::types::decider::{Decider, Decision, Declared};
+use crate::api::aggregate::Context;
+use crate::api::names::{Position, StreamName};
+use crate::api::request::{Failure, FailureKind};
+use crate::api::transaction::members::internal;
+use crate::api::unique::Values;
+use crate::format::record::FLAG_EFFECTS;
+use crate::format::unique::claim_stream;
+use crate::replay::erasure::last_record;
+use crate::replay::fold::{self, Bound, LoadError};
+use crate::replay::ports::BoxFuture;
+use crate::replay::rules::{DynState, RuleError};
+
+/// The code that gives a type's unique values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UniqueCode {
+    /// The type.
+    pub aggregate_type: &'static str,
+    /// A hash of the functions' names and, in a module, of their texts.
+    pub signature: u64,
+    /// The revision that activated the module, or the id of the Rust build. Any other may give other values.
+    pub version: u64,
+    /// Whether all leaders move to a new version at once, and versions only grow.
+    pub is_module: bool,
+}
+
+impl UniqueCode {
+    pub(crate) fn of(rules: &dyn Decider, term: &ShardTerm) -> Self {
+        let build = || term.services().journal.builds().running();
+        Self {
+            aggregate_type: rules.name(),
+            signature: rules.unique_signature(),
+            version: rules.revision().unwrap_or_else(build),
+            is_module: rules.is_module(),
+        }
+    }
+}
+
+/// A unique value, known by its claim.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UniqueValue {
+    /// The name of its function.
+    pub name: String,
+    /// The stream of its claim.
+    pub claim: StreamName,
+}
+
+pub(crate) fn claims_of(aggregate_type: &str, values: &Values) -> BTreeSet<UniqueValue> {
+    let claims = values.iter().map(|(name, value)| UniqueValue {
+        name: name.to_string(),
+        claim: claim_stream(aggregate_type, name, value),
+    });
+    claims.collect()
+}
+
+/// A value that a decision gives to a state which lacked it.
+#[derive(Debug, Clone)]
+pub struct Gain {
+    /// The code that decided.
+    pub code: UniqueCode,
+    /// The aggregate.
+    pub holder: StreamName,
+    /// The value.
+    pub value: UniqueValue,
+}
+
+/// The result of [`Claims::take`].
+#[derive(Debug)]
+pub enum Verdict {
+    /// For each gain, the record that its events depend on in a restore, if any.
+    Granted(Vec<Option<Position>>),
+    /// Another aggregate has the value of the gain with this index.
+    Taken(usize),
+}
+
+/// Reaches the claims of all shards.
+pub trait Claims: Debug + Send + Sync + 'static {
+    /// Takes the claims of one decision, within a bounded time. Its `participants` are not asked for their values.
+    /// A dry run takes nothing.
+    fn take<'a>(
+        &'a self,
+        gains: &'a [Gain],
+        participants: &'a [StreamName],
+        is_dry_run: bool,
+    ) -> BoxFuture<'a, Result<Verdict, Failure>>;
+}
+
+pub(crate) async fn take(
+    term: &ShardTerm,
+    gains: &[Gain],
+    participants: &[StreamName],
+    is_dry_run: bool,
+) -> Result<Verdict, Failure> {
+    term.services().require_format(5, "a unique value")?;
+    let claims = term.services().claims.get().and_then(Weak::upgrade);
+    let absent = || {
+        Failure::new(
+            FailureKind::NotReady,
+            "this node does not serve unique values now",
+        )
+    };
+    claims
+        .ok_or_else(absent)?
+        .take(gains, participants, is_dry_run)
+        .await
+}
+
+/// Makes a restore keep the record only with those at these positions.
+pub(crate) fn depend_on(
+    mut record: NewRecord,
+    positions: Vec<Position>,
+) -> Result<NewRecord, Failure> {
+    if !positions.is_empty() {
+        let draft = record.draft.depending_on(positions);
+        record.draft = draft.map_err(|error| internal(error.to_string()))?;
+        record.flags |= FLAG_EFFECTS;
+    }
+    Ok(record)
+}
+
+/// A state's values before and after a decision, where they differ.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Change {
+    pub(crate) before: Values,
+    pub(crate) after: Values,
+}
+
+impl Change {
+    pub(crate) fn gains(
+        &self,
+        rules: &dyn Decider,
+        term: &ShardTerm,
+        holder: &StreamName,
+    ) -> Vec<Gain> {
+        let gained = self.after.iter().filter(|it| !self.before.contains(it));
+        let code = UniqueCode::of(rules, term);
+        let values = claims_of(rules.name(), &gained.cloned().collect());
+        let gain = |value| Gain {
+            code,
+            holder: holder.clone(),
+            value,
+        };
+        values.into_iter().map(gain).collect()
+    }
+}
+
+/// [`Decider::apply`], and what it does to the unique values. The events are in the state even on an error.
+pub(crate) fn apply(
+    rules: &dyn Decider,
+    state: &mut DynState,
+    mut decision: Decision,
+    context: &Context<'_>,
+) -> Result<(Declared, Option<Box<Change>>), Failure> {
+    if !rules.has_unique() || rules.is_module() {
+        let change = decision.unique.take();
+        return Ok((rules.apply(state, decision, context), change));
+    }
+    let id = context.aggregate_id;
+    let before = match context.sequence_number {
+        0 => Values::new(),
+        _ => rules.unique_values(state, id).unwrap_or_default(),
+    };
+    let declared = rules.apply(state, decision, context);
+    let after = rules.unique_values(state, id).map_err(|error| Failure {
+        pointer: Some("/events".to_owned()),
+        ..internal(format!(
+            "nothing was stored: failed to compute the unique values: {error}"
+        ))
+    })?;
+    Ok((
+        declared,
+        (before != after).then(|| Box::new(Change { before, after })),
+    ))
+}
+
+/// An aggregate as the journal has it.
+#[derive(Debug, Default)]
+pub struct StoredValues {
+    /// The position number of its last record, which may be a tombstone; 0 if it has none.
+    pub position: u64,
+    /// `None` if its events do not fold, or a function fails on its state.
+    pub values: Option<BTreeSet<UniqueValue>>,
+}
+
+/// Reads the unique values of a shard in one term, without loading actors.
+#[derive(Debug)]
+pub struct ShardValues(pub(super) Arc<ShardTerm>);
+
+impl ShardValues {
+    /// The types that have unique values.
+    ///
+    /// # Errors
+    /// While this node lacks the modules with which the shard must be served.
+    pub fn codes(&self) -> Result<Vec<UniqueCode>, Failure> {
+        self.0.check_revision()?;
+        let types = self.0.services().types().unwrap_or_default();
+        let known = types.iter().filter_map(|it| types.erased(it.name));
+        let unique = known.filter(|it| it.rules.has_unique());
+        Ok(unique
+            .map(|it| UniqueCode::of(&*it.rules, &self.0))
+            .collect())
+    }
+
+    /// Waits until the aggregate's current decision, if any, has appended or dropped its events.
+    pub async fn decided(&self, stream: &StreamName) {
+        self.0.decided(stream).await;
+    }
+
+    /// Waits until replaced code can decide no further command of the type.
+    pub async fn replaced_code_drained(&self, aggregate_type: &str) {
+        let is_running = || {
+            self.0.registry.iter().any(|it| {
+                !it.occupancy.is_idle()
+                    && it.key().aggregate_type() == aggregate_type
+                    && self.0.holds_replaced_code(it.key(), &it.occupancy)
+            })
+        };
+        while is_running() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Folds the indexed events of an aggregate with the active code.
+    ///
+    /// # Errors
+    /// When the journal or an engine fails, or this node lacks the type's code.
+    pub async fn stored(&self, stream: &StreamName) -> Result<StoredValues, Failure> {
+        self.0.check_revision()?;
+        let (services, shard) = (self.0.services(), self.0.shard());
+        let types = services.types().unwrap_or_default();
+        let unknown = || super::types::unknown_type(stream.aggregate_type());
+        let rules = &*types
+            .erased(stream.aggregate_type())
+            .ok_or_else(unknown)?
+            .rules;
+        let journal = &*services.journal;
+        let slot = services.activations.slot().await;
+        let folded = match fold::replay(rules, journal, shard, stream, Bound::NEWEST).await {
+            Ok((folded, _)) if folded.is_unverified => {
+                fold::replay_from_start(rules, journal, shard, stream, Bound::NEWEST).await
+            }
+            replayed => replayed.map(|(folded, _)| folded),
+        };
+        drop(slot);
+        let without_values = |position| StoredValues {
+            position,
+            values: Some(BTreeSet::new()),
+        };
+        let folded = match folded {
+            Ok(folded) if folded.sequence == 0 || !rules.has_unique() => {
+                return Ok(without_values(folded.position));
+            }
+            Ok(folded) => folded,
+            Err(error) if error.is_erased() => {
+                let last = last_record(journal, shard, stream).await;
+                let last = last.map_err(|error| LoadError::from(error).into_failure(stream))?;
+                return Ok(without_values(last.map_or(0, |it| it.last_position())));
+            }
+            Err(LoadError::Fold { .. }) => return Ok(StoredValues::default()),
+            Err(error) => return Err(error.into_failure(stream)),
+        };
+        let values = values_if_readable(rules, &folded.state, stream)?;
+        Ok(StoredValues {
+            position: folded.position,
+            values,
+        })
+    }
+}
+
+/// `None` if a function fails on the state.
+pub(crate) fn values_if_readable(
+    rules: &dyn Decider,
+    state: &DynState,
+    stream: &StreamName,
+) -> Result<Option<BTreeSet<UniqueValue>>, Failure> {
+    match rules.unique_values(state, stream.id()) {
+        Err(RuleError::Unavailable(reason)) => Err(Failure::new(FailureKind::Overloaded, reason)),
+        values => Ok(values.ok().map(|it| claims_of(rules.name(), &it))),
+    }
+}

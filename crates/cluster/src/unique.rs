@@ -1,0 +1,202 @@
+//! Keeps values unique across shards. The crate's README has the design.
+
+mod claims;
+mod pass;
+mod progress;
+mod status;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::model::CommandModel;
+use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_actors::runtime::unique::{Claims, Gain, Verdict};
+use phalanx_base::timeline::Timeline;
+use phalanx_journal::Journal;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
+
+use self::claims::{Claimed, Holding};
+pub use self::progress::PassLog;
+use self::progress::{Coverage, Progress};
+pub use self::status::{Duplicate, UniqueStatus, status};
+use crate::routing::calls::{Bincode, Reply, Replying, ServiceCall};
+use crate::routing::{LeaderService, Router};
+
+/// How long a decision may hold its actors for its claims. It allows for an election.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(4);
+/// Claims that one decision takes concurrently.
+const CONCURRENT_CLAIMS: usize = 32;
+/// How often a waiting decision looks whether a pass has begun.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Sent in bincode, from protocol 10 on: append only.
+#[derive(Debug, Serialize, Deserialize)]
+enum Call {
+    /// Whether an aggregate has the value of a claim.
+    Holds {
+        aggregate: StreamName,
+        claim: StreamName,
+        reply: Reply<Holding>,
+    },
+    Status(Reply<Vec<UniqueStatus>>),
+}
+
+impl ServiceCall for Call {
+    const SERVICE: &str = "unique";
+    type Codec = Bincode;
+}
+
+#[derive(Debug)]
+struct Service {
+    router: Router,
+    journal: Journal,
+    progress: Progress,
+}
+
+/// Serves unique values until the tasks are aborted. Call it once the stored modules are installed, since it
+/// forgets the passes of types that this node lacks.
+pub fn start(
+    router: &Router,
+    model: &CommandModel,
+    journal: Journal,
+    timeline: Timeline,
+) -> Vec<JoinHandle<()>> {
+    let service = Arc::new(Service {
+        router: router.clone(),
+        journal,
+        progress: Progress::new(router.clone(), model.clone(), timeline),
+    });
+    router.serve_leader_calls(Call::SERVICE, Arc::<Service>::downgrade(&service));
+    model.take_claims_through(Arc::<Service>::downgrade(&service));
+    let spawn = |shard| {
+        let service = Arc::clone(&service);
+        Tasks::current().spawn("unique values", async move {
+            let lead = |leadership| Box::pin(pass::lead(&service, leadership));
+            service.router.while_leading(shard, lead).await;
+        })
+    };
+    (0..router.shards()).map(spawn).collect()
+}
+
+impl Service {
+    /// Fails unless the existing states have their claims. Waits for the first step of a pass, which is the whole
+    /// pass for a small type.
+    async fn require_coverage(&self, gain: &Gain) -> Result<(), Failure> {
+        if self
+            .progress
+            .coverage(&self.progress.last_read(), &gain.code)
+            == Coverage::Complete
+        {
+            return Ok(());
+        }
+        loop {
+            let passes = self.progress.read(POLL_INTERVAL).await?;
+            match self.progress.coverage(&passes, &gain.code) {
+                Coverage::Complete => return Ok(()),
+                Coverage::Starting => tokio::time::sleep(POLL_INTERVAL).await,
+                Coverage::Incomplete => return Err(unavailable(PASS_RUNS)),
+            }
+        }
+    }
+
+    async fn take_all(
+        &self,
+        gains: &[Gain],
+        participants: &[StreamName],
+        is_dry_run: bool,
+    ) -> Result<Verdict, Failure> {
+        // The lowest goes first and alone, so that two decisions with the same values do not get one each.
+        let mut order = Vec::from_iter(0..gains.len());
+        order.sort_by_key(|index| &gains[*index].value);
+        let mut positions: Vec<Option<Position>> = vec![None; gains.len()];
+        let (lowest, others) = order.split_at(order.len().min(1));
+        for batch in [lowest, others] {
+            let mut takes = Vec::new();
+            for index in batch {
+                takes.push(Box::pin(claims::take(
+                    &self.router,
+                    &gains[*index],
+                    participants,
+                    is_dry_run,
+                )));
+            }
+            let results: Vec<Claimed> = stream::iter(takes)
+                .buffered(CONCURRENT_CLAIMS)
+                .try_collect()
+                .await?;
+            for (index, claimed) in batch.iter().zip(results) {
+                match claimed {
+                    Claimed::Granted(position) => positions[*index] = position,
+                    Claimed::Taken => return Ok(Verdict::Taken(*index)),
+                }
+            }
+        }
+        Ok(Verdict::Granted(positions))
+    }
+}
+
+const PASS_RUNS: &str = "the values of the existing aggregates are still being indexed; `phalanx doctor` shows the progress";
+
+/// The router would repeat a command that is "not ready" until its time is up, and hold the actor each time.
+fn unavailable(reason: &str) -> Failure {
+    Failure::new(FailureKind::Overloaded, reason)
+}
+
+/// A claim's unknown outcome is not the command's, whose events are dropped.
+fn not_stored(failure: Failure) -> Failure {
+    if failure.kind == FailureKind::StorageFull {
+        return failure;
+    }
+    let reason = failure.detail.trim_end_matches("; nothing was stored");
+    unavailable(&format!(
+        "failed to take a unique value: {reason}; nothing was stored"
+    ))
+}
+
+impl Claims for Service {
+    fn take<'a>(
+        &'a self,
+        gains: &'a [Gain],
+        participants: &'a [StreamName],
+        is_dry_run: bool,
+    ) -> BoxFuture<'a, Result<Verdict, Failure>> {
+        Box::pin(async move {
+            let mut reason = PASS_RUNS;
+            let taking = Box::pin(async {
+                for gain in gains {
+                    self.require_coverage(gain).await?;
+                }
+                reason = "the shard of its claim or of its holder did not answer in time";
+                self.take_all(gains, participants, is_dry_run).await
+            });
+            let verdict = tokio::time::timeout(CLAIM_TIMEOUT, taking).await;
+            verdict
+                .unwrap_or_else(|_| Err(unavailable(reason)))
+                .map_err(not_stored)
+        })
+    }
+}
+
+impl LeaderService for Service {
+    fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
+        Box::pin(async move {
+            match Call::decode(&request)? {
+                Call::Holds {
+                    aggregate,
+                    claim,
+                    reply,
+                } => reply.with(Box::pin(claims::holding(&leadership, &aggregate, &claim)).await?),
+                Call::Status(reply) => {
+                    reply.with(status::collect(&self.progress, &leadership).await?)
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,233 @@
+//! Takes one claim, and asks the aggregates that it lists whether they still have its value.
+//!
+//! Invariant: an aggregate leaves a claim only by a compare-and-set on a generation that was read before the
+//! aggregate was seen without the value. Gaining the value again raises the generation.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
+use phalanx_actors::format::unique::ClaimChange;
+use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_actors::request::{Answer, Failure, Precondition};
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::unique::Gain;
+use serde::{Deserialize, Serialize};
+
+use super::{CLAIM_TIMEOUT, Call, unavailable};
+use crate::routing::Router;
+use crate::routing::calls::internal;
+
+/// How long a listed aggregate's decision is awaited. It may itself be waiting for the one that asks.
+const DECISION_WAIT: Duration = Duration::from_millis(500);
+/// The most duplicates that a claim lists. A placeholder, such as the empty text, may be in every state.
+const MAX_HOLDERS: usize = 16;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Holding {
+    Has,
+    /// With the position number of the aggregate's last record; 0 if it has none.
+    Lacks(u64),
+}
+
+/// Answers [`Call::Holds`] at the aggregate's leader.
+pub(super) async fn holding(
+    leadership: &Leadership,
+    aggregate: &StreamName,
+    claim: &StreamName,
+) -> Result<Holding, Failure> {
+    let shard = leadership.unique_values();
+    let mut decided = pin!(shard.decided(aggregate));
+    if decided.as_mut().now_or_never().is_none() {
+        // This needs no wait, so two aggregates that swap their values are both rejected at once.
+        if committed(leadership, aggregate, claim).await? == Holding::Has {
+            return Ok(Holding::Has);
+        }
+        let waited = tokio::time::timeout(DECISION_WAIT, decided).await;
+        waited.map_err(|_| unavailable("another command may be taking the same value"))?;
+    }
+    committed(leadership, aggregate, claim).await
+}
+
+async fn committed(
+    leadership: &Leadership,
+    aggregate: &StreamName,
+    claim: &StreamName,
+) -> Result<Holding, Failure> {
+    leadership.barrier().await?;
+    let stored = Box::pin(leadership.unique_values().stored(aggregate)).await;
+    // The cause may name the aggregate, which the contender must not learn.
+    let stored =
+        stored.map_err(|_| unavailable("failed to read the aggregate that had it last"))?;
+    // An aggregate that cannot be read keeps its claims.
+    Ok(match stored.values {
+        Some(values) if values.iter().all(|it| it.claim != *claim) => {
+            Holding::Lacks(stored.position)
+        }
+        Some(_) | None => Holding::Has,
+    })
+}
+
+/// A claim as it was read, and the edits to it.
+#[derive(Debug, Default)]
+struct Claim {
+    generation: u64,
+    holders: Vec<String>,
+    lost_at: Vec<(ShardId, u64)>,
+}
+
+impl Claim {
+    async fn read(router: &Router, stream: &StreamName) -> Result<Self, Failure> {
+        let (answer, _) = Box::pin(router.read_fresh(stream, CLAIM_TIMEOUT)).await;
+        let Answer::State(view) = answer? else {
+            return Ok(Self::default());
+        };
+        Ok(Self {
+            generation: view.sequence_number,
+            holders: serde_json::from_str(view.state.get()).map_err(internal)?,
+            lost_at: Vec::new(),
+        })
+    }
+
+    fn lists(&self, aggregate: &StreamName) -> bool {
+        self.holders.iter().any(|id| id == aggregate.id())
+    }
+
+    /// Removes the listed aggregates that lack the value, and returns the ids of those that have it. The `exempt`
+    /// ones stay unasked: they keep their values if their decision is never stored.
+    async fn ask_holders(
+        &mut self,
+        router: &Router,
+        stream: &StreamName,
+        aggregate_type: &str,
+        exempt: &[StreamName],
+    ) -> Result<Vec<String>, Failure> {
+        let (mut asked, mut calls) = (Vec::new(), Vec::new());
+        for id in &self.holders {
+            let aggregate = StreamName::new(aggregate_type, id).map_err(internal)?;
+            if !exempt.contains(&aggregate) {
+                let (shard, claim) = (aggregate.shard(router.shards()), stream.clone());
+                calls.push(router.ask(
+                    shard,
+                    |reply| Call::Holds {
+                        aggregate,
+                        claim,
+                        reply,
+                    },
+                    CLAIM_TIMEOUT,
+                ));
+                asked.push((id.clone(), shard));
+            }
+        }
+        let (answers, mut having) = (try_join_all(calls).await?, Vec::new());
+        for ((id, shard), holding) in asked.into_iter().zip(answers) {
+            match holding {
+                Holding::Has => having.push(id),
+                Holding::Lacks(position) => {
+                    self.holders.retain(|it| *it != id);
+                    self.lost_at
+                        .extend((position > 0).then_some((shard, position)));
+                }
+            }
+        }
+        Ok(having)
+    }
+
+    /// Stores the list with this aggregate in it. `None` if the claim has changed since it was read.
+    async fn store_with(
+        mut self,
+        router: &Router,
+        stream: &StreamName,
+        aggregate: &StreamName,
+    ) -> Result<Option<Position>, Failure> {
+        if !self.lists(aggregate) {
+            self.holders.push(aggregate.id().to_owned());
+        }
+        let unchanged = Precondition::AtSequence(self.generation);
+        let change = ClaimChange::Listed {
+            holders: self.holders,
+            lost_at: self.lost_at,
+        };
+        match router
+            .send(stream, &change, unchanged, CLAIM_TIMEOUT)
+            .await?
+        {
+            Answer::Accepted(accepted) => Ok(Some(accepted.position)),
+            Answer::SequenceMismatch { .. } => Ok(None),
+            _ => Err(internal("a claim has refused its holder")),
+        }
+    }
+}
+
+pub(super) enum Claimed {
+    /// With the position that the events depend on, if any.
+    Granted(Option<Position>),
+    Taken,
+}
+
+/// Takes a claim for a decision. The caller bounds the time.
+pub(super) async fn take(
+    router: &Router,
+    gain: &Gain,
+    participants: &[StreamName],
+    is_dry_run: bool,
+) -> Result<Claimed, Failure> {
+    let (stream, holder) = (&gain.value.claim, &gain.holder);
+    // Most values are new. Their events need no dependency, because a pass follows every restore.
+    if !is_dry_run
+        && Claim::default()
+            .store_with(router, stream, holder)
+            .await?
+            .is_some()
+    {
+        return Ok(Claimed::Granted(None));
+    }
+    loop {
+        let mut claim = Claim::read(router, stream).await?;
+        let others = claim.ask_holders(router, stream, holder.aggregate_type(), participants);
+        if !others.await?.is_empty() {
+            return Ok(Claimed::Taken);
+        }
+        if is_dry_run {
+            return Ok(Claimed::Granted(None));
+        }
+        if let Some(position) = claim.store_with(router, stream, holder).await? {
+            return Ok(Claimed::Granted(Some(position)));
+        }
+    }
+}
+
+/// The result of [`register`].
+pub(super) struct Registered {
+    /// Whether the claim has been changed to list the aggregate.
+    pub(super) is_new: bool,
+    /// The ids of other aggregates that have the value.
+    pub(super) duplicates: Vec<String>,
+}
+
+/// Lists an aggregate that has the value already. With `trusts_full_list`, those in a full list are not asked.
+pub(super) async fn register(
+    router: &Router,
+    stream: &StreamName,
+    holder: &StreamName,
+    trusts_full_list: bool,
+) -> Result<Registered, Failure> {
+    loop {
+        let mut claim = Claim::read(router, stream).await?;
+        if trusts_full_list && claim.holders.len() >= MAX_HOLDERS && !claim.lists(holder) {
+            return Ok(Registered {
+                is_new: false,
+                duplicates: claim.holders,
+            });
+        }
+        let exempt = std::slice::from_ref(holder);
+        let duplicates = claim
+            .ask_holders(router, stream, holder.aggregate_type(), exempt)
+            .await?;
+        let is_new = !claim.lists(holder) && duplicates.len() < MAX_HOLDERS;
+        if !is_new || claim.store_with(router, stream, holder).await?.is_some() {
+            return Ok(Registered { is_new, duplicates });
+        }
+    }
+}

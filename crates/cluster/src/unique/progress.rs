@@ -1,0 +1,264 @@
+//! Records each shard's pass in one hidden aggregate, and tells from it whether states may gain values. Format 5.
+//!
+//! These types are stored: never reorder their fields or variants.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::format::unique::PASSES_TYPE;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::request::{Answer, Failure, Precondition};
+use phalanx_actors::runtime::model::CommandModel;
+use phalanx_actors::runtime::unique::UniqueCode;
+use phalanx_actors::{Aggregate, Context};
+use phalanx_base::timeline::Timeline;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::CLAIM_TIMEOUT;
+use crate::listing;
+use crate::routing::Router;
+use crate::routing::calls::internal;
+
+/// One shard's pass over one type.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Pass {
+    /// A restore or a recovery may have lost claims, so no pass counts beyond its timeline.
+    pub(super) timeline: u64,
+    pub(super) signature: u64,
+    pub(super) version: u64,
+    /// The last id that was checked.
+    pub(super) after: Option<String>,
+    pub(super) checked: u64,
+    pub(super) is_done: bool,
+    /// Whether this pass or an earlier one has ended under this timeline and signature.
+    pub(super) is_covered: bool,
+    pub(super) findings: Vec<Finding>,
+    /// Whether there were more findings than are kept.
+    pub(super) has_more: bool,
+}
+
+/// An aggregate that needs an operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Finding {
+    pub(super) id: String,
+    /// A function's name, and the id of another aggregate with the same value. `None` if the values cannot be computed.
+    pub(super) duplicate: Option<(String, String)>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct TypePasses {
+    pub(super) shards: BTreeMap<ShardId, Pass>,
+    /// A version gives other values under the same signature. Set until all shards are done with one version.
+    has_changed: bool,
+}
+
+/// By type.
+pub type Passes = BTreeMap<String, TypePasses>;
+
+/// The command and the event of [`PassLog`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum PassChange {
+    Advanced {
+        aggregate_type: String,
+        shard: ShardId,
+        shards: u32,
+        pass: Pass,
+        /// Whether a state lacked a claim although the shard was covered.
+        has_changed: bool,
+    },
+    /// The shard's leader runs code without unique values for the type.
+    Dropped {
+        aggregate_type: String,
+        shard: ShardId,
+    },
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+pub enum PassRejection {
+    #[error("the cluster has no such shard")]
+    UnknownShard {},
+}
+
+#[derive(Debug)]
+pub struct PassLog;
+
+impl Aggregate for PassLog {
+    const TYPE: &'static str = PASSES_TYPE;
+    const DESCRIPTION: &'static str =
+        "How far the existing states have claimed their unique values.";
+
+    type State = Passes;
+    type Command = PassChange;
+    type Event = PassChange;
+    type Rejection = PassRejection;
+
+    fn decide(
+        _: &Passes,
+        change: PassChange,
+        _: &Context<'_>,
+    ) -> Result<Vec<PassChange>, PassRejection> {
+        match change {
+            PassChange::Advanced { shard, shards, .. } if shard >= shards => {
+                Err(PassRejection::UnknownShard {})
+            }
+            change => Ok(vec![change]),
+        }
+    }
+
+    fn evolve(state: &mut Passes, change: &PassChange) {
+        match change {
+            PassChange::Advanced {
+                aggregate_type,
+                shard,
+                shards,
+                pass,
+                has_changed,
+            } => {
+                let all = state.entry(aggregate_type.clone()).or_default();
+                all.shards.retain(|other, _| other < shards);
+                let former = all.shards.insert(*shard, pass.clone());
+                // A new signature keeps the type closed by itself.
+                let is_new = former.is_some_and(|it| it.signature != pass.signature);
+                let is_settled = all
+                    .shards
+                    .values()
+                    .all(|it| it.is_done && it.version == pass.version);
+                all.has_changed = (all.has_changed || *has_changed) && !is_settled && !is_new;
+            }
+            PassChange::Dropped {
+                aggregate_type,
+                shard,
+            } => {
+                if let Some(all) = state.get_mut(aggregate_type) {
+                    all.shards.remove(shard);
+                }
+                state.retain(|_, all| !all.shards.is_empty());
+            }
+        }
+    }
+}
+
+/// Whether the states of a type have their claims.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Coverage {
+    Complete,
+    /// A shard has yet to report on this code.
+    Starting,
+    Incomplete,
+}
+
+pub(super) fn stream() -> StreamName {
+    StreamName::new(PASSES_TYPE, "all").expect("a valid id")
+}
+
+/// A node's copy of [`PassLog`].
+#[derive(Debug)]
+pub(super) struct Progress {
+    router: Router,
+    model: CommandModel,
+    timeline: Timeline,
+    last_read: parking_lot::Mutex<Arc<Passes>>,
+    /// When that read began. Locked during a read, so that concurrent callers share one.
+    read_at: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl Progress {
+    pub(super) fn new(router: Router, model: CommandModel, timeline: Timeline) -> Self {
+        Self {
+            router,
+            model,
+            timeline,
+            last_read: parking_lot::Mutex::default(),
+            read_at: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(super) fn shards(&self) -> u32 {
+        self.router.shards()
+    }
+
+    pub(super) fn last_read(&self) -> Arc<Passes> {
+        Arc::clone(&self.last_read.lock())
+    }
+
+    /// Whether any pass was ever stored. Unlike a read, it starts no actor.
+    pub(super) async fn exists(&self) -> Result<bool, Failure> {
+        Ok(
+            listing::last_sequence(&self.router, &stream(), CLAIM_TIMEOUT)
+                .await?
+                .is_some(),
+        )
+    }
+
+    pub(super) async fn read(&self, max_age: Duration) -> Result<Arc<Passes>, Failure> {
+        let asked_at = Instant::now();
+        let mut read_at = self.read_at.lock().await;
+        if read_at.is_none_or(|at| at + max_age <= asked_at) {
+            let began = Instant::now();
+            let (answer, _) = Box::pin(self.router.read_fresh(&stream(), CLAIM_TIMEOUT)).await;
+            let passes = match answer? {
+                Answer::State(view) => serde_json::from_str(view.state.get()).map_err(internal)?,
+                _ => Passes::new(),
+            };
+            *self.last_read.lock() = Arc::new(passes);
+            *read_at = Some(began);
+        }
+        Ok(self.last_read())
+    }
+
+    pub(super) async fn write(&self, change: &PassChange) -> Result<(), Failure> {
+        self.router
+            .send(&stream(), change, Precondition::Any, CLAIM_TIMEOUT)
+            .await?;
+        self.read(Duration::ZERO).await.map(drop)
+    }
+
+    /// The shard's stored pass, if it has the code's signature and is of this timeline.
+    pub(super) fn pass<'a>(
+        &self,
+        passes: &'a Passes,
+        code: &UniqueCode,
+        shard: ShardId,
+    ) -> Option<&'a Pass> {
+        let pass = passes.get(code.aggregate_type)?.shards.get(&shard)?;
+        (pass.timeline == self.timeline.start() && pass.signature == code.signature).then_some(pass)
+    }
+
+    /// A pass that has checked nothing yet.
+    pub(super) fn begin(&self, code: &UniqueCode, is_covered: bool) -> Pass {
+        Pass {
+            timeline: self.timeline.start(),
+            signature: code.signature,
+            version: code.version,
+            is_covered,
+            ..Pass::default()
+        }
+    }
+
+    pub(super) fn coverage(&self, passes: &Passes, code: &UniqueCode) -> Coverage {
+        let mut is_starting = false;
+        for shard in 0..self.shards() {
+            let is_led_here = || self.model.serving_term(shard).is_some();
+            match self.pass(passes, code, shard) {
+                Some(pass) if !pass.is_covered => return Coverage::Incomplete,
+                Some(pass) if code.is_module => is_starting |= pass.version < code.version,
+                // Other nodes may run other builds for as long as an upgrade takes.
+                Some(pass) => is_starting |= pass.version != code.version && is_led_here(),
+                None => is_starting = true,
+            }
+        }
+        if is_starting {
+            Coverage::Starting
+        } else if passes
+            .get(code.aggregate_type)
+            .is_some_and(|it| it.has_changed)
+        {
+            Coverage::Incomplete
+        } else {
+            Coverage::Complete
+        }
+    }
+}
