@@ -2,6 +2,7 @@
 
 import { ContractError, isPlain, kindOf, parseExactly, text } from "./json.js";
 import { isId, readSend } from "./sends.js";
+import { VALUE_TAKEN } from "./unique.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
 /** @typedef {import("./sends.js").Send & {retryable: string[]}} InboxSend */
@@ -43,6 +44,7 @@ function retryableCodes(runner, { send, retryable = [] }) {
   const target = runner.module.aggregates?.[send];
   return retryable.map((it) => {
     const code = text(it, "a code in `retryable`");
+    if (code === VALUE_TAKEN && target?.unique !== undefined) return code;
     if (target && !Object.hasOwn(target.rejections ?? {}, code)) throw new ContractError(`\`${code}\` in \`retryable\` is no rejection of \`${send}\``);
     return code;
   });

@@ -8,6 +8,7 @@ import { describe } from "./manifest.js";
 import { Runner } from "./runner.js";
 import { certainMismatch } from "./schema.js";
 import { participants, transact } from "./transactions.js";
+import { uniqueValues } from "./unique.js";
 
 /** Large states by token, oldest first, so that commands need not serialize them. */
 class StateCache {
@@ -109,6 +110,7 @@ export function start(module, cacheBytes, nextEvent, randomHex) {
     cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
     fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, state, events, reconsiders, nextEvent), count: runner.step }),
     erase: ({ type, state, context }) => runner.erase(type, state, context),
+    unique: ({ type, state, id }) => uniqueValues(runner, type, state, id),
     present: ({ type, state, id, identity }) => ({ presented: runner.present(type, state, { id, ...identity }) }),
     participants: ({ transaction, body, now, invalid }) => participants(runner, transaction, body, now, invalid),
     transact: ({ transaction, states, body, context }) => transact(runner, transaction, states, body, context),

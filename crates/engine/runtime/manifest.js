@@ -42,7 +42,7 @@ export function describe(definition) {
     ...(inboxes.length > 0 && { format: 4, inboxes }),
     ...(transactions.length > 0 && { format: 4, transactions }),
     ...(calls.length > 0 && { format: 4, calls }),
-    ...(aggregates.some((it) => it.presented) && { format: 5 }),
+    ...(aggregates.some((it) => it.presented || it.unique) && { format: 5 }),
     description: description(module, "the default export"),
     aggregates,
     views,
@@ -75,9 +75,10 @@ function each(collection, path, form, describeOne) {
  * @param {string} path
  */
 function aggregate(value, path) {
-  const keys = ["description", "initial", "state", "stateVersion", "justifications", "rejections", "commands", "events", "erase", "present", "presented"];
+  const keys = ["description", "initial", "state", "stateVersion", "justifications", "rejections", "commands", "events", "erase", "present", "presented", "unique"];
   const it = fields(value, path, keys);
   if (it.erase !== undefined) callable(it.erase, `${path}.erase`);
+  const unique = each(it.unique, `${path}.unique`, VARIANT, (values, at) => ({ codeHash: hash(String(callable(values, at))) }));
   return {
     description: description(it, path),
     initial: JSON.stringify(seal(it.initial === undefined ? {} : it.initial, `${path}.initial`)),
@@ -88,6 +89,7 @@ function aggregate(value, path) {
     commands: each(it.commands, `${path}.commands`, VARIANT, command),
     events: each(it.events, `${path}.events`, VARIANT, event),
     isErasable: it.erase !== undefined,
+    ...(unique.length > 0 && { unique }),
     // By the key, so that a mistyped function's name does not expose the state.
     ...(("present" in it || it.presented !== undefined) && { presented: presented(it, path) }),
   };

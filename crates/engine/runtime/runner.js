@@ -7,6 +7,7 @@ import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "
 import { Random } from "./random.js";
 import { Tables, nullableColumns, storedRow } from "./rows.js";
 import { conform, validate } from "./schema.js";
+import { uniqueChange } from "./unique.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
 /**
@@ -83,7 +84,7 @@ export class Runner {
    * @param {string} name
    * @param {unknown} body
    * @param {Context} context
-   * @returns {Record<string, any>} `invalid`; or `rejection`; or `events`, `effects` and `state`.
+   * @returns {Record<string, any>} `invalid`; or `rejection`; or `events`, `effects` and `state`, with `unique` if such values change.
    */
   decide(type, state, name, body, context) {
     return withClock(context.now, () => this.#decide(type, state, name, body, context));
@@ -99,6 +100,7 @@ export class Runner {
     if (!Array.isArray(outcome)) return { rejection: this.rejection(aggregate, outcome) };
     const events = outcome.map((event) => this.#newEvent(aggregate, event, true));
     const effects = [];
+    const earlier = state;
     for (let index = 0; index < events.length; index++) {
       const event = /** @type {Event} */ (events[index]);
       state = this.#evolve(type, state, event.type, event.data, true);
@@ -108,7 +110,8 @@ export class Runner {
       const after = Object.freeze({ ...context, sequence: context.sequence + index + 1 });
       effects.push(...readEffects(definition.effects(state, event.data, after), index));
     }
-    return { events, effects, state };
+    const unique = aggregate.unique !== undefined && events.length > 0 && uniqueChange(this, type, earlier, state, context);
+    return unique ? { events, effects, state, unique } : { events, effects, state };
   }
 
   /**

@@ -37,6 +37,7 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
     "effects.js",
     "random.js",
     "rows.js",
+    "unique.js",
     "runner.js",
     "sends.js",
     "inboxes.js",
