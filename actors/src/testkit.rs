@@ -38,7 +38,7 @@ pub use self::projection::{Projecting, projecting};
 pub use self::publication::{Publishing, publishing};
 pub use self::shapes::shapes;
 pub use self::what_if::{WhatIf, what_if};
-pub use self::world::{TransactionError, World, world};
+pub use self::world::{CommandError, TransactionError, World, world};
 pub use crate::api::presentation::Identity;
 
 /// Starts a test with the aggregate's past events.
@@ -184,6 +184,10 @@ impl<A: Aggregate> Given<A> {
             );
             self.fold(event);
             effects.collect(reactors, &self.state, event);
+        }
+        if !events.is_empty() {
+            // A node fails the command if a function does.
+            self.unique_values();
         }
         Ok((events, self.actions(effects)))
     }

@@ -7,6 +7,7 @@
 
 mod erasure;
 mod transaction;
+mod unique;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,6 +20,8 @@ use serde_json::value::RawValue;
 
 pub use self::transaction::TransactionError;
 use self::transaction::{AnyCopy, WorkingCopy};
+pub use self::unique::CommandError;
+use self::unique::NamedValue;
 use super::{Given, given, later};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::calls::{Call, CallError, Returned};
@@ -26,6 +29,7 @@ use crate::api::effects::claims::Claim;
 use crate::api::effects::guard::{Guard, GuardError, States, Stop};
 use crate::api::effects::{self, Effects, Reactor};
 use crate::api::names::StreamName;
+use crate::api::unique::VALUE_TAKEN;
 use crate::format::effects::{Action, Delivery, JsonCommand, starts_chain};
 use crate::format::erasure::{ERASE_COMMAND, ERASED_CODE};
 use crate::format::variant;
@@ -201,13 +205,35 @@ impl World {
     ///
     /// # Panics
     /// When the id or an effect is invalid, a type was not added, the aggregate is erased, or the effects run
-    /// in a loop.
+    /// in a loop. Also when a unique value is taken, which [`try_send`](Self::try_send) returns.
     #[track_caller]
     pub fn send<A: Aggregate>(
         &mut self,
         id: &str,
         command: A::Command,
     ) -> Result<Vec<A::Event>, A::Rejection> {
+        match self.try_send::<A>(id, command) {
+            Ok(events) => Ok(events),
+            Err(CommandError::Rejected(rejection)) => Err(rejection),
+            Err(CommandError::ValueTaken(name)) => {
+                panic!(
+                    "the `{name}` of {}/{id} is taken: expect that with `try_send`",
+                    A::TYPE
+                )
+            }
+        }
+    }
+
+    /// Like [`send`](Self::send), for a command whose [unique values](Aggregate::UNIQUE) may be taken.
+    ///
+    /// # Errors
+    /// The command's own rejection, or `value-taken`.
+    #[track_caller]
+    pub fn try_send<A: Aggregate>(
+        &mut self,
+        id: &str,
+        command: A::Command,
+    ) -> Result<Vec<A::Event>, CommandError<A::Rejection>> {
         let stream = stream_of(A::TYPE, id);
         self.assert_not_erased(&stream);
         let now = self.now;
@@ -517,6 +543,9 @@ struct Instance<A: Aggregate> {
     events: Vec<A::Event>,
 }
 
+/// A command's events and their effects.
+type Applied<A> = (Vec<<A as Aggregate>::Event>, Vec<Action>);
+
 impl<A: Aggregate> Instances<A> {
     #[track_caller]
     fn decide(
@@ -525,18 +554,37 @@ impl<A: Aggregate> Instances<A> {
         command: A::Command,
         now: Timestamp,
         occurred_at: Option<Timestamp>,
-    ) -> super::Decided<A> {
-        let instance = self.by_id.entry(id.to_owned()).or_insert_with(|| Instance {
-            given: given::<A>([]).id(id),
-            events: Vec::new(),
-        });
-        instance.given.now = now;
-        instance.given.occurred_at = occurred_at;
-        let decided = instance.given.decide(command, &self.reactors);
-        instance.given.occurred_at = None;
-        let (events, actions) = decided?;
-        instance.events.extend_from_slice(&events);
-        Ok((events, actions))
+    ) -> Result<Applied<A>, CommandError<A::Rejection>> {
+        let mut next = self.copy_of(id, now);
+        let before = next.unique_values();
+        next.occurred_at = occurred_at;
+        let decided = next.decide(command, &self.reactors);
+        next.occurred_at = None;
+        let is_taken = |it: &NamedValue| !before.contains(it) && self.holder_of(it).is_some();
+        if let Some((name, _)) = next.unique_values().into_iter().find(is_taken) {
+            return Err(CommandError::ValueTaken(name.into_owned()));
+        }
+        let events = decided.as_ref().map(|(events, _)| events.clone());
+        self.keep(next, events.unwrap_or_default());
+        decided.map_err(CommandError::Rejected)
+    }
+
+    fn copy_of(&self, id: &str, now: Timestamp) -> Given<A> {
+        let mut copy = given::<A>([]).id(id).at(now);
+        if let Some(original) = self.by_id.get(id) {
+            copy.state = original.given.state.clone();
+            copy.sequence_number = original.given.sequence_number;
+        }
+        copy
+    }
+
+    /// Replaces the original of a copy.
+    fn keep(&mut self, given: Given<A>, new_events: Vec<A::Event>) {
+        let original = self.by_id.remove(&given.aggregate_id);
+        let mut events = original.map_or_else(Vec::new, |original| original.events);
+        events.extend(new_events);
+        self.by_id
+            .insert(given.aggregate_id.clone(), Instance { given, events });
     }
 }
 
@@ -562,6 +610,8 @@ trait AnyInstances: Any {
 
     fn state_json(&self, id: &str) -> Option<Box<RawValue>>;
 
+    fn holder(&self, value: &NamedValue) -> Option<&str>;
+
     fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy>;
 }
 
@@ -584,6 +634,10 @@ impl<A: Aggregate> AnyInstances for Instances<A> {
         serde_json::value::to_raw_value(&self.by_id.get(id)?.given.state).ok()
     }
 
+    fn holder(&self, value: &NamedValue) -> Option<&str> {
+        self.holder_of(value)
+    }
+
     fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy> {
         Box::new(WorkingCopy::of(self, id, now))
     }
@@ -598,7 +652,10 @@ impl<A: Aggregate> AnyInstances for Instances<A> {
         let command = effects::parse::<A>(command).unwrap_or_else(|error| panic!("{error}"));
         match self.decide(id, command, now, occurred_at) {
             Ok((_, actions)) => Delivered::Accepted(actions),
-            Err(rejection) => match variant::code_and_fields(&rejection) {
+            Err(CommandError::ValueTaken(_)) => Delivered::Rejected {
+                code: VALUE_TAKEN.to_owned(),
+            },
+            Err(CommandError::Rejected(rejection)) => match variant::code_and_fields(&rejection) {
                 Ok((code, _)) => Delivered::Rejected { code },
                 Err(error) => panic!("a rejection must be serializable as JSON: {error}"),
             },

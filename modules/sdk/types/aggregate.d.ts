@@ -124,12 +124,16 @@ type State<Initial, Schema> = Schema extends StandardSchema<unknown, unknown> ? 
 type SchemaOf<Schemas, Name> = Name extends keyof Schemas ? Schemas[Name] : unknown;
 type Taken<Schemas, Names extends string> = { [Name in Names]: Input<SchemaOf<Schemas, Name>> };
 
-export interface Types<Initial, StateSchema, Commands, Events, Rejections, CommandName extends string, EventName extends string> {
+export interface Types<Initial, StateSchema, Commands, Events, Rejections, CommandName extends string, EventName extends string, UniqueName = never> {
   state: State<Initial, StateSchema>;
   commands: Taken<Commands, CommandName>;
   events: { [Name in EventName]: Output<SchemaOf<Events, Name>> };
-  rejections: Outputs<Rejections>;
+  rejections: [UniqueName] extends [never] ? Outputs<Rejections> : WithValueTaken<Outputs<Rejections>, UniqueName>;
 }
+
+type WithValueTaken<Own, Name> = {
+  [Code in keyof Own | "value-taken"]: (Code extends keyof Own ? Own[Code] : never) | (Code extends "value-taken" ? { unique: Name } : never);
+};
 
 interface CommandDefinition<S, Schema, Outcome> {
   description?: string;
@@ -168,11 +172,26 @@ interface RetiredEvent<Data, Events, Names> {
  * `Commands` and `Events` map names to schemas. The names are inferred separately, because TypeScript infers no
  * map at all where no entry has a schema.
  */
-export interface Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName extends string, EventName extends string, Presented = unknown> {
+export interface Definition<
+  Initial,
+  StateSchema,
+  Commands,
+  Events,
+  Rejections,
+  CommandName extends string,
+  EventName extends string,
+  Presented = unknown,
+  UniqueName extends string = never,
+> {
   description?: string;
   /** Types and documents the state. States are not validated. */
   state?: StateSchema & (StandardSchema<unknown, unknown> | JsonSchema);
   initial?: StateSchema extends StandardSchema<unknown, unknown> ? NoInfer<Frozen<Output<StateSchema>>> : Initial;
+  /**
+   * Pure functions that each give up to 16 values of a state. A command that would give one to a second aggregate of
+   * this type is rejected with `value-taken`.
+   */
+  unique?: Record<UniqueName, (state: NoInfer<Frozen<State<Initial, StateSchema>>>, id: string) => string | readonly string[] | null | undefined>;
   /** What a caller sees in place of the state: in fresh reads, `?state=true` and watches. It is pure, and has no clock. */
   present?: (
     state: NoInfer<Frozen<State<Initial, StateSchema>>>,

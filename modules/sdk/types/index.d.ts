@@ -41,9 +41,10 @@ export function defineAggregate<
   CommandName extends string = never,
   EventName extends string = never,
   Presented = unknown,
+  UniqueName extends string = never,
 >(
-  aggregate: Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName, Presented>,
-): Aggregate<Types<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName>>;
+  aggregate: Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName, Presented, UniqueName>,
+): Aggregate<Types<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName, NoInfer<UniqueName>>>;
 
 /** Gives a call a type of its own, for `satisfies Call<typeof charge>` on an effect. It returns its argument. */
 export function defineCall<Schema = unknown>(call: CallDefinition<Schema>): CallDefinition<Schema>;

@@ -1,18 +1,21 @@
 //! Runs a transaction in a [`World`], on copies of its participants.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::{Instance, Instances, World, not_added};
+use super::unique::NamedValue;
+use super::{Instances, World, not_added};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::Reactor;
 use crate::api::names::StreamName;
 use crate::api::request::Answer;
 use crate::api::transaction::members::{Aborted, AnyCommand, Ended, Members, rejected};
 use crate::api::transaction::{Participants, Transaction, Tx};
+use crate::api::unique::{VALUE_TAKEN, Values};
 use crate::format::effects::Action;
-use crate::testkit::{Given, given};
+use crate::testkit::Given;
 
 /// Why [`World::transact`] stored nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -21,7 +24,7 @@ pub enum TransactionError<R> {
     /// The transaction's own rejection.
     #[error("{0}")]
     Rejected(R),
-    /// An aggregate rejected one of the commands.
+    /// An aggregate rejected one of the commands, or its resulting state has a unique value that is taken.
     #[error("command {index} was rejected as `{code}`")]
     CommandRejected {
         /// The number of commands that were sent before it.
@@ -60,10 +63,16 @@ impl World {
         let mut tx = Tx::new(&streams, &mut copies);
         let returned = transaction.decide(&mut tx);
         let result = match tx.finish(returned) {
-            Ok(()) => {
-                self.keep(&streams, copies);
-                Ok(())
-            }
+            Ok(()) => match self.find_taken(&streams, &copies) {
+                Some(index) => Err(TransactionError::CommandRejected {
+                    index,
+                    code: VALUE_TAKEN.to_owned(),
+                }),
+                None => {
+                    self.keep(&streams, copies);
+                    Ok(())
+                }
+            },
             Err(Ended::Own(rejection)) => Err(TransactionError::Rejected(rejection)),
             Err(Ended::Aborted(aborted)) => {
                 let (index, code) = command_rejection(*aborted);
@@ -84,6 +93,7 @@ impl World {
             now: self.now,
             members: Vec::new(),
             actions: Vec::new(),
+            last_changes: BTreeMap::new(),
         };
         for stream in &streams {
             self.assert_not_erased(stream);
@@ -93,6 +103,31 @@ impl World {
             copies.members.push(instances.copy(stream.id(), self.now));
         }
         (streams, copies)
+    }
+
+    /// The last command with events of a participant that gains a taken value. Participants are judged by their
+    /// resulting states, so a value can move between them.
+    fn find_taken(&self, streams: &[StreamName], copies: &Copies) -> Option<usize> {
+        let resulting = Vec::from_iter(copies.members.iter().map(|it| it.unique_values()));
+        for (&participant, &index) in copies.last_changes.iter().rev() {
+            let (kind, id) = (
+                streams[participant].aggregate_type(),
+                streams[participant].id(),
+            );
+            let is_taken = |value: &NamedValue| {
+                let all = streams.iter().zip(&resulting);
+                let mut rivals = all.filter(|(it, _)| it.aggregate_type() == kind && it.id() != id);
+                match self.types.get(kind).and_then(|it| it.holder(value)) {
+                    Some(holder) if holder == id => false,
+                    Some(holder) if rivals.clone().all(|(it, _)| it.id() != holder) => true,
+                    _ => rivals.any(|(_, values)| values.contains(value)),
+                }
+            };
+            if resulting[participant].iter().any(is_taken) {
+                return Some(index);
+            }
+        }
+        None
     }
 
     fn keep(&mut self, streams: &[StreamName], copies: Copies) {
@@ -119,6 +154,8 @@ struct Copies {
     members: Vec<Box<dyn AnyCopy>>,
     /// The effects of each command, with its participant.
     actions: Vec<(usize, Vec<Action>)>,
+    /// By participant: the index of its last command with events.
+    last_changes: BTreeMap<usize, usize>,
 }
 
 impl Members for Copies {
@@ -148,7 +185,11 @@ impl Members for Copies {
         _name: &str,
         command: AnyCommand,
     ) -> Result<(), Box<Answer>> {
+        let before = self.sequence_number(participant);
         let actions = self.members[participant].send(command)?;
+        if self.sequence_number(participant) > before {
+            self.last_changes.insert(participant, self.actions.len());
+        }
         self.actions.push((participant, actions));
         Ok(())
     }
@@ -161,6 +202,8 @@ pub(super) trait AnyCopy {
     fn state(&self) -> &dyn Any;
 
     fn sequence_number(&self) -> u64;
+
+    fn unique_values(&self) -> Values;
 
     fn send(&mut self, command: AnyCommand) -> Result<Vec<Action>, Box<Answer>>;
 
@@ -176,13 +219,8 @@ pub(super) struct WorkingCopy<A: Aggregate> {
 
 impl<A: Aggregate> WorkingCopy<A> {
     pub(super) fn of(instances: &Instances<A>, id: &str, now: Timestamp) -> Self {
-        let mut given = given::<A>([]).id(id).at(now);
-        if let Some(original) = instances.by_id.get(id) {
-            given.state = original.given.state.clone();
-            given.sequence_number = original.given.sequence_number;
-        }
         Self {
-            given,
+            given: instances.copy_of(id, now),
             new_events: Vec::new(),
             reactors: instances.reactors.clone(),
         }
@@ -196,6 +234,10 @@ impl<A: Aggregate> AnyCopy for WorkingCopy<A> {
 
     fn sequence_number(&self) -> u64 {
         self.given.sequence_number
+    }
+
+    fn unique_values(&self) -> Values {
+        self.given.unique_values()
     }
 
     fn send(&mut self, command: AnyCommand) -> Result<Vec<Action>, Box<Answer>> {
@@ -218,10 +260,6 @@ impl<A: Aggregate> AnyCopy for WorkingCopy<A> {
         let Self {
             given, new_events, ..
         } = *self;
-        let by_id = &mut world.instances_mut::<A>().by_id;
-        let original = by_id.remove(&given.aggregate_id);
-        let mut events = original.map_or_else(Vec::new, |original| original.events);
-        events.extend(new_events);
-        by_id.insert(given.aggregate_id.clone(), Instance { given, events });
+        world.instances_mut::<A>().keep(given, new_events);
     }
 }

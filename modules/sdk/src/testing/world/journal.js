@@ -1,9 +1,11 @@
 // The aggregates of a world, and all of their events in the order of their commits.
 
 import { ContractError } from "../../../runtime/json.js";
+import { VALUE_TAKEN } from "../../../runtime/unique.js";
 import { rejected } from "../answer.js";
 import { decide, erase } from "../decide.js";
 import { ID } from "../effects.js";
+import { UniqueValues } from "./unique.js";
 
 /** @typedef {import("../answer.js").Reply} Reply */
 /** @typedef {import("../decide.js").Stream} Stream */
@@ -27,6 +29,7 @@ export class Journal {
   #streams = new Map();
   /** @type {Set<string>} */
   #erased = new Set();
+  #unique = new UniqueValues();
   #modules;
   #agenda;
 
@@ -69,6 +72,8 @@ export class Journal {
       if (!decision.reply.events) return decision.reply;
       decisions.push(decision);
     }
+    const unique = this.#unique.take(decisions);
+    if (unique !== undefined) return rejected(VALUE_TAKEN, `this value of \`${unique}\` is taken`, { unique });
     for (const { after, reply } of decisions) this.#commit(after, reply, cause);
     return { events: decisions.flatMap(({ reply }) => reply.events) };
   }
@@ -86,6 +91,7 @@ export class Journal {
     if ("refusal" in reply) return rejected("erasure-refused", reply.refusal);
     this.#streams.delete(nameOf(target));
     this.#erased.add(nameOf(target));
+    this.#unique.release(target);
     this.#record(stream, null, cause);
     this.#agenda.cancelTimers(target);
     this.#agenda.add(target, reply.effects, cause);

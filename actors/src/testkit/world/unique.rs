@@ -1,0 +1,47 @@
+//! Keeps the values of [`Aggregate::UNIQUE`] unique in a [`World`](super::World).
+
+use std::borrow::Cow;
+
+use super::Instances;
+use crate::api::aggregate::Aggregate;
+use crate::api::unique::{Values, values_of};
+use crate::testkit::Given;
+
+/// A function's name, and one of its values.
+pub(super) type NamedValue = (Cow<'static, str>, String);
+
+/// Why [`World::try_send`](super::World::try_send) stored nothing.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CommandError<R> {
+    /// The command's own rejection.
+    #[error("{0}")]
+    Rejected(R),
+    /// Another aggregate has a value of the unique function with this name.
+    #[error("this value of `{0}` is taken")]
+    ValueTaken(String),
+}
+
+impl<A: Aggregate> Given<A> {
+    /// Sorted by function, as a node takes them.
+    #[track_caller]
+    pub(in crate::testkit) fn unique_values(&self) -> Values {
+        if self.sequence_number == 0 {
+            return Values::new();
+        }
+        let mut values = match values_of(A::UNIQUE, &self.state, &self.aggregate_id) {
+            Ok(values) => values,
+            Err(error) => panic!("{}/{}: {error}", A::TYPE, self.aggregate_id),
+        };
+        values.sort();
+        values
+    }
+}
+
+impl<A: Aggregate> Instances<A> {
+    pub(super) fn holder_of(&self, value: &NamedValue) -> Option<&str> {
+        let mut all = self.by_id.iter();
+        let (id, _) = all.find(|(_, it)| it.given.unique_values().contains(value))?;
+        Some(id.as_str())
+    }
+}

@@ -1,0 +1,52 @@
+// Keeps the values of `unique` functions unique in a world.
+
+/** @typedef {{type: string, id: string}} Target */
+
+export class UniqueValues {
+  /**
+   * The holder's id, by type, function and value.
+   * @type {Map<string, string>}
+   */
+  #holders = new Map();
+
+  /**
+   * Gives the resulting states their values, unless one is taken. Then it returns the name of that value's function.
+   * @param {{after: Target, reply: import("../answer.js").Reply}[]} decisions
+   * @returns {string | undefined}
+   */
+  take(decisions) {
+    const changes = decisions.filter(({ reply }) => reply.unique);
+    if (changes.length === 0) return undefined;
+    const holders = new Map(this.#holders);
+    // All values are given up first, so that one can move between the participants of a transaction.
+    for (const { after, reply } of changes) {
+      for (const pair of reply.unique.before) {
+        if (holders.get(keyOf(after, pair)) === after.id) holders.delete(keyOf(after, pair));
+      }
+    }
+    const last = new Map(changes.map((it) => [`${it.after.type}/${it.after.id}`, it]));
+    for (const { after, reply } of last.values()) {
+      for (const pair of reply.unique.after.toSorted()) {
+        if ((holders.get(keyOf(after, pair)) ?? after.id) !== after.id) return pair[0];
+        holders.set(keyOf(after, pair), after.id);
+      }
+    }
+    this.#holders = holders;
+    return undefined;
+  }
+
+  /** @param {Target} erased */
+  release({ type, id }) {
+    for (const [key, holder] of this.#holders) {
+      if (holder === id && key.startsWith(`${type}/`)) this.#holders.delete(key);
+    }
+  }
+}
+
+/**
+ * @param {Target} target
+ * @param {[string, string]} pair
+ */
+function keyOf({ type }, [name, value]) {
+  return `${type}/${name}/${value}`;
+}
