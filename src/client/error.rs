@@ -7,6 +7,7 @@ use http::StatusCode;
 use phalanx_actors::Aggregate;
 use phalanx_actors::format::variant::code_and_fields;
 use phalanx_actors::request::Answer;
+use phalanx_actors::unique::VALUE_TAKEN;
 use phalanx_http::{Code, Problem, refusal, sequence_mismatch};
 use serde::Serialize;
 
@@ -67,6 +68,13 @@ impl Error {
     #[must_use]
     pub fn rejection(&self) -> Option<&str> {
         self.problem.member("rejection")?.as_str()
+    }
+
+    /// The name of the [unique](Aggregate::UNIQUE) function, if the rejection is `value-taken`.
+    #[must_use]
+    pub fn unique(&self) -> Option<&str> {
+        let name = self.problem.member("unique")?.as_str()?;
+        (self.rejection() == Some(VALUE_TAKEN)).then_some(name)
     }
 
     /// Whether the same request may succeed later.

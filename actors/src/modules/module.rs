@@ -1,5 +1,6 @@
 //! One version of a module, prepared to be part of revisions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -24,6 +25,7 @@ use crate::replay::builds::{Builds, Maker};
 use crate::runtime::inboxes::InboxDefinition;
 use crate::runtime::types::{
     CommandSchemas, DeployedType, PROBLEM_FIELDS, SchemaError, TypeDescription, VariantDescription,
+    with_value_taken,
 };
 
 /// A version of a module, as a revision makes it active.
@@ -263,12 +265,13 @@ fn describe(aggregate: &AggregateManifest) -> Result<TypeDescription, InvalidMod
         description: intern(&it.description),
         rate_limit_per_second: it.per_second,
     };
+    let unique = BTreeSet::from_iter(aggregate.unique.iter().map(|it| it.name.as_str()));
     Ok(TypeDescription {
         name: intern(&aggregate.name),
         description: intern(&aggregate.description),
         commands: describe_variants(&aggregate.commands),
         events: describe_variants(&aggregate.events),
-        rejections: describe_variants(&aggregate.rejections),
+        rejections: with_value_taken(describe_variants(&aggregate.rejections), &unique),
         state: aggregate.state.clone(),
         justifications: aggregate.justifications.iter().map(justification).collect(),
         views: aggregate.views.iter().map(|name| intern(name)).collect(),

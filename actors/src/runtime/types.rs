@@ -7,9 +7,10 @@ mod erased;
 mod guard;
 mod transactions;
 mod validation;
+mod value_taken;
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use schemars::JsonSchema;
@@ -21,6 +22,7 @@ pub(crate) use self::transactions::{Decide, Prepared, is_reordered};
 pub use self::transactions::{ListItem, TransactionDescription, TransactionSetupError, list_items};
 pub(crate) use self::validation::CommandSchemas;
 pub use self::validation::SchemaError;
+pub(crate) use self::value_taken::with_value_taken;
 use super::inboxes::InboxRegistry;
 use super::shapes::Shapes;
 use crate::api::aggregate::{Aggregate, Context, Justification};
@@ -511,12 +513,13 @@ fn describe<A: Aggregate>() -> Result<TypeDescription, RegistrationError> {
             });
         }
     }
+    let unique = BTreeSet::from_iter(A::UNIQUE.iter().map(|it| it.name));
     Ok(TypeDescription {
         name: A::TYPE,
         description: A::DESCRIPTION,
         commands: variants::<A::Command>().ok_or(not_an_enum("commands"))?,
         events,
-        rejections,
+        rejections: with_value_taken(rejections, &unique),
         state: schemars::schema_for!(A::State).to_value(),
         justifications: A::justifications(),
         views: A::views(),

@@ -31,3 +31,4 @@ mod testkit;
 mod transaction_runtime;
 mod unchanged_reads;
 mod world_transactions;
+mod world_unique;

@@ -61,7 +61,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         )
         .details(
             "The items run in order, and later ones see the events of earlier ones. All ids need the \
-             same partition, as in `acme!a-1`. The problem of an item has its `index`.",
+             same partition, as in `acme!a-1`. The problem of an item has its `index`. Unique values are \
+             judged by the resulting states, and `value-taken` names the function in `unique`.",
         )
         .body_schema(reference("TransactionList"));
     let named = Endpoint::post(NAMED_PATH, run_named)

@@ -1,0 +1,50 @@
+//! Describes the rejection that a type gets by having unique values.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::VariantDescription;
+use crate::api::unique::VALUE_TAKEN;
+
+/// Adds `value-taken` to the rejections of a type with these unique functions.
+///
+/// A code has one schema. So if the type declares this one itself, that schema is widened to fit both forms.
+pub(crate) fn with_value_taken(
+    mut rejections: Vec<VariantDescription>,
+    names: &BTreeSet<&str>,
+) -> Vec<VariantDescription> {
+    if names.is_empty() {
+        return rejections;
+    }
+    let unique = json!({"type": "string", "enum": names});
+    let mut schema =
+        json!({"type": "object", "properties": {"unique": unique}, "required": ["unique"]});
+    if let Some(own) = rejections.iter_mut().find(|it| it.name == VALUE_TAKEN) {
+        for (name, field) in own.schema["properties"].as_object().into_iter().flatten() {
+            schema["properties"][name] = match name.as_str() {
+                "unique" => json!({"anyOf": [unique, field]}),
+                _ => field.clone(),
+            };
+        }
+        for key in ["$defs", "definitions"] {
+            if let Some(definitions) = own.schema.get(key) {
+                schema[key] = definitions.clone();
+            }
+        }
+        let required = own.schema["required"].as_array().into_iter().flatten();
+        schema["required"] = required
+            .filter(|it| it.as_str() == Some("unique"))
+            .cloned()
+            .collect();
+        own.schema = schema;
+    } else {
+        rejections.push(VariantDescription {
+            name: VALUE_TAKEN.to_owned(),
+            description: "Another aggregate has this value of `unique`.".to_owned(),
+            schema,
+            version: 1,
+        });
+    }
+    rejections
+}
