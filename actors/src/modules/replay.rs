@@ -7,17 +7,18 @@ use serde_json::Value;
 use super::manifest::Variant;
 use super::module::Module;
 use super::request::{EventRef, Request, ScriptError, ScriptMeta};
-use crate::api::request::Failure;
+use crate::api::request::{Failure, FailureKind};
 use crate::format::record::Record;
 use crate::format::state_hash::StateHash;
 use crate::replay::fold::{LoadError, Replayed};
-use crate::replay::rules::Rules;
+use crate::replay::rules::RuleError;
 use crate::runtime::types::TypeRegistry;
+use crate::runtime::types::decider::Decider;
 
 /// One stream under one version of a module.
 #[expect(missing_debug_implementations, reason = "a state has none")]
 pub struct Replay {
-    rules: Arc<dyn Rules>,
+    rules: Arc<dyn Decider>,
     folded: Replayed,
     failure: Option<LoadError>,
 }
@@ -26,7 +27,7 @@ impl Replay {
     /// Before the first event; `None` for an unknown type.
     #[must_use]
     pub fn new(types: &TypeRegistry, aggregate_type: &str) -> Option<Self> {
-        let rules = Arc::clone(&types.erased(aggregate_type)?.rules) as Arc<dyn Rules>;
+        let rules = Arc::clone(&types.erased(aggregate_type)?.rules);
         Some(Self {
             folded: Replayed::new(rules.initial()),
             rules,
@@ -60,6 +61,21 @@ impl Replay {
     pub fn state(&self) -> Option<Value> {
         let state = self.rules.state_value(&self.folded.state).ok();
         state.filter(|_| self.failure.is_none())
+    }
+
+    /// Why a `unique` function fails on the state, if one does. It blocks.
+    ///
+    /// # Errors
+    /// When the code cannot be run now.
+    #[doc(hidden)]
+    pub fn unique_failure(&self, id: &str) -> Result<Option<String>, Failure> {
+        if !self.rules.has_unique() || self.failure.is_some() || self.folded.sequence == 0 {
+            return Ok(None);
+        }
+        match self.rules.unique_values(&self.folded.state, id) {
+            Err(RuleError::Unavailable(reason)) => Err(Failure::new(FailureKind::NotReady, reason)),
+            values => Ok(values.err().map(String::from)),
+        }
     }
 
     /// The names and data of the events that a module reads made-up data of an earlier `event` as. It blocks.

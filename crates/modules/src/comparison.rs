@@ -41,6 +41,8 @@ pub(super) struct Comparison {
     types: Vec<ChangedType>,
     /// Views whose code changed and that were not rebuilt in between.
     pub(super) views: Vec<ChangedView>,
+    /// Whether the `unique` functions run on each stream's newest state.
+    pub(super) tries_unique: bool,
 }
 
 #[derive(Debug)]
@@ -74,6 +76,8 @@ pub(super) struct Verdict {
     pub(super) failure: Option<(u64, String)>,
     /// Why the later code fails, where the earlier code fails too.
     pub(super) shared_failure: Option<String>,
+    /// Why only the later code has a `unique` function that fails. The reason may quote the state.
+    pub(super) unique_failure: Option<String>,
 }
 
 /// A stream under both revisions.
@@ -198,6 +202,7 @@ impl Modules {
             revisions,
             types,
             views,
+            tries_unique: false,
         })
     }
 }
@@ -302,18 +307,20 @@ impl Comparison {
         let reads = |view: &ChangedView| view.sources.iter().any(|it| it == kind);
         let mut previews = self.previews(|it| reads(it) && !differing.contains(&it.name));
         let (mut replays, mut sequence, mut verdict) = (self.replays(kind), 0, Verdict::default());
-        let mut chunk = FIRST_CHUNK;
+        let (mut chunk, mut is_newest) = (FIRST_CHUNK, true);
         while sequence < *length && (replays.is_some() || !previews.is_empty()) {
             let mut records = journal
                 .peek_stream(shard, stream, sequence + 1, chunk)
                 .map_err(not_ready)?;
             chunk = MAX_CHUNK.min(2 * chunk);
+            let read = records.len();
             records.truncate(
                 records
                     .iter()
                     .take_while(|it| self.covers(it) && !erasure::is_erased(it))
                     .count(),
             );
+            is_newest &= records.len() == read;
             let Some(last) = records.last() else { break };
             sequence = last_sequence(last);
             if let Some(replays) = &mut replays
@@ -332,8 +339,15 @@ impl Comparison {
                 differing,
             )?;
             if !should_continue() {
+                is_newest &= sequence >= *length;
                 break;
             }
+        }
+        if let Some(Replays { old, new, .. }) = replays.filter(|_| self.tries_unique && is_newest)
+            && let Some(reason) = new.unique_failure(stream.id())?
+            && old.unique_failure(stream.id())?.is_none()
+        {
+            verdict.unique_failure = Some(reason);
         }
         Ok(verdict)
     }

@@ -74,6 +74,25 @@ pub(super) fn exposed_states(active: &Installed, next: &Installed) -> Vec<String
     warnings.collect()
 }
 
+/// Warns of the `unique` functions that are removed, as in a rollback.
+pub(super) fn removed_unique(active: &Installed, next: &Installed) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (_, old) in active.aggregates() {
+        let kind = &old.name;
+        let Some((_, new)) = next.aggregate(kind) else {
+            continue;
+        };
+        for name in old.unique.iter().map(|it| &it.name) {
+            if new.unique.iter().all(|it| it.name != *name) {
+                warnings.push(format!(
+                    "`{kind}` loses `unique.{name}`, so aggregates may share such values"
+                ));
+            }
+        }
+    }
+    warnings
+}
+
 /// Names the fields of events that a rollback or an accepted loss leaves unread.
 pub(super) fn unread_fields(
     active: &Installed,

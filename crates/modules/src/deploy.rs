@@ -376,6 +376,7 @@ impl Modules {
         let of_endpoints = self.endpoint_warnings(&next).await;
         let mut warnings = [
             compatibility::exposed_states(before, &next),
+            compatibility::removed_unique(before, &next),
             of_endpoints,
             std::mem::take(&mut unreadable.warnings),
             review.warnings,

@@ -92,7 +92,7 @@ impl Modules {
                 .loader
                 .load_quietly(&before.sha256, &Texts::new(), &before)?,
         };
-        let comparison = match self.compare(&before, &next) {
+        let mut comparison = match self.compare(&before, &next) {
             Err(error @ LoadError::Conflicts(_)) => {
                 let detail = format!("on node {}, {error}", self.router.node_id());
                 let reasons = vec![ReasonCode::NameTaken.because(detail)];
@@ -103,6 +103,7 @@ impl Modules {
             }
             assembled => assembled?,
         };
+        comparison.tries_unique = true;
         term.barrier().await?;
         let (journal, shard) = (self.journal.clone(), term.shard());
         let run = move || {
@@ -342,6 +343,12 @@ impl Sampler<'_> {
                 format!("{stream} does not replay: event {sequence} cannot be folded: {reason}"),
             );
             return Ok(());
+        }
+        if let Some(reason) = verdict.unique_failure {
+            self.refuse_replay(
+                kind,
+                format!("`unique` fails on the state of {stream}: {reason}"),
+            );
         }
         if let Some(failure) = verdict.shared_failure {
             let warning =
