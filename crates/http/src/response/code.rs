@@ -387,7 +387,8 @@ codes! {
     Overloaded "overloaded" SERVICE_UNAVAILABLE true NotApplied
         "The node is overloaded"
         "The node, the shard or the aggregate has reached its limit of requests in flight, or the request \
-         timed out. Requests that would queue too long are refused immediately."
+         timed out. Requests that would queue too long are refused immediately. A command also gets this \
+         while its unique value cannot be taken yet."
         "Wait as long as Retry-After says, then retry; back off further each time.";
     NoLeader "no-leader" SERVICE_UNAVAILABLE true NotApplied
         "Nobody leads the shard at the moment"
