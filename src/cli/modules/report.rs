@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
+use phalanx_cluster::unique::UniqueStatus;
 use phalanx_modules::plan::{DeploymentPlan, StateChanges};
 use serde::Deserialize;
 use serde_json::Value;
@@ -138,6 +139,9 @@ pub(super) struct Module {
     publications: Vec<String>,
     versions: Vec<u32>,
     check: Option<Check>,
+    #[serde(default)]
+    unique: Vec<UniqueStatus>,
+    unique_error: Option<String>,
 }
 
 /// The background check of a deployment.
@@ -219,6 +223,12 @@ impl Module {
             ("publications", joined(&self.publications)),
         ];
         fields.extend(self.check.iter().flat_map(Check::fields));
+        fields.extend(self.unique.iter().flat_map(unique_fields));
+        fields.extend(
+            self.unique_error
+                .iter()
+                .map(|it| ("unique", format!("unknown: {it}"))),
+        );
         let mut text = String::new();
         for (label, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
             // Writing to a string cannot fail.
@@ -226,6 +236,33 @@ impl Module {
         }
         text
     }
+}
+
+fn unique_fields(status: &UniqueStatus) -> Vec<(&'static str, String)> {
+    let (kind, checked) = (&status.aggregate_type, status.checked);
+    let state = match (status.takes_values, status.unfinished_shards.is_empty()) {
+        (false, _) => "unfinished, so new values get 503",
+        (true, false) => "running in the background",
+        (true, true) => "done",
+    };
+    let mut fields = vec![(
+        "unique",
+        format!("{kind}: {state}; aggregates checked: {checked}"),
+    )];
+    for duplicate in &status.duplicates {
+        let ([a, b], name) = (&duplicate.ids, &duplicate.unique);
+        fields.push((
+            "",
+            format!("{kind}/{a} and {kind}/{b} have the same {name}"),
+        ));
+    }
+    for id in &status.unreadable {
+        fields.push(("", format!("the values of {kind}/{id} cannot be computed")));
+    }
+    if status.has_more {
+        fields.push(("", "more appear as these are mended".to_owned()));
+    }
+    fields
 }
 
 fn joined(names: &[String]) -> String {

@@ -45,6 +45,7 @@ mod shared_rows;
 mod stores;
 mod tables;
 mod transactions;
+mod unique_status;
 mod views;
 mod warnings;
 

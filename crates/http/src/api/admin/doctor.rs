@@ -8,15 +8,16 @@ mod health;
 mod member;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::time::Duration;
 
 use axum::extract::State;
 use futures_util::future::join_all;
 use http::Uri;
-use phalanx_actors::names::StreamName;
 use phalanx_actors::request::FailureKind;
 use phalanx_cluster::effects::client::EffectsClient;
 use phalanx_cluster::membership::advice::too_few_shards;
+use phalanx_cluster::unique::{self, UniqueStatus};
 use phalanx_erasure::Leftovers;
 use phalanx_net::NodeId;
 use serde_json::json;
@@ -82,15 +83,16 @@ async fn answer(State(app): AppState, uri: Uri) -> Answered {
 /// Also returns whether a search has run out of time.
 async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     let within = time_limit(app);
-    let ((members, mut findings), health, search, effects, subscriptions, shape) = tokio::join!(
+    let ((members, mut findings), health, search, effects, values, subscriptions, shape) = tokio::join!(
         Box::pin(ask_members(app)),
         Box::pin(health::check(app)),
         Box::pin(doctor.leftovers.resume(&app.router, within)),
         Box::pin(of_effects(app)),
+        Box::pin(of_unique_values(app)),
         timeout(within, Box::pin(of_subscriptions(app))),
         timeout(within, Box::pin(of_shape(app))),
     );
-    findings.extend([health, effects].concat());
+    findings.extend([health, effects, values].concat());
     // Check again: the search may just have discovered damage.
     let damage = health::of_damage(app, doctor).into_iter();
     findings.extend(damage.map(|it| it.at(app.node_id)));
@@ -190,10 +192,40 @@ fn of_erasures(leftovers: &Leftovers) -> Vec<Finding> {
     findings
 }
 
-fn named(aggregates: &BTreeSet<StreamName>) -> Option<String> {
+fn named(aggregates: &BTreeSet<impl Display>) -> Option<String> {
     let first = aggregates.iter().take(MAX_NAMED);
     let names: Vec<String> = first.map(|it| format!("`{it}`")).collect();
     (!names.is_empty()).then(|| names.join(", "))
+}
+
+async fn of_unique_values(app: &App) -> Vec<Finding> {
+    match unique::status(&app.router, time_limit(app)).await {
+        Ok(all) => all.iter().flat_map(of_unique_type).collect(),
+        Err(failure) => vec![unchecked("the unique values", failure)],
+    }
+}
+
+fn of_unique_type(status: &UniqueStatus) -> Vec<Finding> {
+    let (kind, mut findings) = (&status.aggregate_type, Vec::new());
+    if !status.takes_values {
+        findings.push(finding::UNIQUE_UNFINISHED.found(format!(
+            "`{kind}` takes no new unique values until the pass ends in the shards {:?}; aggregates checked: {}",
+            status.unfinished_shards, status.checked
+        )));
+    }
+    if !status.duplicates.is_empty() {
+        let first = status.duplicates.iter().take(MAX_NAMED);
+        let pairs = first.map(|it| format!("`{}` ({})", it.ids.join("` and `"), it.unique));
+        let pairs = Vec::from_iter(pairs).join(", ");
+        let detail = format!("aggregates of `{kind}` share unique values, among them {pairs}");
+        findings.push(finding::UNIQUE_DUPLICATES.found(detail));
+    }
+    if let Some(ids) = named(&status.unreadable) {
+        let detail =
+            format!("the unique values of some `{kind}` cannot be computed, among them {ids}");
+        findings.push(finding::UNIQUE_UNREADABLE.found(detail));
+    }
+    findings
 }
 
 async fn of_effects(app: &App) -> Vec<Finding> {

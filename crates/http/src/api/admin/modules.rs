@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, HeaderValue, StatusCode, request};
 use phalanx_actors::format::variant::as_utf8;
+use phalanx_actors::request::Failure;
 use phalanx_auth::Need;
+use phalanx_cluster::unique::{self, UniqueStatus};
 use phalanx_modules::{
     Candidate, CheckStatus, DeployError, DeployOptions, Deployed, Deployment, Installed, Modules,
 };
@@ -31,6 +34,7 @@ use crate::routes::{NodeRole, Permission};
 const JAVASCRIPT: &str = "text/javascript";
 /// A source's media type in the OpenAPI document, because client generators reject `text/javascript`.
 const BYTES: &str = "application/octet-stream";
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parameters of a deployment.
 const OPTIONS: [(&str, &str); 4] = [
@@ -143,6 +147,12 @@ struct ActiveModule {
     /// Not in the list of modules.
     #[serde(skip_serializing_if = "Option::is_none")]
     check: Option<CheckStatus>,
+    /// For each of its types with unique values. Not in the list of modules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unique: Vec<UniqueStatus>,
+    /// Why `unique` could not be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unique_error: Option<String>,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -211,6 +221,8 @@ fn describe(installed: &Installed, name: &str) -> Option<ActiveModule> {
             .collect(),
         versions: (1..=entry.latest_number()).collect(),
         check: None,
+        unique: Vec::new(),
+        unique_error: None,
     })
 }
 
@@ -229,8 +241,36 @@ async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -
     let installed = newest(&app).await?;
     let module = decode(&name).and_then(|name| describe(&installed, &name));
     let mut module = module.ok_or_else(unknown)?;
-    module.check = Some(Box::pin(find(&app)?.check_status(&installed, &module.name)).await);
+    let modules = find(&app)?;
+    let (check, status) = tokio::join!(
+        Box::pin(modules.check_status(&installed, &module.name)),
+        Box::pin(unique_status(&app, &installed, &module.name)),
+    );
+    module.check = Some(check);
+    match status {
+        Ok(status) => module.unique = status,
+        Err(failure) => module.unique_error = Some(failure.to_string()),
+    }
     rendered(&module)
+}
+
+/// It names ids, so it leaves out the types of other modules.
+async fn unique_status(
+    app: &App,
+    installed: &Installed,
+    module: &str,
+) -> Result<Vec<UniqueStatus>, Failure> {
+    let own = match installed.module(module) {
+        Some(module) => module.manifest().aggregates.as_slice(),
+        None => &[],
+    };
+    if own.iter().all(|it| it.unique.is_empty()) {
+        return Ok(Vec::new());
+    }
+    let within = STATUS_TIMEOUT.min(app.limits.answer_within() / 2);
+    let mut all = unique::status(&app.router, within).await?;
+    all.retain(|status| own.iter().any(|it| it.name == status.aggregate_type));
+    Ok(all)
 }
 
 async fn source(

@@ -133,6 +133,20 @@ pub(super) const CLAIM_OF_ERASED: Kind = Kind(
     "Free them with `phalanx claims release --erased`, and release claims in the type's `erase` for later \
      erasures. If the values are meant to stay taken, use `--ignore claim-of-erased`.",
 );
+pub(super) const UNIQUE_DUPLICATES: Kind = Kind(
+    "unique-duplicates",
+    "Change the value of one aggregate in each pair, or erase it.",
+);
+pub(super) const UNIQUE_UNREADABLE: Kind = Kind(
+    "unique-unreadable",
+    "They are quarantined, or a `unique` function fails on their states. Correct the code, or mend or erase \
+     them.",
+);
+pub(super) const UNIQUE_UNFINISHED: Kind = Kind(
+    "unique-unfinished",
+    "Wait while the count grows. If it does not, check that every shard has a leader, and that all members \
+     run the same build.",
+);
 pub(super) const STORE_NOT_KEPT: Kind = Kind(
     "store-not-kept",
     "Start one of its nodes, or list a member with the role `query` in its `nodes`.",

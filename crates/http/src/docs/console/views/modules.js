@@ -14,7 +14,9 @@ import { alarm, badge, card, empty, heading, notice, stats, table, tabs, time } 
 /**
  * @typedef {{name: string, version: number, sha256: string, description: string | null, deployed_at: string,
  *   deployed_by: string | null, aggregates: string[], views: string[], publications: string[], versions: number[],
- *   transactions?: string[], inboxes?: string[], calls?: string[], check?: Check}} Module
+ *   transactions?: string[], inboxes?: string[], calls?: string[], check?: Check, unique?: Unique[], unique_error?: string}} Module
+ * @typedef {{aggregate_type: string, takes_values: boolean, unfinished_shards: number[], checked: number,
+ *   duplicates: {unique: string, ids: string[]}[], unreadable: string[], has_more: boolean}} Unique
  * @typedef {{state: string, percent: number, aggregates: number, differing: number, findings: string[], views: string[], states?: States[]}} Check
  * @typedef {{aggregate_id: string, sequence_number: number, before: string | null, after: string | null}} Example
  * @typedef {{aggregate_type: string, compared: number, changed: number,
@@ -91,6 +93,19 @@ function checkCard({ state, percent, aggregates, differing, findings, views, sta
     isRunning && h("progress", { max: 100, value: percent, "aria-label": "Check" }),
     changes.length > 0 && table(["Type", "Field", "Change", "Aggregates"], changes),
     findings.length > 0 && table(["Finding"], findings.map((text) => [h("span", { class: "reason" }, text)])));
+}
+
+/** @param {Unique} status */
+function uniqueCard({ aggregate_type: type, takes_values: takesValues, unfinished_shards: shards, checked, duplicates, unreadable, has_more: hasMore }) {
+  /** @param {string[]} ids */
+  const linked = (ids) => links(ids, (id) => mayOpen(type, id) && href(["aggregates", type, id]));
+  const rows = [...duplicates.map(({ unique, ids }) => [linked(ids), `have the same ${unique}`]),
+    ...unreadable.map((id) => [linked([id]), "its values cannot be computed"])];
+  return card(`Unique values of ${type}`, takesValues && !shards.length ? badge(rows.length ? "warn" : "good", "done") : badge("info", "running"),
+    !takesValues && notice("warn", "Commands that gain a value get 503 until all aggregates are checked."),
+    stats([["Aggregates checked", checked], ["Findings", alarm(rows.length)]]),
+    rows.length > 0 && table(["Aggregates", "Finding"], rows),
+    hasMore && notice("warn", "More appear as these are mended."));
 }
 
 /** All entries are read each time, so that a purge also empties the page. @param {string} name */
@@ -174,6 +189,8 @@ function details(name, { query, signal }) {
         h("div", { class: "reason" }, module.description || null),
         h("dl", { class: "fields" }, facts.map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, h("div", {}, value)))))),
       module.check && checkCard(module.check),
+      module.unique?.map(uniqueCard),
+      module.unique_error && notice("warn", `The status of the unique values is unknown: ${module.unique_error}.`),
       card("Source", [count(module.versions.length, "version"), sourceDownload(`${name}-${version}.js`, shown.source),
         Number(version) !== module.version && activation(name, Number(version))],
         tabs(module.versions.toReversed().map((one) => [

@@ -1,0 +1,112 @@
+//! `unique` in deployments, descriptions and reports.
+
+use harness::backup::Ran;
+use harness::doctor::{assert_says, wait_findings};
+use harness::erasure::erase_request;
+use serde_json::{Value, json};
+
+use super::{
+    Modules as _, activate, assert_refused, command, documented, each, put, reasons, serving,
+    tally, two_shards,
+};
+use crate::cases::Fixture;
+
+const BY_TOTAL: &str = "t.unique = {total: ({total}) => (total === 13 ? total : String(total))};";
+
+#[track_caller]
+fn finds(site: &Fixture, codes: &[&str]) -> Vec<Value> {
+    let arguments = [
+        "doctor",
+        "--json",
+        "--ignore",
+        "no-allowed-hosts,no-auth,no-backup",
+    ];
+    wait_findings(|| Ran::asking(site.node.address, &arguments), codes)
+}
+
+#[test]
+fn the_example_of_the_manual_is_served_and_described() {
+    let site = serving(&[]);
+    site.deploy("users", &documented("unique.md", "js"));
+    let set = |user: &str, email: &str| command(user, "SetEmail", json!({"email": email}));
+    site.ok(&set("user/a", "ada@example.com"));
+    let refused = site.answer(&set("user/b", "Ada@example.com")).json();
+    let expected: Value = serde_json::from_str(&documented("unique.md", "json")).unwrap();
+    for (member, value) in expected.as_object().unwrap() {
+        assert_eq!(refused[member], *value, "{refused}");
+    }
+    site.ok(&set("user/a", "lovelace@example.com"));
+    site.ok(&set("user/b", "Ada@example.com"));
+
+    let document = site.get("/openapi.json");
+    let schema = &document["components"]["schemas"]["user.Rejected.value-taken"];
+    assert_eq!(schema["properties"]["unique"]["enum"], json!(["email"]));
+    assert!(schema["required"].to_string().contains("unique"));
+}
+
+#[test]
+fn a_declared_value_taken_shares_its_schema() {
+    let site = serving(&[]);
+    let own = "t.rejections = {'value-taken': object({by: integer})};";
+    site.deploy("tally", &tally("tally", &[BY_TOTAL, own].concat()));
+    let described = site.get("/v1/types/tally");
+    let properties =
+        json!({"by": {"type": "integer"}, "unique": {"type": "string", "enum": ["total"]}});
+    assert_eq!(
+        each(&described["rejections"], "schema"),
+        json!([{"type": "object", "properties": properties, "required": []}])
+    );
+}
+
+#[test]
+fn a_function_must_fit_the_newest_states_and_its_removal_warns() {
+    let site = serving(&[]);
+    let erasable = "t.erase = () => [];";
+    site.deploy("tally", &tally("tally", erasable));
+    site.add("tally/a", 13);
+    site.add("tally/erased", 13);
+    site.ok(&erase_request("tally/erased"));
+    let deployment = put("tally", tally("tally", &[BY_TOTAL, erasable].concat()));
+    let refused = site.answer(&deployment);
+    assert_eq!(reasons(&refused), ["replay-diverged"]);
+    for words in ["tally/a", "returned a number"] {
+        assert!(refused.text().contains(words), "{}", refused.text());
+    }
+
+    site.add("tally/a", 1);
+    site.ok(&deployment);
+    let failed = site.answer(&command("tally/a", "Add", json!({"amount": -1})));
+    assert_refused(&failed, 500, "module-failed", "`unique` of tally.total");
+    assert_eq!(site.state("tally/a"), json!({"total": 14}));
+    let warnings = site.ok(&activate("tally", 1))["warnings"].to_string();
+    assert!(warnings.contains("loses `unique.total`"), "{warnings}");
+}
+
+#[test]
+fn duplicates_and_unreadable_aggregates_are_named_until_they_are_mended() {
+    let site = Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", 0));
+    site.deploy("tally", &tally("tally", ""));
+    for (aggregate, amount) in [("tally/a", 5), ("tally/b", 5), ("tally/c", 13)] {
+        site.add(aggregate, amount);
+    }
+    for name in ["tally", "other"] {
+        site.deploy(name, &tally(name, BY_TOTAL));
+    }
+    let found = finds(&site, &["unique-duplicates", "unique-unreadable"]);
+    assert_says(&found[0], "`a` and `b` (total)");
+    assert_says(&found[1], "`c`");
+    let shown = Ran::asking(site.node.address, &["modules", "show", "tally"]).ok();
+    for words in [
+        "tally: done; aggregates checked: 3",
+        "tally/a and tally/b have the same total",
+        "tally/c cannot be computed",
+    ] {
+        assert!(shown.contains(words), "{shown}");
+    }
+    let other = site.get("/v1/modules/other");
+    assert_eq!(each(&other["unique"], "aggregate_type"), json!(["other"]));
+
+    site.add("tally/b", 1);
+    site.add("tally/c", 1);
+    finds(&site, &[]);
+}
