@@ -44,14 +44,8 @@ async fn save(s: &Session, id: &str, form: &Form, is_new: bool) -> Result {
         false => send.if_exists(),
     };
     // A retry has another salt, so it is recognised by its request and not by its command.
-    let send = send.key_for(&s.key, &form.0);
-    let done = send.wait(std::time::Duration::from_secs(10)).await?;
-    let outcome = done.outcome().ok_or(error(504, "user", "is being saved"))?;
-    match outcome.events.last().map(String::as_str) {
-        Some("UsernameTaken") => Err(error(409, "username", "has already been taken")),
-        Some("EmailTaken") => Err(error(409, "email", "has already been taken")),
-        _ => user_reply(s, id, &account(s, id).await?),
-    }
+    send.key_for(&s.key, &form.0).await?;
+    user_reply(s, id, &account(s, id).await?)
 }
 
 fn email(form: &Form) -> Result<Option<String>> {

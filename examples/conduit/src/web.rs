@@ -28,6 +28,10 @@ impl<E: Into<phalanx::client::Error>> From<E> for Error {
             Some("no-comment") => error(404, "comment", "not found"),
             Some("foreign-article") => error(403, "article", "forbidden"),
             Some("foreign-comment") => error(403, "comment", "forbidden"),
+            Some("value-taken") => match cause.unique() {
+                Some("email") => error(409, "email", "has already been taken"),
+                _ => error(409, "username", "has already been taken"),
+            },
             Some(_) => error(422, "body", cause),
             None => Self::Node(cause),
         }
