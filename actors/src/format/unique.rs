@@ -93,3 +93,6 @@ pub(super) fn dependencies(record: &Record) -> Result<Vec<Position>, CodecError>
     }
     Ok(positions)
 }
+
+#[cfg(test)]
+mod tests;

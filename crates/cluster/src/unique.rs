@@ -200,3 +200,6 @@ impl LeaderService for Service {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;
