@@ -17,4 +17,5 @@ mod repairs;
 mod replication;
 mod routing;
 mod transactions;
+mod unique;
 mod views;

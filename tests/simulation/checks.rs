@@ -18,7 +18,7 @@ use phalanx_actors::request::Precondition;
 
 use crate::chance::Trace;
 use crate::clients::{Operation, Outcome, Wish};
-use crate::{effects, erasure, model, transactions};
+use crate::{effects, erasure, model, transactions, unique};
 use phalanx::cluster::members::Members;
 use phalanx_actors::Aggregate as _;
 
@@ -86,7 +86,7 @@ impl Copy {
 
 /// All records have one but those that settle effects, and the members of a group, whose header has it.
 fn has_key(record: &Record) -> bool {
-    let is_member = transactions::owns(&record.stream) && record.flags & FLAG_GENERATED_KEY != 0;
+    let is_member = record.stream.partition().is_some() && record.flags & FLAG_GENERATED_KEY != 0;
     !is_member && home_stream(record).unwrap().aggregate_type() != BOOKKEEPING_TYPE
 }
 
@@ -182,6 +182,7 @@ pub(crate) fn history_fits(
                     || effects::owns(&record.stream)
                     || erasure::owns(&record.stream)
                     || transactions::owns(&record.stream)
+                    || unique::owns(&record.stream)
                 {
                     // No business of these clients.
                     continue;

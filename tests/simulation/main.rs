@@ -24,6 +24,7 @@ mod node;
 mod plots;
 mod siege;
 mod transactions;
+mod unique;
 mod watch;
 mod world;
 mod wounds;
@@ -115,6 +116,7 @@ fn one_seed() {
          damages={} refusals={} repairs={} moves={} changes={} \
          plots={} effects={} receipts={} transfers={} refunds={} timers={} dropped_timers={} \
          taken_values={} transactions={} in_doubt={} rolled_back={} transaction_replays={} \
+         name_takeovers={} name_moves={} taken_names={} \
          erased={} purges={} confirmed_purges={} filtered_keys={} outage_ms={} simulated_ms={} real_ms={}",
         report.hash,
         report.steps,
@@ -145,6 +147,9 @@ fn one_seed() {
         report.transactions.in_doubt,
         report.transactions.rolled_back,
         report.transactions.replays,
+        report.names.takeovers,
+        report.names.moves,
+        report.names.rejections,
         report.erasures.erased,
         report.erasures.purges,
         report.erasures.confirmed,
@@ -258,6 +263,14 @@ fn the_checks_notice_a_text_that_a_purge_leaves() {
 }
 
 #[test]
+fn the_checks_notice_a_name_that_two_profiles_have() {
+    assert!(is_noticed(
+        unique::PRIVATE_NAMES,
+        "two states share a value"
+    ));
+}
+
+#[test]
 fn seeds_that_failed_once_hold() {
     for seed in FAILED_ONCE {
         if let Err(output) = in_process(seed) {
@@ -328,6 +341,9 @@ fn no_seed_breaks_a_promise() {
         "in_doubt",
         "rolled_back",
         "transaction_replays",
+        "name_takeovers",
+        "name_moves",
+        "taken_names",
         "erased",
         "purges",
         "filtered_keys",

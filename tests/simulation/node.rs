@@ -30,6 +30,7 @@ use crate::chance::{Dice, Trace};
 use crate::effects::alarm::Alarm;
 use crate::erasure::person::Person;
 use crate::network::Network;
+use crate::unique::profile::Profile;
 use crate::watch::Terms;
 use crate::wounds::Wounds;
 
@@ -242,6 +243,7 @@ impl Node {
         types.register::<Customer>().unwrap();
         types.register::<Alarm>().unwrap();
         types.register::<Person>().unwrap();
+        types.register::<Profile>().unwrap();
         types.register_transaction::<MoveMoney>().unwrap();
         let lines = self.network.join(self.id);
         let ground = Ground {

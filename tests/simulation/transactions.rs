@@ -29,7 +29,9 @@ pub(crate) const SPLIT_TRANSFERS: &str = "PHALANX_SPLIT_TRANSFERS";
 
 /// Whether the stream is one of this workload.
 pub(crate) fn owns(stream: &StreamName) -> bool {
-    stream.partition().is_some()
+    stream
+        .partition()
+        .is_some_and(|it| PARTITIONS.contains(&it))
 }
 
 /// One request from its first attempt to its end.

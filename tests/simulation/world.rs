@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use harness::unique::history::Verdict;
 use parking_lot::Mutex;
 use phalanx::cluster::NodeId;
 use phalanx::cluster::status::{MemberRole, MemberView, ShardView};
@@ -25,6 +26,7 @@ use crate::network::{Manners, Network};
 use crate::node::{DISK_US, Node, START_US, SimulatedClock};
 use crate::siege;
 use crate::transactions::{self, Ledger, checks::TransactionTally};
+use crate::unique::{self, Contest};
 use crate::watch::Terms;
 use crate::wounds::{Tally, Wounds};
 
@@ -53,6 +55,7 @@ pub(crate) struct Report {
     pub(crate) effects: EffectTally,
     pub(crate) transactions: TransactionTally,
     pub(crate) erasures: ErasureTally,
+    pub(crate) names: Verdict,
     /// How long a majority took no commands in the siege.
     pub(crate) outage: Duration,
     pub(crate) simulated: Duration,
@@ -67,6 +70,7 @@ pub(crate) struct World {
     pub(crate) desk: Arc<Desk>,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) register: Arc<Register>,
+    pub(crate) contest: Arc<Mutex<Contest>>,
     pub(crate) dice: Dice,
     pub(crate) clock: Arc<SimulatedClock>,
     /// A node that did not found the cluster and waits to be added.
@@ -101,6 +105,8 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     for _ in 0..2 {
         let client = transactions::Client::new(&world);
         world.clients.push(tokio::spawn(client.run()));
+        let contender = unique::Client::new(&world);
+        world.clients.push(tokio::spawn(contender.run()));
     }
     let erasures = erasure::Client::new(&world);
     world.clients.push(tokio::spawn(erasures.run()));
@@ -108,13 +114,15 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     Box::pin(world.make_whole()).await;
     let outage = Box::pin(siege::lay(&mut world)).await;
     Box::pin(world.make_whole()).await;
+    Box::pin(unique::Client::new(&world).probe()).await;
+    Box::pin(world.settle()).await;
     Box::pin(faults::join_when_full(&mut world, &mut mischief)).await;
     world.check_times();
     // Timers are still pending here, so there are rows to compare.
     world.check_effect_rows();
     Box::pin(erasure::purge_all(&world)).await;
     let days = Box::pin(effects::let_days_pass(&mut world)).await;
-    let (effects, transactions, erasures) = world.check(days);
+    let (effects, transactions, erasures, names) = world.check(days);
     let book = &world.desk.book;
     let acknowledged = book.count(|o| matches!(o.outcome, Outcome::Accepted { .. }));
     if acknowledged < FLOOR {
@@ -129,6 +137,7 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
         effects,
         transactions,
         erasures,
+        names,
         outage,
         simulated: trace.elapsed(),
         hash: trace.hash(),
@@ -184,6 +193,7 @@ impl World {
             trace,
             desk,
             ledger: Arc::default(),
+            contest: Arc::default(),
             dice: dice.fork(),
             clock,
             newcomer,
@@ -533,7 +543,7 @@ impl World {
     }
 
     /// `days` is how far the clock has jumped.
-    fn check(&self, days: i64) -> (EffectTally, TransactionTally, ErasureTally) {
+    fn check(&self, days: i64) -> (EffectTally, TransactionTally, ErasureTally, Verdict) {
         self.check_effect_rows();
         let mut longest = BTreeMap::new();
         for shard in 0..self.shards {
@@ -559,6 +569,7 @@ impl World {
             effects::checks::effects_fit(&self.trace, &longest, days),
             transactions::checks::transactions_fit(&self.trace, &longest, &self.ledger),
             erasure::checks::erasures_fit(&self.trace, &longest, &self.register),
+            self.contest.lock().check(&self.trace, &longest),
         )
     }
 }

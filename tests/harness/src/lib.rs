@@ -47,6 +47,7 @@ pub mod settled;
 pub mod sse;
 pub mod tables;
 pub mod tools;
+pub mod unique;
 pub mod views;
 pub mod wait;
 pub mod workload;

@@ -7,6 +7,7 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::effects::{self, Change};
 use phalanx_actors::format::erasure::{is_stub, is_tombstone, lost_effects, original_checksum};
+use phalanx_actors::format::group;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::record::{Record, RecordView, hash_key};
 
@@ -14,6 +15,7 @@ use super::person::{Person, Step};
 use super::{Register, State, Stored, WITNESS, person_named, schedule_of};
 use crate::chance::Trace;
 use crate::checks::records;
+use crate::unique;
 
 /// How much of each kind a run had.
 #[derive(Debug, Default, Clone, Copy)]
@@ -102,7 +104,12 @@ impl<'a> Checker<'a> {
             let checksum = u32::from_le_bytes(record.bytes[9..13].try_into().unwrap());
             let is_changed = checksum != original_checksum(record);
             let home = effects::home_stream(record).unwrap();
-            self.expect(!is_changed || self.erased.contains(&home), || {
+            let participants = group::participants(record).unwrap();
+            let may_change = participants
+                .iter()
+                .chain([&home])
+                .any(|it| self.erased.contains(it));
+            self.expect(!is_changed || may_change, || {
                 format!("{stream}, event {sequence} has changed, and {home} is not erased")
             });
         }
@@ -121,6 +128,8 @@ impl<'a> Checker<'a> {
         let schedules: BTreeSet<StreamName> = expected.iter().map(schedule_of).collect();
         let streams = state.stored.iter().map(|stored| &stored.reply.stream);
         expected.extend(streams.filter(|it| schedules.contains(*it)).cloned());
+        // Their own check compares these with its requests.
+        expected.extend(self.erased.iter().filter(|it| unique::owns(it)).cloned());
         self.expect(expected == self.erased, || {
             format!("{:?} are erased, not {expected:?}", self.erased)
         });
