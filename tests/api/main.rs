@@ -31,6 +31,7 @@ mod third_party;
 mod tooling;
 mod traces;
 mod transactions;
+mod unique;
 mod views;
 
 use harness::cases;

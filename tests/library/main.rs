@@ -36,6 +36,7 @@ mod server;
 mod settings;
 mod shapes;
 mod tutorial;
+mod unique;
 mod validation;
 mod view_links;
 mod view_order;

@@ -1,0 +1,134 @@
+//! Restores and imports. Their sources ship only for points, so that a test decides where each shard ends.
+
+use std::fs;
+use std::path::Path;
+
+use harness::backup::{Ran, file_url, point, restore};
+use harness::client::id_in;
+use harness::erasure::erase_request;
+use harness::node::NodeSetup;
+use harness::temp_dir;
+use harness::unique::{USERS, deployment};
+
+use super::{email_of, ok, serving, set_email, taken, without_unique};
+use crate::cases::Fixture;
+
+fn backed_up(url: &str) -> Fixture {
+    let site = Fixture::with(|setup| {
+        setup
+            .set("BACKUP__URL", url)
+            .set("BACKUP__INTERVAL_S", 3600)
+    });
+    ok(&site.node, &deployment(USERS));
+    site
+}
+
+fn replace_folder(from: &Path, to: &Path) {
+    fs::remove_dir_all(to).unwrap();
+    fs::create_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().flatten() {
+        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+    }
+}
+
+#[test]
+fn a_cut_that_lacks_the_loss_of_a_value_lacks_its_takeover_and_a_lost_claim_costs_nothing() {
+    let (store, stalled) = (temp_dir(), temp_dir());
+    let (url, folder) = (
+        file_url(store.path()),
+        store.path().join("timeline-0/shard-1"),
+    );
+    let site = backed_up(&url);
+    // Enough to have claims both in the stalled shard and elsewhere.
+    let cases = Vec::from_iter((0..8).map(|number| {
+        let user = |shard: u64, name: &str| id_in(shard, "user", format!("{name}{number}"));
+        [user(1, "former"), user(2, "heir"), user(2, "new")]
+    }));
+    for [former, ..] in &cases {
+        ok(&site.node, &set_email(former, former));
+    }
+    point(&mut site.node.client(), "before");
+    replace_folder(&folder, stalled.path());
+    for [former, heir, new] in &cases {
+        ok(&site.node, &set_email(former, &format!("{former}-changed")));
+        ok(&site.node, &set_email(heir, former));
+        ok(&site.node, &set_email(new, new));
+    }
+    point(&mut site.node.client(), "after");
+    drop(site);
+    replace_folder(stalled.path(), &folder);
+    fs::remove_file(store.path().join("timeline-0/points/after")).unwrap();
+
+    for shards in [None, Some("3")] {
+        let home = temp_dir();
+        let setup = NodeSetup::new(home.path()).set("CLUSTER__SHARDS", shards.unwrap_or("4"));
+        let arguments = shards.map_or(Vec::new(), |count| vec!["--shards", count]);
+        restore(&setup, &url, &arguments).fails(3, "8 events depending on");
+        let node = setup.start();
+        for [former, heir, new] in &cases {
+            assert!(email_of(&node, heir).is_null());
+            taken(&node, &set_email(heir, former), "email");
+            taken(&node, &set_email(heir, new), "email");
+            ok(&node, &set_email(heir, &format!("{former}-changed")));
+        }
+    }
+}
+
+#[test]
+fn an_undone_erasure_undoes_the_takeover_of_its_value() {
+    let store = temp_dir();
+    let url = file_url(store.path());
+    let site = backed_up(&url);
+    ok(&site.node, &set_email("ada", "a@x"));
+    point(&mut site.node.client(), "before");
+    ok(&site.node, &erase_request("user/ada"));
+    ok(&site.node, &set_email("eve", "a@x"));
+    point(&mut site.node.client(), "after");
+    drop(site);
+
+    // The arguments, the exit code, and who has the address.
+    let targets: [(&[&str], i32, Option<&str>); 3] = [
+        (&["--point", "after"], 0, Some("eve")),
+        (&["--point", "after", "--undo-erasures"], 3, Some("ada")),
+        (&["--point", "before"], 3, None),
+    ];
+    for (arguments, code, holder) in targets {
+        let home = temp_dir();
+        let setup = NodeSetup::new(home.path());
+        let ran = restore(&setup, &url, arguments);
+        assert_eq!(ran.code, Some(code), "{ran:?}");
+        let node = setup.start();
+        assert_eq!(email_of(&node, "eve") == "a@x", holder == Some("eve"));
+        if let Some(holder) = holder {
+            taken(&node, &set_email("bob", "a@x"), "email");
+            ok(&node, &set_email(holder, "b@x"));
+        }
+        ok(&node, &set_email("bob", "a@x"));
+    }
+}
+
+#[test]
+fn imported_states_have_their_values() {
+    let source = serving(&without_unique());
+    for (id, email) in [
+        ("ada", "old@x"),
+        ("ada", "a@x"),
+        ("bob", "b@x"),
+        ("twin", "b@x"),
+    ] {
+        ok(&source.node, &set_email(id, email));
+    }
+    let home = temp_dir();
+    let [events, module] =
+        ["events.ndjson", "users.js"].map(|it| home.path().join(it).display().to_string());
+    fs::write(&events, Ran::asking(source.node.address, &["export"]).ok()).unwrap();
+    fs::write(&module, USERS).unwrap();
+    drop(source);
+
+    let setup = NodeSetup::new(home.path());
+    Ran::of(setup.subcommand(&["import", &events, "--module", &module])).ok();
+    let node = setup.start();
+    taken(&node, &set_email("eve", "a@x"), "email");
+    ok(&node, &set_email("bob", "old@x"));
+    taken(&node, &set_email("eve", "b@x"), "email");
+}
