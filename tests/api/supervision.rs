@@ -68,7 +68,7 @@ fn the_tasks_of_a_single_node_stop_it() {
         "shard",
         "snapshots",
         "term-watch",
-        "unique values",
+        "unique-values",
         "view-gauges",
         "view-placement",
         "view-replicas",

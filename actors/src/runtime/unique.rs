@@ -253,6 +253,7 @@ impl ShardValues {
         let slot = services.activations.slot().await;
         let folded = match fold::replay(rules, journal, shard, stream, Bound::NEWEST).await {
             Ok((folded, _)) if folded.is_unverified => {
+                services.unverified.add(stream, folded.sequence);
                 fold::replay_from_start(rules, journal, shard, stream, Bound::NEWEST).await
             }
             replayed => replayed.map(|(folded, _)| folded),

@@ -5,6 +5,7 @@
 use jiff::Timestamp;
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::format::unique::PASSES_TYPE;
 use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_base::timeline;
 use phalanx_cluster::membership::members::Members;
@@ -91,7 +92,7 @@ pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
 }
 
 fn is_bootstrap_record(record: &Record) -> bool {
-    [Members::TYPE, SHAPES_TYPE].contains(&record.stream.aggregate_type())
+    [Members::TYPE, SHAPES_TYPE, PASSES_TYPE].contains(&record.stream.aggregate_type())
 }
 
 /// The other timelines in a folder's store that have objects, or old versions of any.

@@ -77,7 +77,7 @@ pub fn start(
     model.take_claims_through(Arc::<Service>::downgrade(&service));
     let spawn = |shard| {
         let service = Arc::clone(&service);
-        Tasks::current().spawn("unique values", async move {
+        Tasks::current().spawn("unique-values", async move {
             let lead = |leadership| Box::pin(pass::lead(&service, leadership));
             service.router.while_leading(shard, lead).await;
         })

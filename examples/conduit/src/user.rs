@@ -44,6 +44,11 @@ pub enum Event {
     Saved { account: Account },
     Followed { user: String },
     Unfollowed { user: String },
+    // Only older data directories have these.
+    ChangeRequested { account: Account },
+    UsernameClaimed {},
+    UsernameTaken {},
+    EmailTaken {},
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
@@ -54,12 +59,18 @@ pub enum Rejection {
     ValueTaken { unique: String },
 }
 
+fn if_set(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
+}
+
 impl Aggregate for User {
     const TYPE: &'static str = "user";
     const DESCRIPTION: &'static str = "An account with a unique username and e-mail address.";
     const UNIQUE: &'static [Unique<State>] = &[
-        Unique::one("username", |it, _| Some(it.account.username.to_lowercase())),
-        Unique::one("email", |it, _| Some(it.account.email.clone())),
+        Unique::one("username", |it, _| {
+            if_set(it.account.username.to_lowercase())
+        }),
+        Unique::one("email", |it, _| if_set(it.account.email.clone())),
     ];
     type State = State;
     type Command = Command;

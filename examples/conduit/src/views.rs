@@ -40,6 +40,7 @@ fn on_user(event: &user::Event, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Ha
             rows.put("follows", row.with("author", user))
         }
         user::Event::Unfollowed { user } => rows.delete("follows", format!("{id}/{user}")),
+        _ => Ok(()),
     }
 }
 

@@ -29,6 +29,8 @@ pub(super) enum Holding {
     Has,
     /// With the position number of the aggregate's last record; 0 if it has none.
     Lacks(u64),
+    /// It lacks the value, but its current decision may gain it.
+    Undecided,
 }
 
 /// Answers [`Call::Holds`] at the aggregate's leader.
@@ -44,8 +46,9 @@ pub(super) async fn holding(
         if committed(leadership, aggregate, claim).await? == Holding::Has {
             return Ok(Holding::Has);
         }
-        let waited = tokio::time::timeout(DECISION_WAIT, decided).await;
-        waited.map_err(|_| unavailable("another command may be taking the same value"))?;
+        if tokio::time::timeout(DECISION_WAIT, decided).await.is_err() {
+            return Ok(Holding::Undecided);
+        }
     }
     committed(leadership, aggregate, claim).await
 }
@@ -75,6 +78,7 @@ struct Claim {
     generation: u64,
     holders: Vec<String>,
     lost_at: Vec<(ShardId, u64)>,
+    has_undecided: bool,
 }
 
 impl Claim {
@@ -86,7 +90,7 @@ impl Claim {
         Ok(Self {
             generation: view.sequence_number,
             holders: serde_json::from_str(view.state.get()).map_err(internal)?,
-            lost_at: Vec::new(),
+            ..Self::default()
         })
     }
 
@@ -124,6 +128,7 @@ impl Claim {
         for ((id, shard), holding) in asked.into_iter().zip(answers) {
             match holding {
                 Holding::Has => having.push(id),
+                Holding::Undecided => self.has_undecided = true,
                 Holding::Lacks(position) => {
                     self.holders.retain(|it| *it != id);
                     self.lost_at
@@ -188,6 +193,9 @@ pub(super) async fn take(
         let others = claim.ask_holders(router, stream, holder.aggregate_type(), participants);
         if !others.await?.is_empty() {
             return Ok(Claimed::Taken);
+        }
+        if claim.has_undecided {
+            return Err(unavailable("another command may be taking the same value"));
         }
         if is_dry_run {
             return Ok(Claimed::Granted(None));

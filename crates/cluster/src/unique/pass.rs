@@ -140,7 +140,7 @@ impl Runner<'_> {
         if !pass.is_done {
             let was_covered = pass.is_covered;
             has_changed = self.advance(&mut pass).await? && was_covered;
-        } else if pass.findings.is_empty() && pass.has_more {
+        } else if pass.has_more && pass.findings.len() < MAX_FINDINGS / 2 {
             pass = progress.begin(self.code, true);
         } else {
             self.check_findings_again(&mut pass).await?;

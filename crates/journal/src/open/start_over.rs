@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use phalanx_actors::format::unique::PASSES_TYPE;
 use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_actors::names::ShardId;
 use phalanx_base::util::files::replace_synced;
@@ -36,9 +37,9 @@ impl Journal {
             let entries = entries.unwrap_or_default();
             let mut payloads = entries.iter().map(|entry| &entry.payload);
             let has_record = payloads.any(|payload| match payload {
-                LogPayload::Records(records) => {
-                    (records.iter()).any(|record| record.stream.aggregate_type() != SHAPES_TYPE)
-                }
+                LogPayload::Records(records) => (records.iter()).any(|record| {
+                    ![SHAPES_TYPE, PASSES_TYPE].contains(&record.stream.aggregate_type())
+                }),
                 LogPayload::Other(_) => false,
             });
             match entries.last() {
