@@ -33,6 +33,9 @@ pub(super) fn check(
         )
     };
     let parse = |target: &StreamName, command: &JsonCommand| {
+        if let Some(name) = command.transaction() {
+            return types.check_transaction(name, &command.body);
+        }
         let (name, body) = (&command.name, command.body.as_bytes());
         match target.aggregate_type() {
             CALL_TYPE => types.check_call(name, &command.body),

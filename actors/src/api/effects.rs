@@ -1,4 +1,4 @@
-//! Effects: commands for other aggregates, timers, unique claims, calls to the outside, and erasures.
+//! Effects: commands for other aggregates, transactions, timers, unique claims, calls to the outside, and erasures.
 //!
 //! [`Aggregate::effects`] declares an event's effects. They are stored in the same record as the event and
 //! delivered after its commit, each with exactly one outcome. Replay, rebuilds, dry runs and what-if never
@@ -11,6 +11,7 @@ pub mod claims;
 mod cron;
 mod erasure;
 pub(crate) mod guard;
+pub(crate) mod transactions;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -83,6 +84,8 @@ pub(crate) enum EffectError {
         "the call `{0}` has no handler on this node; add one with `NodeBuilder::call`, or to a module's `calls`"
     )]
     UnknownCall(String),
+    #[error("the transaction `{name}`: {reason}")]
+    Transaction { name: String, reason: String },
     #[error("the command has {count} effects; effects.max_per_command allows {limit}")]
     TooMany { count: usize, limit: usize },
     #[error("{0}")]

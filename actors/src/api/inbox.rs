@@ -12,9 +12,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::aggregate::Aggregate;
+use super::effects::transactions::json_transaction;
 use super::effects::{EffectError, delivery};
 use super::names::StreamName;
+use super::transaction::Transaction;
 use crate::format::effects::JsonCommand;
+use crate::format::effects::transactions::unknown_home;
 use crate::format::variant;
 
 /// The events accepted at `POST /v1/inbox/NAME`, with their mapping to commands.
@@ -177,6 +180,28 @@ impl Commands {
             (Ok(sent), Ok(codes)) => self.list.push((sent.target, sent.command, codes)),
             (Err(error), _) => _ = self.mistake.get_or_insert(Mistake::Command(error)),
             (_, Err(error)) => _ = self.mistake.get_or_insert(Mistake::Rejection(error)),
+        }
+    }
+
+    /// Sends a transaction, which the node must have. Everything in a request with a transaction runs in order.
+    ///
+    /// Its idempotency key includes its index among the event's transactions, so later releases may only append
+    /// transactions.
+    pub fn transact<T: Transaction + Serialize>(&mut self, transaction: T) {
+        self.transact_retryable(transaction, &[]);
+    }
+
+    /// Like [`Self::transact`], but rejections with these codes are [not final](Self::send_retryable). They may be
+    /// the transaction's own, or those of its commands.
+    pub fn transact_retryable<T: Transaction + Serialize>(
+        &mut self,
+        transaction: T,
+        codes: &[&str],
+    ) {
+        let codes: Vec<String> = codes.iter().map(|code| (*code).to_owned()).collect();
+        match json_transaction(&transaction) {
+            Ok(command) => self.list.push((unknown_home(), command, codes)),
+            Err(error) => _ = self.mistake.get_or_insert(Mistake::Command(error)),
         }
     }
 

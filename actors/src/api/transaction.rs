@@ -137,20 +137,31 @@ impl Participants {
         if let Some(invalid) = self.invalid {
             return Err(invalid);
         }
-        let Some((first, others)) = self.streams.split_first() else {
-            return Err(malformed("", "the transaction names no aggregate").into());
-        };
-        let partition = first.partition();
-        let is_apart = |other: &&StreamName| partition.is_none() || other.partition() != partition;
-        match others.iter().find(is_apart) {
-            Some(other) if shards > 1 => Err(InvalidTransaction::CrossPartition(format!(
-                "{first} and {other} share no partition, which a transaction needs with several shards: \
-                 give the ids the same text before a `!`, as in `acme!a-1` and `acme!a-2`; or use a saga; \
-                 or run one shard, with `cluster.shards = 1` and, for existing data, \
-                 `phalanx restore --shards 1`"
-            ))),
-            _ => Ok(self.streams),
-        }
+        check_partition(&self.streams, shards)?;
+        Ok(self.streams)
+    }
+}
+
+/// Checks that there is an aggregate, and that all can share a transaction.
+pub(crate) fn check_partition(
+    streams: &[StreamName],
+    shards: u32,
+) -> Result<(), InvalidTransaction> {
+    let Some((first, others)) = streams.split_first() else {
+        return Err(malformed("", "the transaction names no aggregate").into());
+    };
+    let partition = first.partition();
+    let is_apart = |other: &&StreamName| {
+        *other != first && (partition.is_none() || other.partition() != partition)
+    };
+    match others.iter().find(is_apart) {
+        Some(other) if shards > 1 => Err(InvalidTransaction::CrossPartition(format!(
+            "{first} and {other} share no partition, which a transaction needs with several shards: \
+             give the ids the same text before a `!`, as in `acme!a-1` and `acme!a-2`; or use a saga; \
+             or run one shard, with `cluster.shards = 1` and, for existing data, \
+             `phalanx restore --shards 1`"
+        ))),
+        _ => Ok(()),
     }
 }
 

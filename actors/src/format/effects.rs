@@ -7,6 +7,8 @@
 
 #[doc(hidden)]
 pub mod cron;
+#[doc(hidden)]
+pub mod transactions;
 
 use std::fmt;
 use std::str::FromStr;

@@ -6,6 +6,9 @@
 //! indexed like one, but its key expires. Its content follows the effects section and an absent step id: the
 //! number of members, the participants and the items. It names no position, and nothing depends on its own
 //! stream, because a restore changes both. This is format 3.
+//!
+//! Under a [lasting key](super::effects::transactions), the header's key is not indexed. The group then ends with a
+//! receipt, which has a header's content and no members. A restore that splits the group drops only the header.
 
 use serde::{Deserialize, Serialize};
 
@@ -98,6 +101,22 @@ pub fn participants(record: &Record) -> Result<Vec<StreamName>, CodecError> {
         return Ok(Vec::new());
     }
     Ok(items(&RecordView::open(&record.bytes)?)?.0)
+}
+
+/// The aggregate and the last sequence number of each record that a transaction has stored, given its receipt;
+/// empty for any other receipt.
+///
+/// # Errors
+/// When the receipt is damaged.
+#[doc(hidden)]
+pub fn records_of(receipt: &Record) -> Result<Vec<(StreamName, u64)>, CodecError> {
+    let view = RecordView::open(&receipt.bytes)?;
+    if view.section()?.1.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (streams, items) = items(&view)?;
+    let record = |item: &Item| Some((streams.get(item.participant)?.clone(), item.sequence_number));
+    Ok(items.iter().filter_map(record).collect())
 }
 
 fn is_header(record: &Record) -> bool {

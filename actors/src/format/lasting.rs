@@ -170,6 +170,15 @@ impl Refusal {
 }
 
 impl Receipt {
+    /// That of a transaction which has stored events.
+    pub(crate) fn of_group(home: &StreamName) -> Self {
+        Self {
+            target: home.clone(),
+            sequence_number: 0,
+            refusal: None,
+        }
+    }
+
     /// The receipt of an answer; `None` for an answer that is no outcome.
     pub(crate) fn of(target: &StreamName, sequence_number: u64, answer: &Answer) -> Option<Self> {
         let refusal = match answer {

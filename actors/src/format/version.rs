@@ -1,6 +1,6 @@
 //! The data format that a record needs. A replica upgrades its directory's format before storing the record.
 
-use super::effects::{self, Action, Section, StoredEffect, cron};
+use super::effects::{self, Action, Section, StoredEffect, cron, transactions};
 use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordView};
 use super::schedule_id::{SCHEDULE_TYPE, SCHEDULE_WITH_AUTHORITY};
 use super::{calls, erasure, group, modules, retries, schedule_id, unique};
@@ -27,6 +27,7 @@ pub fn required(record: &Record) -> u32 {
         || [unique::UNIQUE_TYPE, unique::PASSES_TYPE].contains(&kind)
         || modules::needs_format_5(record)
         || cron::has_continuing(&section.effects)
+        || transactions::has_transaction(&section.effects)
     {
         5
     } else if kind == retries::RETRIES_TYPE

@@ -42,6 +42,11 @@ enum Declaration {
         done: Option<Response>,
         rejected: Option<Response>,
     },
+    Transaction {
+        command: JsonCommand,
+        done: Option<Response>,
+        rejected: Option<Response>,
+    },
     Claim {
         namespace: String,
         value: String,
@@ -169,6 +174,15 @@ fn action_of(
             done,
             rejected,
         ),
+        Declaration::Transaction {
+            command,
+            done,
+            rejected,
+        } => (
+            Delivery::new(target(own_type, own_id)?, command),
+            done,
+            rejected,
+        ),
         Declaration::Erase {
             r#type,
             id,
@@ -254,7 +268,8 @@ pub(super) fn failure(error: &EffectError) -> Failure {
     }
 }
 
-/// Checks that the targets accept a module's effect commands, and that the source accepts the replies.
+/// Checks that the targets accept a module's effect commands, and that the source accepts the replies. A
+/// transaction was checked when it got its home.
 pub(crate) fn check_targets(
     types: &TypeRegistry,
     source: &StreamName,
@@ -282,7 +297,7 @@ pub(crate) fn check_targets(
         if delivery.call_name().is_some() {
             let checked = types.check_call(name, body);
             checked.map_err(|it| explain(format!("the call `{name}`"), it))?;
-        } else {
+        } else if delivery.command.transaction().is_none() {
             let checked = types.check_command(kind, name, body.as_bytes(), true);
             checked.map_err(|it| explain(command(name, kind), it))?;
         }

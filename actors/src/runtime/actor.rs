@@ -440,6 +440,11 @@ impl AggregateState {
             lend.check_key(keys, &stored.records);
         }
         let keys = keys.filter(|_| !matches!(self.phase, Phase::Erased(_)));
+        if keys.is_some_and(|keys| lend.must_not_run(keys, &stored)) {
+            let reason = "the transaction has its outcome, or its timer is not due";
+            lend.decline(0, Failure::new(FailureKind::NotReady, reason));
+            return Ok(None);
+        }
         if let (Some(keys), Some(request)) = (keys, lend.own_request()) {
             let earlier = keys
                 .earlier_transaction(&self.stream, &self.shard_term, request, &stored.records)

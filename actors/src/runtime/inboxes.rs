@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::types::{TypeRegistry, VariantDescription, variants};
+use crate::api::aggregate::Aggregate as _;
 use crate::api::effects::claims::{self, Claim, ClaimCommand};
 use crate::api::effects::{EffectError, delivery};
 use crate::api::inbox::{Attributes, Commands, Headers, Inbox, JsonInbox, Mistake};
@@ -17,6 +19,8 @@ use crate::replay::fold::guarded;
 
 /// The namespace of the claims of signatures.
 const SIGNATURES: &str = "_inbox_signature";
+/// The namespace of the claims that record the homes of transactions.
+const HOMES: &str = "_inbox_home";
 
 /// Why an inbox was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -78,6 +82,35 @@ pub struct InboxCommand {
     pub key: String,
     /// The codes of the rejections that are not stored under the key.
     pub retryable: Vec<String>,
+}
+
+/// An inbox stores no request, and a deployment may change a transaction's participants between two attempts. So the
+/// first attempt records the [home](crate::format::effects::transactions) as the owner of a claim of the key.
+impl InboxCommand {
+    /// That claim.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn home_claim(&self) -> StreamName {
+        StreamName::new(Claim::TYPE, &claims::id(HOMES, &self.key)).expect("a valid id")
+    }
+
+    /// The command that takes it. The owner's prefix keeps it from being released with an erased home's own claims.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn claim_for(home: &StreamName) -> ClaimCommand {
+        let owner = format!("_inbox/{home}");
+        ClaimCommand::Claim { owner }
+    }
+
+    /// The home, given the JSON of its state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn home_in(state: &str) -> Option<StreamName> {
+        let state: Value = serde_json::from_str(state).ok()?;
+        let home = state["owner"].as_str()?.strip_prefix("_inbox/")?;
+        let (aggregate_type, id) = home.split_once('/')?;
+        StreamName::new(aggregate_type, id).ok()
+    }
 }
 
 /// A registered inbox.
@@ -226,7 +259,8 @@ impl InboxDefinition {
             true => public.commands.iter().any(|it| it.name == *name),
             false => erased.rules.has_command(name),
         });
-        if is_taken {
+        // A transaction that no longer exists may still have an outcome.
+        if is_taken || sent.command.transaction().is_some() {
             return Ok(());
         }
         let reason = format!("this node takes no command `{name}` for `{kind}`");
@@ -255,7 +289,8 @@ impl InboxDefinition {
         let list = commands.list.into_iter();
         let keyed = list.map(|(target, command, retryable)| {
             let index = counts.entry(target.clone()).or_default();
-            let key = format!("inbox {} {event} {index}", self.name);
+            let suffix = command.transaction().map_or("", |_| " transaction");
+            let key = format!("inbox {} {event} {index}{suffix}", self.name);
             *index += 1;
             InboxCommand {
                 target,

@@ -3,6 +3,7 @@
 //! It finds the shard, takes permits, passes the request to the aggregate's actor and awaits the
 //! reply. It holds no aggregate state itself.
 
+mod lasting_transaction;
 mod past;
 mod transact;
 
@@ -32,10 +33,11 @@ use super::unique::Claims;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
-use crate::format::effects::BOOKKEEPING_TYPE;
+use crate::format::effects::{BOOKKEEPING_TYPE, transactions};
 use crate::format::lasting::Refusal;
 use crate::modules::{Revisions, not_installed};
 pub use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
+use crate::replay::ports::BoxFuture;
 use crate::replay::unverified::Unverified;
 
 /// How long a request waits for passivation to make room.
@@ -94,6 +96,9 @@ impl CommandModel {
         crate::replay::metrics::register();
         let types = Arc::new(types);
         services.types.get_or_init(|| Arc::clone(&types));
+        services
+            .shards
+            .get_or_init(|| u32::try_from(shards.len()).unwrap_or(u32::MAX));
         Self(Arc::new(Inner {
             node_id,
             types,
@@ -364,6 +369,15 @@ impl CommandModel {
             is_internal,
             request_digest,
         } = command;
+        if let Some(lasting) = &lasting
+            && (is_internal || lasting.cause.is_some())
+            && transactions::name_in(&request.command).is_some()
+        {
+            // Boxed to keep the common path's future small.
+            let running: BoxFuture<'_, Answer> =
+                Box::pin(self.transact_once(term, &stream, &request, lasting));
+            return running.await;
+        }
         let bytes = weight(&request);
         let mut kind = stream.aggregate_type();
         // A refusal needs none of the aggregate's code, so the actor of any type can store it.

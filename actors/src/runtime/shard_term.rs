@@ -83,6 +83,7 @@ pub struct Services {
     pub(crate) revisions: Arc<Revisions>,
     /// Weak, because it holds the command model.
     pub(crate) claims: OnceLock<Weak<dyn Claims>>,
+    pub(crate) shards: OnceLock<u32>,
     pub(crate) max_effects: AtomicUsize,
     pub(crate) restricts_replays: AtomicBool,
 }
@@ -133,6 +134,7 @@ impl Services {
             types: OnceLock::new(),
             revisions: Arc::default(),
             claims: OnceLock::new(),
+            shards: OnceLock::new(),
             max_effects: AtomicUsize::new(usize::MAX),
             restricts_replays: AtomicBool::new(false),
         }
@@ -185,6 +187,11 @@ impl Services {
     pub(crate) fn types(&self) -> Option<Arc<TypeRegistry>> {
         let deployed = self.revisions.current().map(|it| Arc::clone(&it.types));
         deployed.or_else(|| self.types.get().cloned())
+    }
+
+    /// The number of shards of the cluster.
+    pub(crate) fn shards(&self) -> u32 {
+        self.shards.get().copied().unwrap_or(1)
     }
 
     /// The most effects that one command may have.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::envelope::Lasting;
 use super::model;
 use super::sequencer::{Reply, Sequencer};
 use super::types::InvalidTransaction;
@@ -18,6 +19,15 @@ pub struct TransactionEnvelope {
     pub request: CommandRequest,
     /// Replaces the body in the idempotency fingerprint.
     pub request_digest: Option<[u8; 16]>,
+    /// Set only at the leader: between nodes, such a transaction is a command.
+    pub(crate) home: Option<Arc<Home>>,
+}
+
+/// The aggregate that keeps a transaction's [lasting key](crate::format::effects::transactions).
+#[derive(Debug)]
+pub(crate) struct Home {
+    pub(crate) stream: StreamName,
+    pub(crate) lasting: Arc<Lasting>,
 }
 
 impl TransactionEnvelope {
@@ -27,6 +37,7 @@ impl TransactionEnvelope {
         Self {
             request,
             request_digest: None,
+            home: None,
         }
     }
 

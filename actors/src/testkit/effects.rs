@@ -10,6 +10,7 @@ use super::Outcome;
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::claims::Claim;
 use crate::api::effects::{Call, Effects};
+use crate::api::transaction::Transaction;
 use crate::format::effects::{Action, JsonCommand};
 
 impl<A: Aggregate> Outcome<A> {
@@ -34,6 +35,18 @@ impl<A: Aggregate> Outcome<A> {
         let wanted = format!("send {command:?} to {}/{id}", T::TYPE);
         self.then_has(&wanted, |effects| {
             effects.send::<T>(id, command);
+        })
+    }
+
+    /// Asserts that this transaction is sent at once. Others may be sent too.
+    ///
+    /// # Panics
+    /// When it is not.
+    #[track_caller]
+    pub fn then_transacts<T: Transaction + Serialize>(self, transaction: T) -> Self {
+        let wanted = format!("send {transaction:?}");
+        self.then_has(&wanted, |effects| {
+            effects.transact(transaction);
         })
     }
 
@@ -263,6 +276,7 @@ fn describe(action: &Action) -> String {
             format!("{verb} a value with the hash {}", target.id())
         }
         None if delivery.call_name().is_some() => format!("call `{name}` with {body}"),
+        None if delivery.command.transaction().is_some() => format!("send {name} {body}"),
         None => format!("send {name} {body} to {target}"),
     }
 }

@@ -19,14 +19,14 @@ use jiff::Timestamp;
 use serde_json::value::RawValue;
 
 pub use self::transaction::TransactionError;
-use self::transaction::{AnyCopy, WorkingCopy};
+use self::transaction::{AnyCopy, Deliver, WorkingCopy};
 pub use self::unique::CommandError;
 use self::unique::NamedValue;
 use super::{Given, given, later};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::calls::{Call, CallError, Returned};
 use crate::api::effects::claims::Claim;
-use crate::api::effects::guard::{Guard, GuardError, States, Stop};
+use crate::api::effects::guard::{Guard, GuardError, States, Stop, applies_to};
 use crate::api::effects::{self, Effects, Reactor};
 use crate::api::names::StreamName;
 use crate::api::unique::VALUE_TAKEN;
@@ -58,6 +58,7 @@ pub fn world() -> World {
     let world = World {
         types: BTreeMap::new(),
         calls: BTreeMap::new(),
+        transactions: BTreeMap::new(),
         now: Timestamp::UNIX_EPOCH,
         queue: VecDeque::new(),
         timers: BTreeMap::new(),
@@ -73,6 +74,7 @@ pub fn world() -> World {
 pub struct World {
     types: BTreeMap<&'static str, Box<dyn AnyInstances>>,
     calls: BTreeMap<&'static str, Box<CallStub>>,
+    transactions: BTreeMap<&'static str, Deliver>,
     now: Timestamp,
     queue: VecDeque<Pending>,
     timers: BTreeMap<TimerSlot, Pending>,
@@ -93,6 +95,12 @@ struct Pending {
     source: StreamName,
     delivery: Delivery,
     depth: u32,
+}
+
+impl Pending {
+    fn occurred_at(&self) -> Option<Timestamp> {
+        Timestamp::from_microsecond(self.delivery.business_time_us()?).ok()
+    }
 }
 
 impl fmt::Debug for World {
@@ -418,7 +426,7 @@ impl World {
     fn guard(&self, pending: &Pending) -> Option<String> {
         let (source, delivery) = (&pending.source, &pending.delivery);
         let sender = self.types.get(source.aggregate_type());
-        let sender = sender.filter(|_| delivery.timer.is_none())?;
+        let sender = sender.filter(|_| applies_to(delivery))?;
         let mut states = States::new();
         loop {
             let guard = Guard {
@@ -448,6 +456,9 @@ impl World {
         command: &JsonCommand,
         cause: &Pending,
     ) -> Option<String> {
+        if let Some(name) = command.transaction() {
+            return self.deliver_transaction(name, cause);
+        }
         if command.name == ERASE_COMMAND {
             return self.deliver_erasure(to, cause);
         }
@@ -457,11 +468,7 @@ impl World {
         let Some(instances) = self.types.get_mut(to.aggregate_type()) else {
             not_added(to.aggregate_type())
         };
-        let occurred_at = cause
-            .delivery
-            .business_time_us()
-            .and_then(|us| Timestamp::from_microsecond(us).ok());
-        match instances.deliver(to.id(), command, self.now, occurred_at) {
+        match instances.deliver(to.id(), command, self.now, cause.occurred_at()) {
             Delivered::Accepted(actions) => {
                 self.schedule(to, actions, Some(cause));
                 None

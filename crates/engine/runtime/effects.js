@@ -1,7 +1,8 @@
 // Checks the effects that a module returns, and gives each the form that the node reads.
 
 import { parseCron } from "./cron.js";
-import { ContractError, fields, isPlain, kindOf, sealObject, text } from "./json.js";
+import { ContractError, fields, isPlain, kindOf, text } from "./json.js";
+import { readCommand, readTransaction } from "./sends.js";
 
 /** The years 1 to 9998, in epoch milliseconds. */
 const [MIN_TIME, MAX_TIME] = [-62_135_596_800_000, 253_370_764_800_000];
@@ -10,8 +11,8 @@ const REPLIES = ["done", "rejected"];
 /** @type {Record<string, {keys: string[], read: (effect: Record<string, any>) => object}>} */
 const KINDS = {
   timer: {
-    keys: ["at", "cron", "zone", "command", "body"],
-    read: (it) => ({ name: text(it.timer, "the name of a timer"), ...schedule(it), command: command(it) }),
+    keys: ["at", "cron", "zone", "command", "transaction", "body"],
+    read: (it) => ({ name: text(it.timer, "the name of a timer"), ...schedule(it), command: fired(it) }),
   },
   cancel: { keys: [], read: (it) => ({ name: text(it.cancel, "the name of a timer") }) },
   send: {
@@ -26,6 +27,7 @@ const KINDS = {
     keys: ["body", ...REPLIES],
     read: (it) => ({ ...command({ command: text(it.call, "the name of a call"), body: it.body }), ...replies(it) }),
   },
+  transaction: { keys: ["body", ...REPLIES], read: (it) => ({ command: readTransaction(it), ...replies(it) }) },
 };
 const KIND_NAMES = Object.keys(KINDS);
 
@@ -71,8 +73,14 @@ function schedule({ at, cron, zone }) {
 
 /** @param {Record<string, any>} owner */
 function command(owner) {
-  const name = text(owner.command, "`command` of an effect");
-  return { name, body: JSON.stringify(sealObject(owner.body, `the body of \`${name}\``)) };
+  return readCommand(text(owner.command, "`command` of an effect"), owner.body);
+}
+
+/** @param {Record<string, any>} timer */
+function fired(timer) {
+  if (timer.transaction === undefined) return command(timer);
+  if (timer.command !== undefined) throw new ContractError("a timer has either `command` or `transaction`");
+  return readTransaction(timer);
 }
 
 /** @param {Record<string, any>} effect */

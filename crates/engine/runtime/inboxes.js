@@ -1,7 +1,7 @@
 // Runs `id` and `map` of a module's inboxes. `actors/src/modules/inboxes.rs` is the other side.
 
-import { ContractError, isPlain, kindOf, parseExactly, text } from "./json.js";
-import { isId, readSend } from "./sends.js";
+import { ContractError, fields, isPlain, kindOf, parseExactly, text } from "./json.js";
+import { isId, readSend, readTransaction } from "./sends.js";
 import { VALUE_TAKEN } from "./unique.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
@@ -30,7 +30,17 @@ export function receive(runner, name, json, headers) {
   if (isPlain(returned) && returned.refuse !== undefined) return { refusal: text(returned.refuse, "`refuse`") };
   // A forgotten `return` would lose events silently.
   if (!Array.isArray(returned)) throw new ContractError(`it must return an array of commands or {refuse}, but returned ${kindOf(returned)}`);
-  return { id, commands: Array.from(returned, (it) => ({ ...readSend(it, ["retryable"]), retryable: retryableCodes(runner, it) })) };
+  return { id, commands: Array.from(returned, (it) => ({ ...readMapped(it), retryable: retryableCodes(runner, it) })) };
+}
+
+/**
+ * @param {unknown} sent
+ * @returns {import("./sends.js").Send}
+ */
+function readMapped(sent) {
+  if (!isPlain(sent) || sent.transaction === undefined) return readSend(sent, ["retryable"]);
+  // The node replaces this target.
+  return { type: "_transaction", id: "inbox", command: readTransaction(fields(sent, "a transaction", ["transaction", "body", "retryable"])) };
 }
 
 /**

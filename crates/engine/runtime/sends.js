@@ -5,6 +5,9 @@ import { ContractError, fields, kindOf, sealObject, text } from "./json.js";
 /** @typedef {{type: string, id: string}} Target */
 /** @typedef {Target & {command: {name: string, body: string}}} Send */
 
+/** A transaction travels as a command with this prefix, as in `actors/src/format/effects/transactions.rs`. */
+const TRANSACTION = "transaction:";
+
 /**
  * Other systems often use numeric ids, so 7 stands for "7".
  * @param {unknown} value
@@ -32,7 +35,26 @@ export function readTarget(type, id, subject) {
  */
 export function readSend(returned, otherKeys = []) {
   const it = fields(returned, "a command", ["send", "id", "command", "body", ...otherKeys]);
-  const name = text(it.command, "`command`");
-  const body = JSON.stringify(sealObject(it.body, `the body of \`${name}\``));
-  return { ...readTarget(it.send, it.id, `the target of \`${name}\``), command: { name, body } };
+  const command = readCommand(text(it.command, "`command`"), it.body);
+  return { ...readTarget(it.send, it.id, `the target of \`${command.name}\``), command };
+}
+
+/**
+ * @param {string} name It may come from a client's data, so it must not reach a transaction.
+ * @param {unknown} body
+ */
+export function readCommand(name, body) {
+  if (name.startsWith(TRANSACTION)) throw new ContractError("a transaction is sent with `transaction`, not with `command`");
+  return { name, body: JSON.stringify(sealObject(body, `the body of \`${name}\``)) };
+}
+
+/** @param {Record<string, any>} owner */
+export function readTransaction({ transaction, body }) {
+  const command = readCommand(text(transaction, "the name of a transaction"), body);
+  return { ...command, name: TRANSACTION + command.name };
+}
+
+/** @param {{name: string} | undefined} command */
+export function transactionIn(command) {
+  return command?.name.startsWith(TRANSACTION) ? command.name.slice(TRANSACTION.length) : undefined;
 }

@@ -34,12 +34,12 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
     "manifest.js",
     "calls.js",
     "cron.js",
+    "sends.js",
     "effects.js",
     "random.js",
     "rows.js",
     "unique.js",
     "runner.js",
-    "sends.js",
     "inboxes.js",
     "transactions.js",
     "main.js"

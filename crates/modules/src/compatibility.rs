@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use phalanx_actors::format::calls::CALL_TYPE;
+use phalanx_actors::format::effects::transactions::TRANSACTION_TYPE;
 use phalanx_actors::modules::manifest::{AggregateManifest, Manifest, Source, Variant};
 use phalanx_actors::projection::DEFAULT_STORE;
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -333,11 +334,27 @@ pub(super) fn changed_commands<'a>(
     changed
 }
 
+/// Like [`changed_commands`], for transactions.
+pub(super) fn changed_transactions<'a>(
+    active: &'a Installed,
+    next: &Installed,
+) -> Vec<(&'a str, &'a str)> {
+    let mut changed = Vec::new();
+    for old in active.manifests().flat_map(|(_, it)| &it.transactions) {
+        let name = old.body.name.as_str();
+        if input(next, TRANSACTION_TYPE, name).is_none_or(|(_, new)| new.schema != old.body.schema)
+        {
+            changed.push((TRANSACTION_TYPE, name));
+        }
+    }
+    changed
+}
+
 fn command<'a>(modules: &'a Installed, kind: &str, name: &str) -> Option<&'a Variant> {
     modules.aggregate(kind)?.1.command(name)
 }
 
-/// The schema of a command or a call, with its module.
+/// The schema of a command, a call or a transaction, with its module.
 pub(super) fn input<'a>(
     modules: &'a Installed,
     kind: &str,
@@ -349,6 +366,11 @@ pub(super) fn input<'a>(
                 .calls
                 .iter()
                 .map(|it| &it.input)
+                .find(|it| it.name == name),
+            TRANSACTION_TYPE => manifest
+                .transactions
+                .iter()
+                .map(|it| &it.body)
                 .find(|it| it.name == name),
             _ => manifest.aggregate(kind)?.command(name),
         };

@@ -1,5 +1,6 @@
 //! Renders what a deployment changes as lines of text.
 
+use phalanx_actors::format::effects::transactions;
 use phalanx_modules::plan::{DeploymentPlan, StateChangeKind, StateChanges};
 
 use crate::cli::output::printable;
@@ -28,7 +29,10 @@ pub(super) fn lines(plan: &DeploymentPlan) -> Vec<String> {
     for pending in &plan.pending {
         let subject = match &pending.aggregate_type {
             Some(kind) => format!("command {kind}/{}", pending.name),
-            None => format!("call {}", pending.name),
+            None => match transactions::name_in(&pending.name) {
+                Some(name) => format!("transaction {name}"),
+                None => format!("call {}", pending.name),
+            },
         };
         lines.push(format!(
             "{subject}: {} pending, {} losing a field",

@@ -90,3 +90,8 @@ impl GuardError {
 pub(crate) fn rejecting(code: &str) -> JsonCommand {
     Refusal::rejection(code, "the guard of the command's sender has rejected it").command()
 }
+
+/// Timers and transactions have no guard.
+pub(crate) fn applies_to(delivery: &Delivery) -> bool {
+    delivery.timer.is_none() && delivery.command.transaction().is_none()
+}

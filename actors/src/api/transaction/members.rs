@@ -105,6 +105,17 @@ pub enum InvalidTransaction {
     },
 }
 
+impl InvalidTransaction {
+    /// What a command with the same fault would get.
+    pub(crate) fn into_failure(self) -> Failure {
+        match self {
+            Self::Unknown(detail) => Failure::new(FailureKind::UnknownCommand, detail),
+            Self::CrossPartition(detail) | Self::InvalidId { detail, .. } => malformed("", detail),
+            Self::Failed { failure, .. } => failure,
+        }
+    }
+}
+
 impl From<Failure> for InvalidTransaction {
     fn from(failure: Failure) -> Self {
         Self::Failed {

@@ -19,8 +19,10 @@ use crate::api::request::{Accepted, Answer, Failure};
 use crate::api::transaction::members::{Aborted, AnyCommand, Members, internal};
 use crate::api::unique::value_taken;
 use crate::format::effects::StoredEffect;
+use crate::format::effects::transactions::receipt_fingerprint;
 use crate::format::group::{Header, Item};
 use crate::format::idempotency::Fingerprint;
+use crate::format::lasting::Receipt;
 use crate::runtime::sequencer::NewRecord;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{TransactionAnswer, TransactionReply, summary, without_events};
@@ -32,10 +34,12 @@ struct Decision<'a> {
     term: &'a ShardTerm,
     /// The request as stored in the header.
     request: Request<'a>,
-    /// An unindexed copy of the key, for member records.
+    /// An unindexed copy of the key, for member records. They get an effect's cause from it.
     member_key: Key,
     /// In the order of the participants; never empty.
     loans: &'a mut [Box<Loan>],
+    /// The participant that keeps the key.
+    key_place: usize,
     home: StreamName,
     /// The first participant's sequence number before the transaction.
     home_sequence: u64,
@@ -113,7 +117,11 @@ impl<'a> Decision<'a> {
                 circumstances: origin.map(circumstances).unwrap_or_default(),
                 group_time_us: Some(time_us),
             },
-            member_key: Key::new(request.key.text.clone(), true, false, None, None),
+            member_key: Key {
+                lasting: request.key.lasting.clone().filter(|it| it.cause.is_some()),
+                ..request.key.unindexed()
+            },
+            key_place: request.key_place,
             home: loans[0].stream().clone(),
             home_sequence: loans[0].progress().sequence,
             loans,
@@ -203,17 +211,25 @@ impl<'a> Decision<'a> {
 
     /// The group's header if it is to be stored, or why it cannot be.
     fn header(&mut self) -> Result<Option<NewRecord>, Box<TransactionAnswer>> {
-        let Some(first) = self.records.first() else {
+        if self.records.is_empty() {
             return Ok(None);
-        };
+        }
         let failed = |failure| Box::new(TransactionAnswer::Failed(failure));
+        if self.request.key.lasting.is_some() {
+            let home = self.loans[self.key_place].stream();
+            let receipt = self
+                .request
+                .group_receipt(home, &self.records, self.time_us);
+            let receipt = receipt.map_err(|error| failed(internal(error.to_string())))?;
+            self.records.push(receipt);
+        }
         let header = Header {
             participants: self.loans.iter().map(|it| it.stream().clone()).collect(),
             home_sequence: self.home_sequence,
             members: self.records.len() as u32,
             items: std::mem::take(&mut self.items),
         };
-        let header = self.request.header(&header, first);
+        let header = self.request.header(&header, &self.records[0]);
         let header = header.map_err(|error| failed(internal(error.to_string())))?;
         let members: usize = self.records.iter().map(|it| it.draft.weight()).sum();
         let bytes = header.draft.weight() + members;
@@ -256,7 +272,8 @@ impl<'a> Decision<'a> {
             .iter()
             .map(|it| u64::from(it.event_count))
             .sum();
-        let mut position = ticket.last_position - events;
+        let has_receipt = self.request.key.lasting.is_some();
+        let mut position = ticket.last_position - events - u64::from(has_receipt);
         for member in self.members {
             position += u64::from(member.event_count);
             let loan = &mut self.loans[member.participant];
@@ -265,7 +282,7 @@ impl<'a> Decision<'a> {
         for loan in self.loans.iter_mut() {
             loan.keep(term, ticket.number);
         }
-        self.loans[0].keys().push(PendingKey {
+        let mut key = PendingKey {
             hash: self.request.key.hash,
             remembered: self.request.key.remembered,
             fingerprint: self.request.fingerprint,
@@ -274,7 +291,13 @@ impl<'a> Decision<'a> {
             ticket: ticket.number,
             accepted,
             results: Some(results),
-        });
+        };
+        let home = &mut self.loans[self.key_place];
+        if has_receipt {
+            key.fingerprint = receipt_fingerprint(self.request.name);
+            key.accepted = Receipt::of_group(home.stream()).reply(key.accepted.position);
+        }
+        home.keys().push(key);
     }
 
     fn count_accepted(&self) {
@@ -320,8 +343,14 @@ impl Members for Decision<'_> {
         let request = Request {
             name,
             key: &self.member_key,
-            // Only the header needs a fingerprint to recognise retries.
-            fingerprint: Fingerprint::NONE,
+            // No retry is compared with a member, but each of an effect needs a step id of its own.
+            fingerprint: match self.member_key.is_of_effect() {
+                true => Fingerprint::of_bytes(
+                    &self.items.len().to_string(),
+                    &self.request.fingerprint.exact,
+                ),
+                false => Fingerprint::NONE,
+            },
             representation: self.request.representation,
             // Later items must see the events. A dry run is undone as a whole.
             dry_run: false,

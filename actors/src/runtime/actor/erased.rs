@@ -11,6 +11,7 @@ use super::refusal::store_receipt;
 use super::request::Request;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, EventView, Failure};
+use crate::format::effects::transactions;
 use crate::format::erasure::{ERASED_CODE, ERASED_EVENT};
 use crate::format::idempotency::Fingerprint;
 use crate::format::lasting::{Outcome, Receipt, Refusal};
@@ -121,6 +122,7 @@ impl Erased {
         // A schedule reserves its key with a refusal.
         if let Instruction::Answer(answer) = &message.command
             && matches!(**answer, Answer::Rejected { .. })
+            && transactions::name_in(&message.name).is_none()
         {
             return Err(of_used_key(term, erased));
         }

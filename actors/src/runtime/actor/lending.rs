@@ -21,7 +21,9 @@ use super::decision;
 use super::erased::of_used_key;
 use super::keys::{Earlier, Keys};
 use super::live::Loan;
+use super::lookup::Stored;
 use super::message::Key;
+use super::timers::is_early;
 use crate::api::request::{Answer, Failure, Origin};
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::Record;
@@ -40,6 +42,8 @@ pub(crate) struct TransactionRequest {
     /// The revision that has prepared it, if it is a module's.
     pub(crate) revision: Option<u64>,
     pub(crate) key: Key,
+    /// The participant that keeps the key: the first, or the home of a lasting key.
+    pub(crate) key_place: usize,
     pub(crate) fingerprint: Fingerprint,
     pub(crate) representation: bool,
     pub(crate) dry_run: bool,
@@ -83,14 +87,14 @@ enum Arrival {
 }
 
 impl Lend {
-    /// One message for each participant, in their order.
+    /// One message for each participant, in their order, and then for a home that is none.
     pub(crate) fn for_all(
         term: Arc<ShardTerm>,
         request: TransactionRequest,
         prepared: Prepared,
         reply: TransactionReply,
     ) -> Vec<Self> {
-        let count = prepared.streams().len();
+        let count = prepared.streams().len().max(request.key_place + 1);
         let barrier = Arc::new(Barrier {
             term,
             request,
@@ -108,7 +112,20 @@ impl Lend {
     /// The request, if this participant may hold its key, by being first in this or an earlier attempt.
     pub(super) fn own_request(&self) -> Option<&TransactionRequest> {
         let request = &self.barrier.request;
-        (self.place == 0 || !request.key.is_new).then_some(request)
+        let may_have_moved = !request.key.is_new && request.key.lasting.is_none();
+        (self.place == request.key_place || may_have_moved).then_some(request)
+    }
+
+    /// Whether this is the home of a lasting key that has its outcome, or whose timer is replaced or early.
+    pub(super) fn must_not_run(&self, keys: &Keys, stored: &Stored) -> bool {
+        let key = &self.barrier.request.key;
+        key.lasting.is_some()
+            && self.own_request().is_some()
+            && (keys.contains(key, &stored.records)
+                || key.timer().is_some_and(|(_, id)| {
+                    stored.timer != Some((id.sequence, id.number))
+                        || is_early(&self.barrier.term, key)
+                }))
     }
 
     /// Whether an earlier use of the key answers the transaction. A different request conflicts only at the first

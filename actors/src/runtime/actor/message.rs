@@ -92,6 +92,11 @@ impl Key {
         }
     }
 
+    /// The same text, for a record that no retry looks up.
+    pub(super) fn unindexed(&self) -> Self {
+        Self::new(self.text.clone(), true, false, None, None)
+    }
+
     /// Whether an effect sent the command. Its key is then unique and has one spelling.
     pub(crate) fn is_of_effect(&self) -> bool {
         self.lasting.as_ref().is_some_and(|key| key.cause.is_some())

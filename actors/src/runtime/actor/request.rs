@@ -7,8 +7,9 @@ use super::room::{Space, check_room};
 use crate::api::names::StreamName;
 use crate::api::request::{EventView, Failure, FailureKind, Origin};
 use crate::format::codec::CodecError;
+use crate::format::effects::transactions::receipt_fingerprint;
 use crate::format::effects::{self, BOOKKEEPING_TYPE, Section, StepId};
-use crate::format::group::Header;
+use crate::format::group::{Header, Item};
 use crate::format::idempotency::Fingerprint;
 use crate::format::lasting::{Cause, Receipt};
 use crate::format::record::{
@@ -136,16 +137,20 @@ impl Request<'_> {
 
     /// A key has at most one receipt, so each is the only event of a stream named after target and key.
     /// The journal indexes it under the target's key.
+    fn receipt_stream(&self, target: &StreamName) -> Result<StreamName, CodecError> {
+        let id = hash_key(&format!("{target} {}", self.key.text));
+        StreamName::new(BOOKKEEPING_TYPE, &format!("{id:032x}")).map_err(CodecError::encoding)
+    }
+
     fn receipt(&self, receipt: Receipt, time_us: i64) -> Result<NewRecord, CodecError> {
-        let id = hash_key(&format!("{} {}", receipt.target, self.key.text));
-        let stream = StreamName::new(BOOKKEEPING_TYPE, &format!("{id:032x}"));
+        let stream = self.receipt_stream(&receipt.target)?;
         let section = Section {
             cause: self.cause().cloned(),
             receipt: Some(receipt),
             ..Section::default()
         };
         self.record(&Content {
-            stream: &stream.map_err(CodecError::encoding)?,
+            stream: &stream,
             first_sequence: 1,
             event_count: 1,
             time_us,
@@ -165,11 +170,58 @@ impl Request<'_> {
     ) -> Result<NewRecord, CodecError> {
         let id = hash_key(&format!("{} {}", first.stream, first.first_sequence));
         let stream = StreamName::new(BOOKKEEPING_TYPE, &format!("t.{id:032x}"));
+        let unindexed = self.key.lasting.is_some().then(|| self.key.unindexed());
+        let request = Request {
+            key: unindexed.as_ref().unwrap_or(self.key),
+            ..*self
+        };
+        request.header_record(
+            &stream.map_err(CodecError::encoding)?,
+            header,
+            first.time_us,
+        )
+    }
+
+    /// The receipt that follows a transaction's records, and lists them.
+    pub(super) fn group_receipt(
+        &self,
+        home: &StreamName,
+        records: &[NewRecord],
+        time_us: i64,
+    ) -> Result<NewRecord, CodecError> {
+        let mut content = Header {
+            participants: vec![home.clone()],
+            home_sequence: 0,
+            members: 0,
+            items: Vec::new(),
+        };
+        for record in records {
+            let event_count = record.draft.event_count;
+            content.items.push(Item {
+                participant: content.participants.len(),
+                sequence_number: record.first_sequence + u64::from(event_count) - 1,
+                event_count,
+            });
+            content.participants.push(record.stream.clone());
+        }
+        let request = Request {
+            fingerprint: receipt_fingerprint(self.name),
+            ..*self
+        };
+        request.header_record(&self.receipt_stream(home)?, &content, time_us)
+    }
+
+    fn header_record(
+        &self,
+        stream: &StreamName,
+        header: &Header,
+        time_us: i64,
+    ) -> Result<NewRecord, CodecError> {
         self.record(&Content {
-            stream: &stream.map_err(CodecError::encoding)?,
+            stream,
             first_sequence: 1,
             event_count: 1,
-            time_us: first.time_us,
+            time_us,
             events: &effects::bookkeeping_events()?,
             state: None,
             section: None,

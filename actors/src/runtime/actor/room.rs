@@ -6,6 +6,7 @@ use crate::api::request::{Failure, FailureKind};
 use crate::format::calls::has_call;
 use crate::format::effects::StoredEffect;
 use crate::format::effects::cron::has_cron;
+use crate::format::effects::transactions::has_transaction;
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::version::targets_partition;
 use crate::replay::ports::DiskSpace;
@@ -77,11 +78,13 @@ pub(crate) fn check_room(
     Ok(())
 }
 
-/// Refuses effects while a member may run a release that would mistake a call for a command, fire a cron timer only
-/// once, or fail to read the target's id.
+/// Refuses effects while a member may run a release that would mistake a call or a transaction for a command, fire a cron
+/// timer only once, or fail to read the target's id.
 pub(super) fn check_effect_gate(term: &ShardTerm, effects: &[StoredEffect]) -> Result<(), Failure> {
     let services = term.services();
-    if has_cron(effects) {
+    if has_transaction(effects) {
+        services.require_format(5, "an effect with a transaction")
+    } else if has_cron(effects) {
         services.require_format(4, "a cron timer")
     } else if has_call(effects) {
         services.require_format(3, "a call")

@@ -1,10 +1,13 @@
 //! Admits a transaction and puts it into the mailboxes of its participants.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::{CommandModel, unanswered};
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
+use crate::api::transaction::check_partition;
+use crate::format::effects::transactions::command_name;
 use crate::modules::not_installed;
 use crate::runtime::activation_queue::ActivationPermit;
 use crate::runtime::actor::{Lend, TransactionRequest};
@@ -125,7 +128,18 @@ impl CommandModel {
         prepared: Prepared,
         revision: Option<u64>,
     ) -> Result<TransactionAnswer, Failure> {
-        let streams = prepared.streams();
+        let (mut streams, mut key_place) = (Cow::Borrowed(prepared.streams()), 0);
+        if let Some(home) = &transaction.home {
+            let known = streams.iter().position(|it| *it == home.stream);
+            key_place = known.unwrap_or(streams.len());
+            if known.is_none() {
+                streams.to_mut().push(home.stream.clone());
+            }
+            if let Err(invalid) = check_partition(&streams, self.shards()) {
+                let number = revision.unwrap_or_default();
+                return self.refuse_transaction(invalid, number, revision.is_some());
+            }
+        }
         let Some(home) = streams.first() else {
             return Err(Failure::new(FailureKind::Internal, "no participants"));
         };
@@ -143,12 +157,13 @@ impl CommandModel {
         };
         let (mut reply, released) = Reply::new(permit);
         let mut lenders = Vec::with_capacity(streams.len());
-        for stream in streams {
+        for stream in streams.iter() {
             let erased = self.erased(stream.aggregate_type(), stream)?;
             lenders.push(erased.lender(&shard_term, stream, &mut reply)?);
         }
+        drop(streams);
         let (reply, verdict) = TransactionReply::new(reply);
-        let request = self.transaction_request(transaction, revision);
+        let request = self.transaction_request(transaction, revision, key_place);
         let messages = Lend::for_all(Arc::clone(&shard_term), request, prepared, reply);
         shard_term.request_loans(&lenders, messages);
         drop((turns, lenders, shard_term));
@@ -175,19 +190,22 @@ impl CommandModel {
         &self,
         transaction: TransactionEnvelope,
         revision: Option<u64>,
+        key_place: usize,
     ) -> TransactionRequest {
         let is_list = transaction.name().is_none();
         let mut request = transaction.request;
-        let mut key = self.take_key(&mut request, None);
+        let lasting = transaction.home.map(|it| Arc::clone(&it.lasting));
+        let mut key = self.take_key(&mut request, lasting);
         key.request_digest = transaction.request_digest;
         // No command has such a name, so none counts as a retry of a transaction.
-        let name = format!("transaction:{}", request.command);
+        let name = command_name(&request.command);
         TransactionRequest {
             fingerprint: key.fingerprint(&name, &request.body),
             name,
             list: is_list.then_some(request.body),
             revision,
             key,
+            key_place,
             representation: request.representation,
             dry_run: request.dry_run,
             traceparent: request.traceparent,

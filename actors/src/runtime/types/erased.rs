@@ -15,7 +15,7 @@ use crate::api::request::{
     Answer, CommandRequest, EventView, Failure, FailureKind, Precondition, StateView,
 };
 use crate::api::transaction::members::AnyCommand;
-use crate::format::effects::correlation_id;
+use crate::format::effects::{correlation_id, transactions};
 use crate::format::erasure::ERASE_COMMAND;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
@@ -137,13 +137,27 @@ impl ErasedType {
         key: Key,
         reply: Reply,
     ) {
-        let command = match self.prepare(shard_term, &request, &key) {
-            Ok(command) => command,
-            Err(failure) => return reply.fail(failure),
-        };
+        match self.prepare(shard_term, &request, &key) {
+            Ok(command) => self.instruct(shard_term, stream, command, request, key, reply),
+            Err(failure) => reply.fail(failure),
+        }
+    }
+
+    /// Sends the aggregate what a request has led to.
+    pub(crate) fn instruct(
+        &self,
+        shard_term: &Arc<ShardTerm>,
+        stream: &StreamName,
+        command: Instruction,
+        request: CommandRequest,
+        key: Key,
+        reply: Reply,
+    ) {
         let fingerprint = if key.refusal(&request).is_some() {
             // Omit the body, so any later refusal counts as a retry and gets the first outcome.
             Fingerprint::of_bytes(&request.command, &[])
+        } else if key.lasting.is_some() && transactions::name_in(&request.command).is_some() {
+            transactions::receipt_fingerprint(&request.command)
         } else {
             key.fingerprint(&request.command, &request.body)
         };

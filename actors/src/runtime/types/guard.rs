@@ -26,7 +26,7 @@ impl TypeRegistry {
     {
         let mut states = States::new();
         let known = self.erased(source.aggregate_type());
-        while let Some(known) = known.filter(|_| delivery.timer.is_none())
+        while let Some(known) = known.filter(|_| guard::applies_to(delivery))
             && let Err(GuardError(stop)) = known.guard(&Guard {
                 source,
                 delivery,

@@ -20,7 +20,7 @@ use crate::api::request::{Answer, Failure};
 use crate::api::transaction::members::{
     Aborted, Ended, InvalidTransaction, Members, Schemas, internal, rejected,
 };
-use crate::api::transaction::{Abort, Participants, Transaction, Tx};
+use crate::api::transaction::{Abort, Participants, Transaction, Tx, check_partition};
 use crate::format::variant::{self, Mismatch, brief};
 use crate::modules::TransactionCode;
 use crate::replay::fold::guarded;
@@ -243,6 +243,41 @@ impl TypeRegistry {
             Some(Named::Module(code)) => Ok(code.prepare(self, body, shards)?.streams),
             None => self.list_participants(body, shards),
         }
+    }
+
+    /// The aggregate that is to keep a transaction's lasting key: the `owner` of its timer, or else its first
+    /// participant.
+    ///
+    /// # Errors
+    /// As [`Self::participants`], and when the body violates the schema.
+    #[doc(hidden)]
+    pub fn transaction_home(
+        &self,
+        name: &str,
+        body: &str,
+        owner: Option<&StreamName>,
+        shards: u32,
+    ) -> Result<StreamName, InvalidTransaction> {
+        let prepared = self.prepare_transaction(Some(name), body.as_bytes(), shards)?;
+        if let Err(aborted) = &prepared.decide
+            && let Answer::Failed(violation) = &aborted.answer
+        {
+            return Err(violation.clone().into());
+        }
+        let mut streams = Vec::from_iter(owner.cloned());
+        streams.extend(prepared.streams);
+        check_partition(&streams, shards)?;
+        Ok(streams.swap_remove(0))
+    }
+
+    /// Checks that a transaction exists, and takes this stored body.
+    ///
+    /// # Errors
+    /// The failure that sending it would give.
+    #[doc(hidden)]
+    pub fn check_transaction(&self, name: &str, body: &str) -> Result<(), Failure> {
+        let home = self.transaction_home(name, body, None, 1);
+        home.map(drop).map_err(InvalidTransaction::into_failure)
     }
 
     /// Makes the checks of [`Self::participants`], and parses all that the decision needs.

@@ -6,16 +6,21 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use super::unique::NamedValue;
-use super::{Instances, World, not_added};
+use super::{Instances, Pending, World, not_added};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::Reactor;
 use crate::api::names::StreamName;
 use crate::api::request::Answer;
 use crate::api::transaction::members::{Aborted, AnyCommand, Ended, Members, rejected};
-use crate::api::transaction::{Participants, Transaction, Tx};
+use crate::api::transaction::{Participants, Transaction, Tx, check_partition};
 use crate::api::unique::{VALUE_TAKEN, Values};
 use crate::format::effects::Action;
+use crate::format::erasure::ERASED_CODE;
+use crate::format::variant;
 use crate::testkit::Given;
+
+/// Runs the transaction of an effect. Returns the rejection's code, if it is rejected.
+pub(super) type Deliver = fn(&mut World, &Pending) -> Option<String>;
 
 /// Why [`World::transact`] stored nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,6 +47,13 @@ impl World {
         self
     }
 
+    /// Adds a transaction that effects or timers send.
+    #[must_use]
+    pub fn transaction<T: Transaction>(mut self) -> Self {
+        self.transactions.insert(T::NAME, deliver::<T>);
+        self
+    }
+
     /// Decides a transaction and keeps all of its events or none. Then it delivers all resulting effects and
     /// due timers. [`Transaction`] has an example.
     ///
@@ -57,19 +69,58 @@ impl World {
         &mut self,
         transaction: T,
     ) -> Result<(), TransactionError<T::Rejection>> {
+        let streams = self.participants(&transaction, None);
+        let result = self.decide(transaction, &streams, None);
+        self.run_until(self.now);
+        result
+    }
+
+    #[track_caller]
+    pub(super) fn deliver_transaction(&mut self, name: &str, cause: &Pending) -> Option<String> {
+        let Some(deliver) = self.transactions.get(name).copied() else {
+            panic!("the world has no transaction `{name}`: add it with `.transaction::<..>()`")
+        };
+        deliver(self, cause)
+    }
+
+    /// `owner` has set the timer that sends the transaction.
+    #[track_caller]
+    fn participants<T: Transaction>(
+        &self,
+        transaction: &T,
+        owner: Option<&StreamName>,
+    ) -> Vec<StreamName> {
+        let shards = if self.has_one_shard { 1 } else { u32::MAX };
         let mut all = Participants::new();
         transaction.participants(&mut all);
-        let (streams, mut copies) = self.copy(all);
-        let mut tx = Tx::new(&streams, &mut copies);
+        let checked = all.finish(shards).and_then(|streams| {
+            let with_owner = Vec::from_iter(streams.iter().chain(owner).cloned());
+            check_partition(&with_owner, shards).map(|()| streams)
+        });
+        match checked {
+            Ok(streams) => streams,
+            Err(invalid) => panic!("the transaction is invalid: {invalid}"),
+        }
+    }
+
+    #[track_caller]
+    fn decide<T: Transaction>(
+        &mut self,
+        transaction: T,
+        streams: &[StreamName],
+        cause: Option<&Pending>,
+    ) -> Result<(), TransactionError<T::Rejection>> {
+        let mut copies = self.copy(streams, cause.and_then(Pending::occurred_at));
+        let mut tx = Tx::new(streams, &mut copies);
         let returned = transaction.decide(&mut tx);
-        let result = match tx.finish(returned) {
-            Ok(()) => match self.find_taken(&streams, &copies) {
+        match tx.finish(returned) {
+            Ok(()) => match self.find_taken(streams, &copies) {
                 Some(index) => Err(TransactionError::CommandRejected {
                     index,
                     code: VALUE_TAKEN.to_owned(),
                 }),
                 None => {
-                    self.keep(&streams, copies);
+                    self.keep(streams, copies, cause);
                     Ok(())
                 }
             },
@@ -78,31 +129,26 @@ impl World {
                 let (index, code) = command_rejection(*aborted);
                 Err(TransactionError::CommandRejected { index, code })
             }
-        };
-        self.run_until(self.now);
-        result
+        }
     }
 
     #[track_caller]
-    fn copy(&self, all: Participants) -> (Vec<StreamName>, Copies) {
-        let streams = match all.finish(if self.has_one_shard { 1 } else { u32::MAX }) {
-            Ok(streams) => streams,
-            Err(invalid) => panic!("the transaction is invalid: {invalid}"),
-        };
+    fn copy(&self, streams: &[StreamName], occurred_at: Option<Timestamp>) -> Copies {
         let mut copies = Copies {
             now: self.now,
+            occurred_at,
             members: Vec::new(),
             actions: Vec::new(),
             last_changes: BTreeMap::new(),
         };
-        for stream in &streams {
+        for stream in streams {
             self.assert_not_erased(stream);
             let Some(instances) = self.types.get(stream.aggregate_type()) else {
                 not_added(stream.aggregate_type())
             };
             copies.members.push(instances.copy(stream.id(), self.now));
         }
-        (streams, copies)
+        copies
     }
 
     /// The last command with events of a participant that gains a taken value. Participants are judged by their
@@ -130,13 +176,32 @@ impl World {
         None
     }
 
-    fn keep(&mut self, streams: &[StreamName], copies: Copies) {
+    fn keep(&mut self, streams: &[StreamName], copies: Copies, cause: Option<&Pending>) {
         for member in copies.members {
             member.keep(self);
         }
         for (participant, actions) in copies.actions {
-            self.schedule(&streams[participant], actions, None);
+            self.schedule(&streams[participant], actions, cause);
         }
+    }
+}
+
+fn deliver<T: Transaction>(world: &mut World, cause: &Pending) -> Option<String> {
+    let transaction = match variant::parse_object::<T>(cause.delivery.command.body.as_bytes()) {
+        Ok(transaction) => transaction,
+        Err(mismatch) => panic!("`{}` does not parse: {}", T::NAME, mismatch.detail),
+    };
+    let owner = cause.delivery.timer.is_some().then_some(&cause.source);
+    let streams = world.participants(&transaction, owner);
+    if streams.iter().any(|it| world.erased.contains(it)) {
+        return Some(ERASED_CODE.to_owned());
+    }
+    match world.decide(transaction, &streams, Some(cause)).err()? {
+        TransactionError::CommandRejected { code, .. } => Some(code),
+        TransactionError::Rejected(own) => match variant::code_and_fields(&own) {
+            Ok((code, _)) => Some(code),
+            Err(error) => panic!("a rejection must be serializable as JSON: {error}"),
+        },
     }
 }
 
@@ -151,6 +216,7 @@ fn command_rejection(aborted: Aborted) -> (usize, String) {
 
 struct Copies {
     now: Timestamp,
+    occurred_at: Option<Timestamp>,
     members: Vec<Box<dyn AnyCopy>>,
     /// The effects of each command, with its participant.
     actions: Vec<(usize, Vec<Action>)>,
@@ -168,7 +234,7 @@ impl Members for Copies {
     }
 
     fn occurred_at(&self) -> Option<Timestamp> {
-        None
+        self.occurred_at
     }
 
     fn state(&self, participant: usize) -> &dyn Any {
@@ -186,7 +252,7 @@ impl Members for Copies {
         command: AnyCommand,
     ) -> Result<(), Box<Answer>> {
         let before = self.sequence_number(participant);
-        let actions = self.members[participant].send(command)?;
+        let actions = self.members[participant].send(command, self.occurred_at)?;
         if self.sequence_number(participant) > before {
             self.last_changes.insert(participant, self.actions.len());
         }
@@ -205,7 +271,11 @@ pub(super) trait AnyCopy {
 
     fn unique_values(&self) -> Values;
 
-    fn send(&mut self, command: AnyCommand) -> Result<Vec<Action>, Box<Answer>>;
+    fn send(
+        &mut self,
+        command: AnyCommand,
+        occurred_at: Option<Timestamp>,
+    ) -> Result<Vec<Action>, Box<Answer>>;
 
     /// Replaces the original.
     fn keep(self: Box<Self>, world: &mut World);
@@ -240,11 +310,18 @@ impl<A: Aggregate> AnyCopy for WorkingCopy<A> {
         self.given.unique_values()
     }
 
-    fn send(&mut self, command: AnyCommand) -> Result<Vec<Action>, Box<Answer>> {
+    fn send(
+        &mut self,
+        command: AnyCommand,
+        occurred_at: Option<Timestamp>,
+    ) -> Result<Vec<Action>, Box<Answer>> {
         let Ok(command) = command.downcast::<A::Command>() else {
             panic!("`{}` was added as another Rust type", A::TYPE)
         };
-        match self.given.decide(*command, &self.reactors) {
+        self.given.occurred_at = occurred_at;
+        let decided = self.given.decide(*command, &self.reactors);
+        self.given.occurred_at = None;
+        match decided {
             Ok((events, actions)) => {
                 self.new_events.extend(events);
                 Ok(actions)

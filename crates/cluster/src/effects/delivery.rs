@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use jiff::Timestamp;
+use phalanx_actors::format::effects::transactions::CROSS_PARTITION_CODE;
 use phalanx_actors::format::effects::{self, Fill, JsonCommand, PendingEffect, Reply};
 use phalanx_actors::format::erasure::{ERASE_COMMAND, REFUSED_CODE};
 use phalanx_actors::format::lasting::{Cause, Outcome, Refusal};
@@ -81,7 +82,9 @@ impl Deliverer {
             .delivery
             .call_name()
             .and_then(|name| types.call(name));
+        let transaction = effect.delivery.command.transaction();
         call.is_some_and(|it| it.of_module().is_some())
+            || transaction.is_some_and(|it| self.router.compiled_types().transaction(it).is_none())
             || is_deployed(&effect.id.source)
             || is_deployed(&effect.delivery.target)
     }
@@ -339,6 +342,12 @@ impl Deliverer {
             && outcome.refusal.as_ref().map(Refusal::code) == Some(REFUSED_CODE)
         {
             self.metrics.erasures_refused.increment(1);
+        }
+        if let Some(transaction) = effect.delivery.command.transaction()
+            && outcome.refusal.as_ref().map(Refusal::code) == Some(CROSS_PARTITION_CODE)
+        {
+            let id = &effect.id;
+            phalanx_base::warn!(effect = %id, transaction, "rejected a transaction whose aggregates no longer share a partition");
         }
         if let Some(due_us) = phalanx_journal::queued_at_us(effect) {
             let late_us = self.clock.now().as_microsecond().saturating_sub(due_us);

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use phalanx_actors::format::effects::{self, Change, PendingEffect};
-use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::{Record, hash_key};
+use phalanx_actors::format::{erasure, group};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed as _, Journal as _, JournalError};
 use phalanx_actors::request::{Accepted, Failure, FailureKind};
@@ -37,6 +37,27 @@ pub(super) enum Step {
     Event(StreamName, u64),
     /// By its idempotency key.
     Key(StreamName, String),
+    /// Like `Event`, for a record of a transaction that an effect has sent. Protocol 10.
+    Member(StreamName, u64),
+}
+
+impl Step {
+    pub(super) fn stream(&self) -> &StreamName {
+        let (Self::Event(stream, _) | Self::Key(stream, _) | Self::Member(stream, _)) = self;
+        stream
+    }
+
+    fn is_of_effect(&self) -> bool {
+        !matches!(self, Self::Event(..))
+    }
+}
+
+/// The records of the transaction that has this receipt; empty for any other receipt.
+pub(super) fn members_of(receipt: &Record) -> Result<Vec<Step>, Failure> {
+    let records = group::records_of(receipt).map_err(internal)?.into_iter();
+    Ok(records
+        .map(|(stream, sequence)| Step::Member(stream, sequence))
+        .collect())
 }
 
 /// A command that a record sent: where its outcome is, and where the reply to either outcome would be.
@@ -64,6 +85,8 @@ pub(super) enum Report {
         names: Option<Vec<String>>,
         sent: Vec<Sent>,
     },
+    /// The receipt of a transaction that has stored these records. Protocol 10.
+    Transaction(Vec<Step>),
 }
 
 /// A [`Report`] as release 0.2.0 knows it.
@@ -84,6 +107,7 @@ impl From<Report> for Course {
         };
         match report {
             Report::Unsettled => Self::Unsettled,
+            Report::Transaction(members) => Self::Settled(members),
             Report::Missing | Report::Receipt(_) => Self::Settled(Vec::new()),
             Report::Events { sent, .. } => {
                 Self::Settled(sent.into_iter().flat_map(steps).collect())
@@ -183,6 +207,11 @@ impl<'a> Walk<'a> {
                 step.rejected
             }
             Ok(Report::Receipt(None)) => step.done,
+            Ok(Report::Transaction(members)) => {
+                self.next
+                    .extend(members.into_iter().map(Sent::without_reply));
+                step.done
+            }
             Ok(Report::Events {
                 last_position,
                 last_sequence,
@@ -190,8 +219,8 @@ impl<'a> Walk<'a> {
                 sent,
             }) => {
                 self.next.extend(sent);
-                if let Step::Key(stream, _) = &step.command {
-                    self.note_events(stream, last_position, last_sequence, names);
+                if step.command.is_of_effect() {
+                    self.note_events(step.command.stream(), last_position, last_sequence, names);
                 }
                 step.done
             }
@@ -266,9 +295,9 @@ async fn ask(
     addressed: &StreamName,
     deadline: Instant,
 ) -> Result<Result<Report, Course>, Failure> {
-    let (Step::Event(stream, _) | Step::Key(stream, _)) = step;
+    let stream = step.stream();
     let shard = stream.shard(client.router.shards());
-    let names_events = matches!(step, Step::Key(..)) && stream == addressed;
+    let names_events = step.is_of_effect() && stream == addressed;
     let left = deadline.saturating_duration_since(Instant::now());
     let inspect = |reply| Call::Inspect(step.clone(), left, names_events, reply);
     match client.router.ask(shard, inspect, left + ANSWER_TIME).await {
@@ -320,6 +349,10 @@ async fn report(
         return Ok(Report::Missing);
     };
     if let Some(receipt) = effects::section(&record).map_err(internal)?.receipt {
+        let members = members_of(&record)?;
+        if !members.is_empty() {
+            return Ok(Report::Transaction(members));
+        }
         let code = receipt.refusal.map(|refusal| refusal.code().to_owned());
         return Ok(Report::Receipt(code));
     }
@@ -378,7 +411,7 @@ pub(super) async fn record_of(
 ) -> Result<Option<Record>, JournalError> {
     let journal = &service.journal;
     match step {
-        Step::Event(stream, sequence) => {
+        Step::Event(stream, sequence) | Step::Member(stream, sequence) => {
             let records = journal.fetch_stream(shard, stream, *sequence, 1).await?;
             Ok(records.into_iter().next())
         }

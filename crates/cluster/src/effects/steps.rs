@@ -12,7 +12,7 @@ use phalanx_actors::runtime::leadership::Leadership;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Call, EffectsClient, unreadable};
-use super::outcome::{Step, record_of};
+use super::outcome::{Step, members_of, record_of};
 use super::service::Effects;
 use crate::routing::calls::internal;
 
@@ -30,6 +30,11 @@ pub(super) enum Stored {
         refusal: Option<Refusal>,
     },
     Events(Events),
+    /// The receipt of a transaction that has stored these records. Protocol 10.
+    Transaction {
+        time_us: i64,
+        members: Vec<Step>,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -202,6 +207,18 @@ async fn look_up(
             step.target_sequence = Some(events.first_sequence);
             records.push((target, events));
         }
+        Stored::Transaction { time_us, members } => {
+            step.time_us = Some(time_us);
+            for member in members {
+                let stream = member.stream().clone();
+                if let Stored::Events(events) = ask(client, member).await? {
+                    if stream == target {
+                        step.target_sequence.get_or_insert(events.first_sequence);
+                    }
+                    records.push((stream, events));
+                }
+            }
+        }
     }
     let has_reply = match step.refusal {
         None => step.effect.delivery.done.is_some(),
@@ -209,7 +226,7 @@ async fn look_up(
     };
     if step.time_us.is_some() && has_reply {
         match ask(client, Step::Key(source.clone(), effects::reply_key(&key))).await? {
-            Stored::Missing => {}
+            Stored::Missing | Stored::Transaction { .. } => {}
             Stored::Receipt { refusal, .. } => step.reply_refusal = refusal,
             Stored::Events(events) => {
                 step.reply_sequence = Some(events.first_sequence);
@@ -229,8 +246,7 @@ async fn look_up(
 }
 
 async fn ask(client: EffectsClient<'_>, step: Step) -> Result<Stored, Failure> {
-    let (Step::Event(stream, _) | Step::Key(stream, _)) = &step;
-    let shard = stream.shard(client.router.shards());
+    let shard = step.stream().shard(client.router.shards());
     let call = |reply| Call::Steps(step, reply);
     client.router.ask(shard, call, client.within).await
 }
@@ -248,6 +264,10 @@ pub(super) async fn read(
     };
     let time_us = record.time_us;
     if let Some(receipt) = effects::section(&record).map_err(internal)?.receipt {
+        let members = members_of(&record)?;
+        if !members.is_empty() {
+            return Ok(Stored::Transaction { time_us, members });
+        }
         let (target, mut refusal) = (receipt.target, receipt.refusal);
         // The text of a rejection is its aggregate's data, and stays in the receipt until the purge.
         let erasure = service.journal.read(move |it| it.erasure(shard, &target));

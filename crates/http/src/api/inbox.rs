@@ -4,6 +4,7 @@
 //! every command has its outcome.
 
 mod cloud_event;
+mod home;
 mod mapping;
 pub(crate) mod refusals;
 mod registry;

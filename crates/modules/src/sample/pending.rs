@@ -6,6 +6,7 @@ use std::time::Instant;
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::effects::Attempt;
 use phalanx_actors::format::calls::{CALL_TYPE, provider_key};
+use phalanx_actors::format::effects::transactions::TRANSACTION_TYPE;
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -103,15 +104,20 @@ impl Sampler<'_> {
         {
             self.compare_requests(effect);
         }
-        for (target, JsonCommand { name, body }, reply) in commands {
-            let kind = target.aggregate_type();
-            if !changed.contains(&(kind, name.as_str())) {
+        for (target, command, reply) in commands {
+            let (kind, name) = match command.transaction() {
+                Some(name) => (TRANSACTION_TYPE, name),
+                None => (target.aggregate_type(), command.name.as_str()),
+            };
+            let body = &command.body;
+            if !changed.contains(&(kind, name)) {
                 continue;
             }
             let check = |types: &TypeRegistry| match reply {
                 Some(reply) => types.check_reply(kind, delivery, reply),
-                None if kind == CALL_TYPE => types.check_call(&name, &body),
-                None => types.check_command(kind, &name, body.as_bytes(), true),
+                None if kind == CALL_TYPE => types.check_call(name, body),
+                None if kind == TRANSACTION_TYPE => types.check_transaction(name, body),
+                None => types.check_command(kind, name, body.as_bytes(), true),
             };
             let pending = || {
                 let what = if delivery.timer.is_some() {
@@ -121,6 +127,7 @@ impl Sampler<'_> {
                 };
                 let action = match kind {
                     CALL_TYPE => format!("make the call `{name}`"),
+                    TRANSACTION_TYPE => format!("send the transaction `{name}`"),
                     _ => format!("send `{name}` to {target}"),
                 };
                 format!("the {what} {} has yet to {action}", effect.id)
@@ -145,7 +152,7 @@ impl Sampler<'_> {
                     .insert(subject.clone(), ReasonCode::PendingCommand.because(detail));
             }
             let [old, new] =
-                [self.before, self.next].map(|it| compatibility::input(it, kind, &name));
+                [self.before, self.next].map(|it| compatibility::input(it, kind, name));
             let both = old.zip(new);
             if both.is_some_and(|((_, old), (_, new))| old.schema == new.schema) {
                 continue;
@@ -162,8 +169,9 @@ impl Sampler<'_> {
                     ))
                 });
             let counted = PendingCommands {
-                aggregate_type: (kind != CALL_TYPE).then(|| kind.to_owned()),
-                name: name.clone(),
+                aggregate_type: (![CALL_TYPE, TRANSACTION_TYPE].contains(&kind))
+                    .then(|| kind.to_owned()),
+                name: command.name.clone(),
                 count: 1,
                 losing: u64::from(lost.is_some()),
             };

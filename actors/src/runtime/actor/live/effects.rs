@@ -3,8 +3,9 @@
 use crate::api::effects::EffectError;
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
-use crate::format::effects::{Action, StoredEffect, cron};
+use crate::format::effects::{Action, Delivery, StoredEffect, cron};
 use crate::format::schedule_id::SCHEDULE_TYPE;
+use crate::format::variant::brief;
 use crate::modules::check_targets;
 use crate::runtime::actor::room::check_effect_gate;
 use crate::runtime::shard_term::ShardTerm;
@@ -51,10 +52,11 @@ pub(super) fn checked_effects(
     Ok(effects)
 }
 
-/// Checks the number of effects and that their targets exist. Errors carry the event's index.
+/// Checks the number of effects and that their targets exist, and gives each transaction its home. Errors carry the
+/// event's index.
 fn deliverable(
     term: &ShardTerm,
-    effects: Vec<StoredEffect>,
+    mut effects: Vec<StoredEffect>,
     limit: usize,
 ) -> Result<Vec<StoredEffect>, (u32, EffectError)> {
     let services = term.services();
@@ -62,10 +64,11 @@ fn deliverable(
     if let Some(first_beyond) = effects.get(limit) {
         return Err((first_beyond.event, EffectError::TooMany { count, limit }));
     }
-    for StoredEffect { event, action } in &effects {
+    for StoredEffect { event, action } in &mut effects {
         let Action::Deliver(delivery) = action else {
             continue;
         };
+        choose_home(term, delivery).map_err(|error| (*event, error))?;
         if let Some(name) = delivery.call_name()
             && services.types().is_some_and(|t| t.call(name).is_none())
         {
@@ -77,4 +80,38 @@ fn deliverable(
         }
     }
     Ok(effects)
+}
+
+/// A transaction is declared with its source as the target. A timer stays there, to be ordered with its cancellation.
+fn choose_home(term: &ShardTerm, delivery: &mut Delivery) -> Result<(), EffectError> {
+    if let Some(name) = delivery.command.transaction()
+        && let Some(types) = term.services().types()
+    {
+        let owner = delivery.timer.is_some().then_some(&delivery.target);
+        let home = types.transaction_home(
+            name,
+            &delivery.command.body,
+            owner,
+            term.services().shards(),
+        );
+        let home = home.map_err(|invalid| explain(name, invalid.into_failure()))?;
+        delivery.target = home;
+    }
+    Ok(())
+}
+
+fn explain(transaction: &str, failure: Failure) -> EffectError {
+    let place = match (failure.kind, failure.pointer.as_deref()) {
+        (FailureKind::Overloaded | FailureKind::NotReady, _) => {
+            return EffectError::Unavailable(failure.detail);
+        }
+        (FailureKind::MalformedBody, Some(pointer)) if !pointer.is_empty() => {
+            format!("at {pointer}: ")
+        }
+        _ => String::new(),
+    };
+    EffectError::Transaction {
+        name: brief(transaction.to_owned()),
+        reason: format!("{place}{}", failure.detail),
+    }
 }

@@ -150,7 +150,9 @@ struct Shown<'a> {
     state: &'static str,
     source: String,
     sequence_number: u64,
+    /// For a transaction, the aggregate that keeps its outcome.
     target: String,
+    /// The name of the command or call, or `transaction:NAME`.
     command: &'a str,
     /// `None` if it holds data of an erased aggregate.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -142,7 +142,9 @@ struct Shown<'a> {
     state: StepState,
     source: String,
     sequence_number: u64,
+    /// For a transaction, the aggregate that keeps its outcome.
     target: String,
+    /// The name of the command or call, or `transaction:NAME`.
     command: &'a str,
     body: Option<&'a RawValue>,
     time: Option<Timestamp>,

@@ -75,7 +75,7 @@ fn has_inbox_key(record: &Record) -> bool {
         && RecordView::open(&record.bytes).is_ok_and(|it| it.head.key.starts_with("inbox "))
 }
 
-/// Whether this is an inbox's signature claim, which is never released.
+/// Whether this is an inbox's claim of a signature or of a transaction's home, which is never released.
 fn is_signature(claim: &Record) -> bool {
     let events = RecordView::open(&claim.bytes).and_then(|it| fold::decode_events::<Claim>(&it));
     events.is_ok_and(|events| {

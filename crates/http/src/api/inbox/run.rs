@@ -1,8 +1,9 @@
 //! Runs the commands of a request under their lasting keys.
 //!
 //! The commands of one aggregate run in order, and stop at the first that gets no outcome. Different
-//! aggregates run concurrently. The sender's retry completes a failed request.
+//! aggregates run concurrently, unless the request has a transaction. The sender's retry completes a failed request.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
@@ -19,6 +20,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::cloud_event::Event;
+use super::home;
 use crate::api::aggregates::command::{Command, is_public};
 use crate::api::app::App;
 use crate::api::effects::batch::CONCURRENT_AGGREGATES;
@@ -34,8 +36,10 @@ use crate::response::problem::Problem;
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "InboxCommandResult")]
 pub(super) struct CommandResult {
+    /// For a transaction, that of its first participant; `_transaction` if it was skipped after a conflict.
     aggregate_type: String,
     aggregate_id: String,
+    /// The name of the command, or `transaction:NAME`.
     command: String,
     /// `accepted` or `rejected`. Or `conflict`: the event was handled before, with other data or for another
     /// principal, and nothing is applied now.
@@ -147,10 +151,15 @@ impl<'a> Run<'a> {
         events: &[Event],
         commands: &[(usize, InboxCommand)],
     ) -> Result<Vec<CommandResult>, Box<Problem>> {
-        let mut by_target: BTreeMap<&StreamName, Vec<Step<'_>>> = BTreeMap::new();
+        // A transaction may concern any of the other targets.
+        let is_concurrent = commands
+            .iter()
+            .all(|(_, it)| it.command.transaction().is_none());
+        let mut by_target: BTreeMap<Option<&StreamName>, Vec<Step<'_>>> = BTreeMap::new();
         for (index, (event, command)) in commands.iter().enumerate() {
             let step = events.get(*event).map(|event| (index, event, command));
-            by_target.entry(&command.target).or_default().extend(step);
+            let lane = is_concurrent.then_some(&command.target);
+            by_target.entry(lane).or_default().extend(step);
         }
         let mut lanes = Vec::with_capacity(by_target.len());
         for steps in by_target.into_values() {
@@ -198,6 +207,13 @@ impl<'a> Run<'a> {
     }
 
     async fn one(&self, event: &Event, sent: &InboxCommand) -> Result<CommandResult, Box<Problem>> {
+        let mut sent = Cow::Borrowed(sent);
+        if let Some(name) = sent.command.transaction() {
+            let found = Box::pin(home::find(self.app, &sent, name));
+            let home = self.in_time(found).await?;
+            sent.to_mut().target = home;
+        }
+        let sent = &*sent;
         let mut result = CommandResult::conflict(sent);
         match self.decide(event, sent).await {
             Ok(Answer::Accepted(reply)) => {
@@ -235,8 +251,8 @@ impl<'a> Run<'a> {
     async fn decide(&self, event: &Event, sent: &InboxCommand) -> Result<Answer, Box<Problem>> {
         let request = self.request(event, &sent.command, Some(sent.key.clone()));
         let mut envelope = CommandEnvelope::new(request).lasting(None, None);
-        envelope.is_internal =
-            !self.inbox.is_typed() && !is_public(self.app, &sent.target, &sent.command.name);
+        envelope.is_internal = sent.command.transaction().is_some()
+            || (!self.inbox.is_typed() && !is_public(self.app, &sent.target, &sent.command.name));
         if sent.retryable.is_empty() || self.app.router.accepts_format(4).await {
             let envelope = envelope.with_retryable(sent.retryable.clone());
             return self.send(&sent.target, envelope).await;
@@ -318,12 +334,15 @@ fn for_log(text: &str) -> &str {
 /// Names the failed command in a problem, and adapts the problem for the sender.
 fn failed(event: &Event, sent: &InboxCommand, problem: Problem) -> Box<Problem> {
     let (name, target) = (&sent.command.name, &sent.target);
-    let problem = problem.and(&format!("the command is `{name}` for {target}"));
+    let problem = problem.and(&match sent.command.transaction() {
+        Some(name) => format!("the transaction is `{name}`"),
+        None => format!("the command is `{name}` for {target}"),
+    });
     Box::new(match problem.code() {
         // The original pointer refers to the command's body, not to the event.
         Code::MalformedBody => problem.with("pointer", event.form.data_pointer()),
         // The shard's leader runs an older build. A sender would take 404 for a wrong address, and give up.
-        Code::UnknownCommand | Code::UnknownAggregateType => {
+        Code::UnknownCommand | Code::UnknownAggregateType | Code::UnknownTransaction => {
             Problem::new(Code::NotReady, problem.detail().to_owned())
         }
         _ => problem,

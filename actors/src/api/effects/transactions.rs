@@ -1,0 +1,83 @@
+//! Effects and timers that send a named transaction.
+
+use jiff::Timestamp;
+use serde::Serialize;
+
+use super::{EffectError, Effects, Replies, due_us, target};
+use crate::api::aggregate::Aggregate;
+use crate::api::transaction::Transaction;
+use crate::format::effects::cron::Cron;
+use crate::format::effects::transactions::command_name;
+use crate::format::effects::{Delivery, JsonCommand, Timer};
+use crate::format::{finite, variant};
+
+impl<'a, A: Aggregate> Effects<'a, A> {
+    /// Sends a transaction, which the node must have. It has exactly one outcome, and is rejected with its own code
+    /// or that of one of its commands.
+    ///
+    /// It arrives in order with this aggregate's commands for its first participant, and passes no
+    /// [guard](Aggregate::guard).
+    pub fn transact<T: Transaction + Serialize>(&mut self, transaction: T) -> Replies<'_, 'a, A> {
+        let delivery = self.transaction_delivery(&transaction);
+        self.deliver(delivery)
+    }
+
+    /// Like [`timer`](Self::timer), with a transaction. With several shards, its participants must be in this
+    /// aggregate's partition.
+    pub fn timer_transaction<T: Transaction + Serialize>(
+        &mut self,
+        name: &str,
+        at: Timestamp,
+        transaction: T,
+    ) {
+        let timer = self.timer_name(name).and_then(|name| {
+            let due_us = due_us(at);
+            Ok(Delivery {
+                timer: Some(Timer { name, due_us }),
+                ..self.transaction_delivery(&transaction)?
+            })
+        });
+        self.deliver(timer);
+    }
+
+    /// Like [`cron`](Self::cron), with a transaction as in [`timer_transaction`](Self::timer_transaction).
+    pub fn cron_transaction<T: Transaction + Serialize>(
+        &mut self,
+        name: &str,
+        expression: &str,
+        zone: &str,
+        transaction: T,
+    ) {
+        let timer = self.timer_name(name).and_then(|name| {
+            let delivery = self.transaction_delivery(&transaction)?;
+            Cron { expression, zone }.timer(name, self.now, delivery)
+        });
+        self.deliver(timer);
+    }
+
+    /// The actor chooses the home, so the target is this aggregate for now.
+    fn transaction_delivery<T: Transaction + Serialize>(
+        &self,
+        transaction: &T,
+    ) -> Result<Delivery, EffectError> {
+        let source = target(A::TYPE, self.aggregate_id)?;
+        Ok(Delivery::new(source, json_transaction(transaction)?))
+    }
+}
+
+/// Serializes a transaction for storage, and checks that it parses back.
+pub(crate) fn json_transaction<T: Transaction + Serialize>(
+    transaction: &T,
+) -> Result<JsonCommand, EffectError> {
+    let unreadable = |reason: String| EffectError::Transaction {
+        name: T::NAME.to_owned(),
+        reason: format!("it does not read back from JSON: {reason}"),
+    };
+    finite::check(transaction).map_err(|it| unreadable(it.to_string()))?;
+    let body = serde_json::to_string(transaction).map_err(|it| unreadable(it.to_string()))?;
+    variant::parse_object::<T>(body.as_bytes()).map_err(|it| unreadable(it.detail))?;
+    Ok(JsonCommand {
+        name: command_name(T::NAME),
+        body,
+    })
+}

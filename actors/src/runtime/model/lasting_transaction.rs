@@ -1,0 +1,91 @@
+//! Runs a transaction that an effect, a timer or an inbox has sent to its [home](crate::format::effects::transactions).
+//!
+//! The home takes part in the decision, and declines if the key is used or the timer must not fire. Events are stored
+//! together with their receipt. Any other result goes through the home's mailbox as a ready answer, which is treated
+//! like a command's: an earlier outcome wins, a replaced timer is dropped, and a new outcome gets its receipt.
+
+use std::sync::Arc;
+
+use super::{CommandModel, unanswered, weight};
+use crate::api::names::StreamName;
+use crate::api::request::{Answer, CommandRequest, FailureKind};
+use crate::api::transaction::members::{InvalidTransaction, internal};
+use crate::format::effects::transactions;
+use crate::format::erasure::ERASED_CODE;
+use crate::format::lasting::{Receipt, Refusal};
+use crate::runtime::actor::Instruction;
+use crate::runtime::envelope::Lasting;
+use crate::runtime::transaction::{Home, TransactionAnswer, TransactionEnvelope, summary};
+
+impl CommandModel {
+    pub(super) async fn transact_once(
+        &self,
+        term: Option<u64>,
+        home: &StreamName,
+        request: &CommandRequest,
+        lasting: &Arc<Lasting>,
+    ) -> Answer {
+        let name = transactions::name_in(&request.command).unwrap_or_default();
+        let mut transaction = TransactionEnvelope::new(CommandRequest {
+            command: name.to_owned(),
+            ..request.clone()
+        });
+        transaction.home = Some(Arc::new(Home {
+            stream: home.clone(),
+            lasting: Arc::clone(lasting),
+        }));
+        let answer = match Box::pin(self.transact(term, transaction)).await {
+            TransactionAnswer::Accepted {
+                position, results, ..
+            } if results.iter().any(|it| !it.events.is_empty()) => {
+                return Answer::Accepted(Receipt::of_group(home).reply(position));
+            }
+            TransactionAnswer::Failed(failure) if failure.kind == FailureKind::OutcomeUnknown => {
+                return Answer::Failed(failure);
+            }
+            unstored => Instruction::Answer(Box::new(as_answer(home, unstored))),
+        };
+        let admitted = match self
+            .admit(home.aggregate_type(), home, term, weight(request))
+            .await
+        {
+            Ok(admitted) => admitted,
+            Err(failure) => return Answer::Failed(failure),
+        };
+        let mut request = request.clone();
+        let key = self.take_key(&mut request, Some(Arc::clone(lasting)));
+        let receiver = admitted.enter(|erased, shard_term, reply| {
+            erased.instruct(shard_term, home, answer, request, key, reply);
+        });
+        receiver
+            .await
+            .unwrap_or_else(|_| Answer::Failed(unanswered()))
+    }
+}
+
+fn as_answer(home: &StreamName, unstored: TransactionAnswer) -> Answer {
+    let rejected = |code: &str, detail: &str| Refusal::rejection(code, detail).into_answer(0);
+    match unstored {
+        TransactionAnswer::Accepted { position, .. } => Answer::Accepted(summary(home, position)),
+        TransactionAnswer::Aborted {
+            item,
+            answer: Answer::Rejected { code, .. },
+        } => match item {
+            Some((index, _)) => rejected(&code, &format!("its command {index} was rejected")),
+            None => rejected(&code, "its own rules have rejected it"),
+        },
+        TransactionAnswer::Aborted { answer, .. } => answer,
+        // Its sender has passed this check, so the code or the number of shards has changed since.
+        TransactionAnswer::Invalid(InvalidTransaction::CrossPartition(_)) => rejected(
+            transactions::CROSS_PARTITION_CODE,
+            "its aggregates no longer share a partition",
+        ),
+        TransactionAnswer::Invalid(invalid) => Answer::Failed(invalid.into_failure()),
+        TransactionAnswer::KeyReused => Answer::KeyReused,
+        TransactionAnswer::TooLarge { bytes, limit } => Answer::Failed(internal(format!(
+            "the transaction's records have {bytes} bytes; at most {limit} fit into one log entry"
+        ))),
+        TransactionAnswer::Failed(failure) if failure.is_erased() => rejected(ERASED_CODE, ""),
+        TransactionAnswer::Failed(failure) => Answer::Failed(failure),
+    }
+}

@@ -1,0 +1,40 @@
+//! Finds the aggregate that keeps the key of an inbox's transaction. All attempts get the same one.
+
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::{Answer, Precondition};
+use phalanx_actors::runtime::inboxes::InboxCommand;
+
+use crate::api::app::App;
+use crate::response::answers::refusal;
+use crate::response::problem::Problem;
+
+/// The recorded home; otherwise it records the first participant. The caller limits the time.
+pub(super) async fn find(
+    app: &App,
+    sent: &InboxCommand,
+    transaction: &str,
+) -> Result<StreamName, Box<Problem>> {
+    let (router, within) = (&app.router, app.limits.answer_within());
+    let gate = router.require_format(5, "a transaction from an inbox");
+    gate.await.map_err(Problem::from)?;
+    let claim = sent.home_claim();
+    loop {
+        let (read, _) = Box::pin(router.read_fresh(&claim, within)).await;
+        if let Answer::State(view) = read.map_err(Problem::from)?
+            && let Some(home) = InboxCommand::home_in(view.state.get())
+        {
+            return Ok(home);
+        }
+        let types = router.current_types();
+        let home = types.transaction_home(transaction, &sent.command.body, None, router.shards());
+        let home = home.map_err(Problem::from)?;
+        let command = InboxCommand::claim_for(&home);
+        let claimed = router.send(&claim, &command, Precondition::Any, within);
+        match claimed.await.map_err(Problem::from)? {
+            Answer::Accepted(_) => return Ok(home),
+            // A concurrent attempt has recorded another.
+            Answer::Rejected { .. } => {}
+            other => return Err(Box::new(refusal(other))),
+        }
+    }
+}
