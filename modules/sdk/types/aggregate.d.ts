@@ -91,7 +91,7 @@ export type AnyBody = { readonly [field: string]: Json | undefined };
 type EffectKind = "timer" | "cancel" | "send" | "claim" | "release" | "erase" | "eraseAt" | "call";
 type Only<Kind extends EffectKind, Value = string> = { [_ in Kind]: Value } & { [_ in Exclude<EffectKind, Kind>]?: never };
 
-/** An effect of an aggregate whose commands have these bodies, other than a call or a cron timer: see `AnyEffect`. */
+/** An effect of an aggregate whose commands have these bodies, other than a call, a cron timer or a transaction: see `DeclaredEffect`. */
 export type Effect<Bodies = Untyped> =
   | (Only<"timer"> & { at: number; cron?: never; zone?: never } & OneCommand<Bodies>)
   | Only<"cancel">
@@ -109,11 +109,24 @@ interface Cron {
   at?: never;
 }
 
-/** Every kind of effect. Separate from `Effect` because programs rely on each timer there having an `at`. */
+/** A named transaction of any module, or one in Rust. */
+export interface SentTransaction {
+  transaction: string;
+  body?: AnyBody;
+  command?: never;
+}
+
+/** Every kind of effect but transactions. Separate from `Effect` because programs rely on each timer there having an `at`. */
 export type AnyEffect<Bodies = Untyped> =
   | Effect<Bodies>
   | (Only<"timer"> & Cron & OneCommand<Bodies>)
   | (Only<"call"> & { body?: AnyBody } & CallReplies<Bodies>);
+
+/** Every kind of effect. Separate from `AnyEffect` because programs rely on each timer there having a `command`. */
+export type DeclaredEffect<Bodies = Untyped> =
+  | AnyEffect<Bodies>
+  | (Only<"timer"> & ({ at: number; cron?: never; zone?: never } | Cron) & SentTransaction)
+  | (Only<never> & SentTransaction & Replies<Bodies>);
 
 export type Rejection<Schemas> = {
   [Code in keyof Schemas]: { rejection: Code; detail?: string } & Frozen<WithoutEmpty<Input<Schemas[Code]>>>;
@@ -215,7 +228,7 @@ export interface Definition<
   events?: Record<EventName, unknown> & {
     [Name in keyof Events]: StoredEvent<Events[Name]> &
       (
-        | LiveEvent<Frozen<State<Initial, StateSchema>>, Frozen<Output<Events[Name]>>, AnyEffect<Taken<Commands, CommandName>>, EventName>
+        | LiveEvent<Frozen<State<Initial, StateSchema>>, Frozen<Output<Events[Name]>>, DeclaredEffect<Taken<Commands, CommandName>>, EventName>
         | RetiredEvent<Frozen<Output<Events[Name]>>, OneEvent<Taken<Events, EventName>>, EventName>
       );
   };
@@ -223,5 +236,5 @@ export interface Definition<
   erase?: (
     state: NoInfer<Frozen<State<Initial, StateSchema>>>,
     context: Context,
-  ) => Returns<EventName, readonly AnyEffect<Taken<Commands, CommandName>>[] | { rejection: string; detail?: string }>;
+  ) => Returns<EventName, readonly DeclaredEffect<Taken<Commands, CommandName>>[] | { rejection: string; detail?: string }>;
 }

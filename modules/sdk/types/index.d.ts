@@ -6,9 +6,9 @@ import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefini
 import type { Columns, PrivateTables, Publication, Sources, StateSource, TablesOf, View } from "./readers.js";
 import type { Input, Outputs } from "./schema.js";
 
-export type { Aggregate, AnyEffect, Caller, CommandOf, Context, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
+export type { Aggregate, AnyEffect, Caller, CommandOf, Context, DeclaredEffect, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
 export type { Call, CallRequest, CallResponse, CallResult } from "./calls.js";
-export type { CloudEvent, Transaction, TransactionContext } from "./senders.js";
+export type { CloudEvent, Transact, Transaction, TransactionContext } from "./senders.js";
 export type { Column, ForeignEvents, Meta, Row, Rows } from "./readers.js";
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 

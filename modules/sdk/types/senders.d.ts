@@ -1,8 +1,8 @@
 // Inboxes and transactions, which turn a request into commands for aggregates.
 
-import type { AnyBody, Context, OneCommand, Random, Rejection, StateOf, TypesOf } from "./aggregate.js";
+import type { AnyBody, Context, OneCommand, Random, Rejection, SentTransaction, StateOf, TypesOf } from "./aggregate.js";
 import type { ForeignEvents } from "./readers.js";
-import type { FieldsSchema, Output, Returns } from "./schema.js";
+import type { Fields, FieldsSchema, Literals, Output, Returns } from "./schema.js";
 
 type ForeignType<Aggregates> = Exclude<keyof ForeignEvents, keyof Aggregates>;
 
@@ -26,18 +26,19 @@ export interface CloudEvent<Data = any> {
 /** By lower-case name, without credentials and signatures. */
 type Headers = Readonly<Record<string, string>>;
 
-interface InboxTarget {
-  id: string | number;
+interface Retryable {
   /** The rejections that are not final, so that the sender repeats the event. */
   retryable?: readonly string[];
 }
+
+type Mapped<Aggregates> = Retryable & ((Sent<Aggregates> & { id: string | number }) | (SentTransaction & { send?: never; id?: never }));
 
 export interface Inbox<Aggregates> {
   description?: string;
   /** Identifies an event, which is applied once; one without an id is refused. Without this function, the inbox takes CloudEvents. */
   id?: (body: any, headers: Headers) => string | number | undefined;
   /** Return `[]` to ignore the event. `body` is not validated; give the parameter a type of your own, or `CloudEvent`. */
-  map: (body: any, headers: Headers) => Returns<keyof Aggregates, readonly (Sent<Aggregates> & InboxTarget)[] | { refuse: string }>;
+  map: (body: any, headers: Headers) => Returns<keyof Aggregates, readonly Mapped<Aggregates>[] | { refuse: string }>;
 }
 
 export interface Participant<Aggregates> {
@@ -83,3 +84,7 @@ export interface Transaction<T extends TransactionTypes> {
 }
 
 export type AnyTransaction = Transaction<TransactionTypes>;
+
+/** Checks the body in an effect, a timer or an inbox: `{transaction: "Enrol", body} satisfies Transact<typeof Enrol>`. */
+export type Transact<T extends AnyTransaction> = Fields<"body", T[typeof types]["body"]> &
+  Retryable & { transaction: string; done?: Literals; rejected?: Literals; timer?: string; at?: number; cron?: string; zone?: string };

@@ -1,6 +1,6 @@
 // The test kit. A `then...` method throws an `AssertionError` unless it holds, so any test runner will do.
 
-import type { AggregateTypes, AnyEffect, Caller, Context, Effect, TypesOf } from "./aggregate.js";
+import type { AggregateTypes, Caller, Context, DeclaredEffect, Effect, TypesOf } from "./aggregate.js";
 import type { Module } from "./index.js";
 import type { Meta, NewRow, Row, Sources, TablesOf } from "./readers.js";
 import type { Frozen, OneEvent, Outputs } from "./schema.js";
@@ -45,12 +45,12 @@ export interface FixedRandom {
 /** The aggregate after a command. Continuing after a refused command needs `thenRejected` or `thenInvalid` first. */
 export interface Outcome<T extends AggregateTypes> extends Given<T> {
   readonly events: readonly OneEvent<T["events"]>[];
-  /** To read a call or a cron timer, assign them to an array of `AnyEffect`. */
+  /** To read a call, a cron timer or a transaction, assign them to an array of `DeclaredEffect`. */
   readonly effects: readonly Effect<T["commands"]>[];
   /** The command is accepted with exactly these events. */
   thenEvents(...events: OneEvent<T["events"]>[]): this;
   /** The command is accepted with exactly these effects. */
-  thenEffects(...effects: AnyEffect<T["commands"]>[]): this;
+  thenEffects(...effects: DeclaredEffect<T["commands"]>[]): this;
   /** `fields` are compared if they are given. */
   thenRejected<Code extends keyof T["rejections"]>(code: Code, fields?: Frozen<T["rejections"][Code]>): this;
   /** The body violates its schema, at this JSON pointer if one is given. */
@@ -58,7 +58,7 @@ export interface Outcome<T extends AggregateTypes> extends Given<T> {
 }
 
 export interface Erasure<T extends AggregateTypes> {
-  thenEffects(...effects: AnyEffect<T["commands"]>[]): void;
+  thenEffects(...effects: DeclaredEffect<T["commands"]>[]): void;
   /** `reason` is the rejection's `detail`, or else its code. */
   thenRefused(reason?: string): void;
 }

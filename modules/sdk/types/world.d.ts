@@ -114,7 +114,7 @@ export interface World<M> {
     body: object | string,
     headers?: Record<string, string>,
     sender?: Pick<Sender, "principal">,
-  ): Answer<Events<M>, RejectionsOf<M> | { conflict: Empty; "retryable-rejection": { rejection: string } }>;
+  ): Answer<Events<M>, RejectionsOf<M> | TransactionRejections<M> | { conflict: Empty; "retryable-rejection": { rejection: string } }>;
   /** Afterwards the aggregate has its initial state and no events. Nothing is purged, so shared rows without `onErased` stay. */
   erase(type: Types<M>, id: string, sender?: Sender): Answer<never, Record<"erasure-refused" | "aggregate-not-found", Empty>>;
 
@@ -134,3 +134,7 @@ export interface World<M> {
  * @param modules Their default exports.
  */
 export function world<Modules extends { api: number }[]>(...modules: Modules): World<Modules[number]>;
+
+type TransactionRejections<M> = {
+  [Name in Names<M, "transactions">]: Member<Part<M, "transactions", Name>, "rejections"> | { "cross-partition": Empty };
+}[Names<M, "transactions">];

@@ -2,6 +2,7 @@
 
 import { readEffects } from "../../runtime/effects.js";
 import { ContractError } from "../../runtime/json.js";
+import { transactionIn } from "../../runtime/sends.js";
 import { nextTime } from "./cron.js";
 import { violation } from "./module.js";
 
@@ -34,11 +35,23 @@ export function checkEffects(module, source, effects) {
   }
   for (const { type = source, id, command, done, rejected } of effects.flatMap(({ action }) => Object.values(action))) {
     if (id !== undefined && !ID.test(id)) throw new ContractError(`an effect is invalid: ${JSON.stringify(id)} is not an id`);
-    if (command) check(type, command);
+    const transaction = transactionIn(command);
+    if (transaction !== undefined) checkTransaction(module, transaction, command.body);
+    else if (command) check(type, command);
     for (const reply of [done, rejected]) {
       if (reply) check(source, reply.command, reply.field);
     }
   }
+}
+
+/**
+ * @param {LoadedModule} module
+ * @param {string} name
+ * @param {string} body
+ */
+function checkTransaction(module, name, body) {
+  const mismatch = module.has(name, "transactions") && module.bodyMismatch("transactions", name, JSON.parse(body));
+  if (mismatch) throw new ContractError(`an effect is invalid: the transaction \`${name}\` ${violation(mismatch)}`);
 }
 
 /**
@@ -64,7 +77,8 @@ export function asWritten(effects) {
 
 /** @param {{command: {name: string, body: string}, field?: string | null}} owner */
 function commandOf({ command: { name, body }, field }) {
-  return { command: name, ...(body !== "{}" && { body: JSON.parse(body) }), ...(field && { field }) };
+  const transaction = transactionIn({ name });
+  return { ...(transaction === undefined ? { command: name } : { transaction }), ...(body !== "{}" && { body: JSON.parse(body) }), ...(field && { field }) };
 }
 
 /**

@@ -1,8 +1,10 @@
 // Delivers an effect to its target, and the outcome to its source.
 
 import { ContractError } from "../../../runtime/json.js";
+import { transactionIn } from "../../../runtime/sends.js";
 import { violation } from "../module.js";
 import { nameOf } from "./journal.js";
+import { CROSS_PARTITION } from "./transactions.js";
 
 /** @typedef {import("./agenda.js").Cause} Cause */
 /** @typedef {import("./agenda.js").Pending} Pending */
@@ -16,14 +18,17 @@ export class Dispatcher {
   #claims = new Map();
   #journal;
   #endpoints;
+  #transactions;
 
   /**
    * @param {import("./journal.js").Journal} journal
    * @param {import("./endpoints.js").Endpoints} endpoints
+   * @param {import("./transactions.js").Transactions} transactions
    */
-  constructor(journal, endpoints) {
+  constructor(journal, endpoints, transactions) {
     this.#journal = journal;
     this.#endpoints = endpoints;
+    this.#transactions = transactions;
   }
 
   /**
@@ -46,8 +51,11 @@ export class Dispatcher {
    * @param {Cause} cause
    * @returns {Delivered}
    */
-  #apply({ source, action: { send, timer, call, erase, eraseAt, claim, release } }, cause) {
-    if (send || timer) return this.#send(send ?? { ...source, command: timer.command }, cause);
+  #apply({ source, action: { send, timer, call, erase, eraseAt, claim, release, transaction } }, cause) {
+    const { command } = transaction ?? timer ?? {};
+    const name = transactionIn(command);
+    if (name !== undefined) return outcomeOf(name, this.#transactions.run(name, JSON.parse(command.body), cause, timer && source));
+    if (send || timer) return this.#send(send ?? { ...source, command }, cause);
     if (call) return this.#endpoints.call(call.name, call.body, cause.now);
     if (erase || eraseAt) return { rejection: this.#journal.erase(erase ?? source, cause).rejection?.code };
     const { namespace, value } = claim ?? release;
@@ -68,4 +76,15 @@ export class Dispatcher {
     if (invalid) throw new ContractError(`an effect cannot be delivered: \`${sent.command.name}\` for ${nameOf(sent)} ${violation(invalid)}`);
     return { rejection: rejection?.code };
   }
+}
+
+/**
+ * @param {string} transaction
+ * @param {import("../answer.js").Reply} reply
+ * @returns {Delivered}
+ */
+function outcomeOf(transaction, { invalid, rejection }) {
+  if (invalid) throw new ContractError(`an effect cannot be delivered: the transaction \`${transaction}\` ${violation(invalid)}`);
+  if (rejection?.code === CROSS_PARTITION) throw new ContractError(`an effect is invalid: the transaction \`${transaction}\`: ${rejection.detail}`);
+  return { rejection: rejection?.code };
 }

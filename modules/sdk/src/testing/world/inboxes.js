@@ -4,10 +4,12 @@ import { isDeepStrictEqual } from "node:util";
 
 import { receive } from "../../../runtime/inboxes.js";
 import { ContractError, isPlain } from "../../../runtime/json.js";
+import { transactionIn } from "../../../runtime/sends.js";
 import { rejected } from "../answer.js";
 import { violation } from "../module.js";
 import { lowerCase } from "./endpoints.js";
 import { ERASED, nameOf } from "./journal.js";
+import { CROSS_PARTITION } from "./transactions.js";
 
 /** @typedef {import("../answer.js").Reply} Reply */
 /** @typedef {import("./agenda.js").Cause} Cause */
@@ -30,14 +32,17 @@ export class Inboxes {
   #signed = new Map();
   #modules;
   #journal;
+  #transactions;
 
   /**
    * @param {import("./modules.js").Modules} modules
    * @param {import("./journal.js").Journal} journal
+   * @param {import("./transactions.js").Transactions} transactions
    */
-  constructor(modules, journal) {
+  constructor(modules, journal, transactions) {
     this.#modules = modules;
     this.#journal = journal;
+    this.#transactions = transactions;
   }
 
   /**
@@ -66,11 +71,12 @@ export class Inboxes {
     const occurredAt = time === undefined ? null : Date.parse(time);
     /** @type {{target: string, reply: Reply}[]} */
     const results = [];
+    const isInOrder = mapped.commands.some((it) => transactionIn(it.command) !== undefined);
     for (const sent of mapped.commands) {
       const target = nameOf(sent);
       const earlier = results.filter((it) => it.target === target);
-      const stop = earlier.at(-1)?.reply.rejection?.code;
-      if (stop === RETRYABLE || stop === "conflict") continue;
+      const stop = (isInOrder ? results : earlier).at(-1)?.reply;
+      if (stop?.invalid || [RETRYABLE, CROSS_PARTITION, "conflict"].includes(stop?.rejection?.code)) continue;
       const key = JSON.stringify([name, event?.source, event?.id ?? mapped.id, target, earlier.length]);
       results.push({ target, reply: this.#once(key, sent, { ...cause, occurredAt }) });
     }
@@ -84,6 +90,7 @@ export class Inboxes {
    * @param {InboxSend} sent
    */
   #check(inbox, { type, command }) {
+    if (transactionIn(command) !== undefined) return;
     const module = this.#modules.owner("aggregates", type);
     const mismatch = module.mismatch(module.aggregate(type), "commands", command.name, JSON.parse(command.body));
     if (mismatch) throw new ContractError(`\`${command.name}\` for ${type} ${violation(mismatch)} (in \`map\` of the inbox ${inbox})`);
@@ -96,15 +103,19 @@ export class Inboxes {
    * @returns {Reply}
    */
   #once(key, sent, cause) {
-    const request = [sent.command.name, JSON.parse(sent.command.body), cause.principal];
+    const [transaction, body] = [transactionIn(sent.command), JSON.parse(sent.command.body)];
+    const isCommand = transaction === undefined;
+    // A node keeps nothing of a transaction's body.
+    const request = [sent.command.name, isCommand && body, cause.principal];
     const first = this.#outcomes.get(key);
-    if (this.#journal.isErased(sent)) return first?.reply.events ? { events: [] } : ERASED;
+    if (isCommand && this.#journal.isErased(sent)) return first?.reply.events ? { events: [] } : ERASED;
     if (first) {
       if (!isDeepStrictEqual(first.request, request)) return rejected("conflict", "an event with this id had other data or another principal");
       return first.reply.events ? { events: [] } : first.reply;
     }
-    const reply = this.#journal.run([sent], cause);
+    const reply = isCommand ? this.#journal.run([sent], cause) : this.#transactions.run(transaction, body, cause);
     const { code, detail } = reply.rejection ?? {};
+    if (!isCommand && (reply.invalid || code === CROSS_PARTITION)) return reply;
     if (sent.retryable.includes(code)) return rejected(RETRYABLE, detail, { rejection: code });
     this.#outcomes.set(key, { request, reply });
     return reply;

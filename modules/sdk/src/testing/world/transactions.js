@@ -6,39 +6,57 @@ import { rejected } from "../answer.js";
 import { asSent } from "../decide.js";
 import { ERASED, nameOf } from "./journal.js";
 
+export const CROSS_PARTITION = "cross-partition";
 const MAX_ITEMS = 100;
 const TOO_LARGE = { invalid: { pointer: "", detail: `a transaction has 1 to ${MAX_ITEMS} participants, and at most as many commands` } };
 
-/**
- * @param {import("../module.js").LoadedModule} module
- * @param {import("./journal.js").Journal} journal
- * @param {{name: string, body: unknown, hasOneShard: boolean}} request
- * @param {import("./agenda.js").Cause} cause
- * @returns {import("../answer.js").Reply}
- */
-export function runTransaction(module, journal, { name, body, hasOneShard }, cause) {
-  const invalid = module.bodyMismatch("transactions", name, asSent(body, name));
-  if (invalid) return { invalid };
-  const named = module.run((runner) => participants(runner, name, asSent(body, name), cause.now));
-  if (named.invalid) return { invalid: named.invalid };
-  const streams = named.participants.map((it) => journal.stream(it));
-  if (streams.length === 0 || streams.length > MAX_ITEMS) return TOO_LARGE;
-  const names = streams.map(nameOf);
-  const partitions = new Set(streams.map((it) => (it.id.includes("!") ? it.id.split("!")[0] : nameOf(it))));
-  if (partitions.size > 1 && !hasOneShard) {
-    return rejected("cross-partition", `${names.join(", ")} share no partition: use ids such as \`acme!a-1\`, or call \`.oneShard()\``);
-  }
-  if (streams.some((it) => journal.isErased(it))) return ERASED;
+export class Transactions {
+  hasOneShard = false;
+  #modules;
+  #journal;
 
-  const { now, principal, occurredAt } = cause;
-  const context = { now, principal, occurredAt, sequences: streams.map((it) => it.sequence) };
-  const reply = module.run((runner) => transact(runner, name, streams.map((it) => it.state), asSent(body, name), context), journal.random);
-  if (reply.rejection) module.conform(module.described("transactions", name), "rejections", reply.rejection.code, reply.rejection.fields);
-  if (!reply.commands) return reply;
-  if (reply.commands.length > MAX_ITEMS) return TOO_LARGE;
-  for (const sent of reply.commands) {
-    if (names.includes(nameOf(sent))) continue;
-    throw new ContractError(`\`${sent.command.name}\` is for ${nameOf(sent)}, which \`participants\` of the transaction ${name} does not name`);
+  /**
+   * @param {import("./modules.js").Modules} modules
+   * @param {import("./journal.js").Journal} journal
+   */
+  constructor(modules, journal) {
+    this.#modules = modules;
+    this.#journal = journal;
   }
-  return journal.run(reply.commands, cause);
+
+  /**
+   * @param {string} name
+   * @param {unknown} body
+   * @param {import("./agenda.js").Cause} cause
+   * @param {import("./journal.js").Target} [timerOwner]
+   * @returns {import("../answer.js").Reply}
+   */
+  run(name, body, cause, timerOwner) {
+    const module = this.#modules.owner("transactions", name);
+    const invalid = module.bodyMismatch("transactions", name, asSent(body, name));
+    if (invalid) return { invalid };
+    const named = module.run((runner) => participants(runner, name, asSent(body, name), cause.now));
+    if (named.invalid) return { invalid: named.invalid };
+    const streams = named.participants.map((it) => this.#journal.stream(it));
+    if (streams.length === 0 || streams.length > MAX_ITEMS) return TOO_LARGE;
+    const names = streams.map(nameOf);
+    const all = timerOwner ? [timerOwner, ...streams] : streams;
+    const partitions = new Set(all.map((it) => (it.id.includes("!") ? it.id.split("!")[0] : nameOf(it))));
+    if (partitions.size > 1 && !this.hasOneShard) {
+      return rejected(CROSS_PARTITION, `${all.map(nameOf).join(", ")} share no partition: use ids such as \`acme!a-1\`, or call \`.oneShard()\``);
+    }
+    if (streams.some((it) => this.#journal.isErased(it))) return ERASED;
+
+    const { now, principal, occurredAt } = cause;
+    const context = { now, principal, occurredAt, sequences: streams.map((it) => it.sequence) };
+    const reply = module.run((runner) => transact(runner, name, streams.map((it) => it.state), asSent(body, name), context), this.#journal.random);
+    if (reply.rejection) module.conform(module.described("transactions", name), "rejections", reply.rejection.code, reply.rejection.fields);
+    if (!reply.commands) return reply;
+    if (reply.commands.length > MAX_ITEMS) return TOO_LARGE;
+    for (const sent of reply.commands) {
+      if (names.includes(nameOf(sent))) continue;
+      throw new ContractError(`\`${sent.command.name}\` is for ${nameOf(sent)}, which \`participants\` of the transaction ${name} does not name`);
+    }
+    return this.#journal.run(reply.commands, cause);
+  }
 }

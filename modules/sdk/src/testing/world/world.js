@@ -10,7 +10,7 @@ import { Endpoints } from "./endpoints.js";
 import { Inboxes } from "./inboxes.js";
 import { Journal } from "./journal.js";
 import { Modules } from "./modules.js";
-import { runTransaction } from "./transactions.js";
+import { Transactions } from "./transactions.js";
 
 /** @typedef {import("../../../types/world.js").Sender} Sender */
 /** @typedef {import("../../../types/world.js").Time} Time */
@@ -22,7 +22,7 @@ export class World {
   #endpoints;
   #inboxes;
   #dispatcher;
-  #hasOneShard = false;
+  #transactions;
   #isRunning = false;
   /** @type {Answer | undefined} */
   #last;
@@ -32,8 +32,9 @@ export class World {
     this.#modules = new Modules(definitions);
     this.#journal = new Journal(this.#modules, this.#agenda);
     this.#endpoints = new Endpoints(this.#modules);
-    this.#inboxes = new Inboxes(this.#modules, this.#journal);
-    this.#dispatcher = new Dispatcher(this.#journal, this.#endpoints);
+    this.#transactions = new Transactions(this.#modules, this.#journal);
+    this.#inboxes = new Inboxes(this.#modules, this.#journal, this.#transactions);
+    this.#dispatcher = new Dispatcher(this.#journal, this.#endpoints, this.#transactions);
   }
 
   get now() {
@@ -74,7 +75,7 @@ export class World {
   }
 
   oneShard() {
-    this.#hasOneShard = true;
+    this.#transactions.hasOneShard = true;
     return this;
   }
 
@@ -115,8 +116,7 @@ export class World {
    * @param {Sender} sender
    */
   transact(name, body, sender = {}) {
-    const [module, request] = [this.#modules.owner("transactions", name), { name, body, hasOneShard: this.#hasOneShard }];
-    return this.#request(`the transaction ${name}`, sender, (cause) => runTransaction(module, this.#journal, request, cause));
+    return this.#request(`the transaction ${name}`, sender, (cause) => this.#transactions.run(name, body, cause));
   }
 
   /**
