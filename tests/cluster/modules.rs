@@ -7,6 +7,7 @@ mod logs;
 mod members;
 mod overtaken;
 mod presentation;
+mod sent_transactions;
 mod stores;
 mod typescript;
 mod unknown_names;

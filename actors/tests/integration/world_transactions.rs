@@ -8,7 +8,7 @@ use phalanx_actors::testkit::{TransactionError, World};
 use crate::booking::{Booking, Seat, SeatCommand, book, booked};
 
 /// Books a seat as `booking`, and reserves a second one directly.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 struct BookTwo {
     booking: String,
     second: String,
@@ -104,4 +104,45 @@ fn one_shard_is_one_partition() {
 #[should_panic(expected = "uses seat/hall!unnamed, which its `participants` does not name")]
 fn an_aggregate_that_was_not_named_is_out_of_reach() {
     hall().transact(book_two("hall!b", "hall!unnamed")).unwrap();
+}
+
+/// Reserving the seat `hall!now`, `hall!timer` or any `cron` sends `BookTwo` in that way.
+fn sending(trigger: &str) -> World {
+    let mut world = hall()
+        .transaction::<BookTwo>()
+        .reactor::<Seat>("send", |_, _, effects| {
+            let (sent, at) = (
+                book_two("hall!b", "hall!2"),
+                effects.now() + Duration::from_secs(30),
+            );
+            match effects.aggregate_id() {
+                "hall!now" => _ = effects.transact(sent),
+                "hall!timer" => effects.timer_transaction("t", at, sent),
+                "hall!cron" | "other!cron" => {
+                    effects.cron_transaction("t", "30 * * * * *", "UTC", sent)
+                }
+                _ => {}
+            }
+        });
+    assert!(world.send::<Seat>(trigger, SeatCommand::Reserve {}).is_ok());
+    world
+}
+
+#[test]
+fn effects_and_timers_send_transactions() {
+    for trigger in ["hall!now", "hall!timer", "hall!cron"] {
+        let mut world = sending(trigger);
+        assert_eq!(
+            world.state::<Seat>("hall!2").is_reserved,
+            trigger == "hall!now"
+        );
+        world.advance(Duration::from_secs(30));
+        assert_eq!(world.events::<Booking>("hall!b"), [booked("hall!1", "ada")]);
+    }
+}
+
+#[test]
+#[should_panic(expected = "seat/other!cron share no partition")]
+fn a_timers_transaction_stays_in_the_partition_of_its_owner() {
+    sending("other!cron").advance(Duration::from_secs(30));
 }

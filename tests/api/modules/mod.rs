@@ -41,6 +41,7 @@ mod routes;
 mod rules;
 mod scopes;
 mod second_api;
+mod sent_transactions;
 mod shared_rows;
 mod stores;
 mod tables;
