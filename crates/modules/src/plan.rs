@@ -102,7 +102,7 @@ pub struct AffectedModule {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct PendingCommands {
-    /// Null for a call.
+    /// Null for a call or a transaction.
     pub aggregate_type: Option<String>,
     pub name: String,
     pub count: u64,

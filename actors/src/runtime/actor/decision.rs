@@ -158,6 +158,7 @@ impl<'a> Decision<'a> {
         if gains.is_empty() {
             return Ok(());
         }
+        let mut participants = Vec::new();
         // Participants are judged here, so a value can move between them.
         for loan in self.loans.iter() {
             let stream = loan.stream();
@@ -166,13 +167,16 @@ impl<'a> Decision<'a> {
             };
             let mut rivals = gains.iter().filter(is_rival).peekable();
             if rivals.peek().is_some() {
-                let values = loan.unique_values().map_err(failed)?;
+                // One without readable values is asked like any other aggregate, and so keeps its claims.
+                let Some(values) = loan.unique_values().map_err(failed)? else {
+                    continue;
+                };
                 if let Some(gain) = rivals.find(|it| values.contains(&it.value)) {
                     return Err(self.taken(gain));
                 }
             }
+            participants.push(stream.clone());
         }
-        let participants = Vec::from_iter(self.loans.iter().map(|it| it.stream().clone()));
         let verdict = unique::take(term, &gains, &participants, self.request.dry_run).await;
         let mut claims = match verdict.map_err(failed)? {
             Verdict::Granted(claims) => claims,

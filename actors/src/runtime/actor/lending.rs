@@ -261,7 +261,7 @@ impl Barrier {
             let answer = TransactionAnswer::Failed(failure);
             reply.refuse(self.term.sequencer(), ticket, answer);
         } else {
-            return self.decide(prepared, loans, reply);
+            return self.decide(prepared, loans.into(), reply);
         }
         for loan in loans {
             loan.hand_back(None);
@@ -271,7 +271,7 @@ impl Barrier {
     fn decide(
         self: &Arc<Self>,
         prepared: Prepared,
-        mut loans: Vec<Box<Loan>>,
+        mut loans: Box<[Box<Loan>]>,
         reply: TransactionReply,
     ) {
         let barrier = Arc::clone(self);

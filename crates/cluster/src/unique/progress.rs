@@ -42,7 +42,7 @@ pub struct Pass {
 
 /// An aggregate that needs an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Finding {
+pub(super) struct Finding {
     pub(super) id: String,
     /// A function's name, and the id of another aggregate with the same value. `None` if the values cannot be computed.
     pub(super) duplicate: Option<(String, String)>,
@@ -56,7 +56,7 @@ pub struct TypePasses {
 }
 
 /// By type.
-pub type Passes = BTreeMap<String, TypePasses>;
+pub(super) type Passes = BTreeMap<String, TypePasses>;
 
 /// The command and the event of [`PassLog`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

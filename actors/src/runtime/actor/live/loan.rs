@@ -160,15 +160,15 @@ impl Loan {
         self.live.take_gains(&self.stream, term)
     }
 
-    /// The unique values of the resulting state.
+    /// The unique values of the resulting state; `None` if a function fails on it.
     pub(in crate::runtime::actor) fn unique_values(
         &self,
-    ) -> Result<BTreeSet<UniqueValue>, Failure> {
+    ) -> Result<Option<BTreeSet<UniqueValue>>, Failure> {
         let Live { rules, folded, .. } = &*self.live;
         if folded.sequence == 0 {
-            return Ok(BTreeSet::new());
+            return Ok(Some(BTreeSet::new()));
         }
-        Ok(unique::values_if_readable(&**rules, &folded.state, &self.stream)?.unwrap_or_default())
+        unique::values_if_readable(&**rules, &folded.state, &self.stream)
     }
 
     /// Tracks an appended record that ends at `position`.
