@@ -11,7 +11,6 @@ pub mod group;
 #[doc(hidden)]
 pub mod idempotency;
 pub mod json_patch;
-pub(crate) mod json_text;
 pub mod lasting;
 pub mod modules;
 pub(crate) mod payload;

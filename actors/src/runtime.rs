@@ -1,6 +1,5 @@
 //! The actors that hold aggregates in memory, and the ordering of their commands within a shard.
 
-mod activation_queue;
 pub mod activations;
 mod actor;
 pub mod admission;
@@ -16,7 +15,6 @@ pub mod sequencer;
 pub mod shapes;
 pub mod shard;
 pub mod shard_term;
-mod spare_actors;
 mod state_cache;
 pub mod tasks;
 pub mod transaction;

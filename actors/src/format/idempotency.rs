@@ -4,7 +4,7 @@
 //! equivalent spellings are recognised on lookup. So a byte-identical retry gets its stored reply
 //! whichever release stored it and whichever leads during an upgrade.
 
-use super::json_text;
+use super::variant::json_text;
 
 /// Hashes of a command's name and body, which distinguish a retry from a reused key.
 #[derive(Debug, Clone, Copy)]

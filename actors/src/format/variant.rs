@@ -4,6 +4,7 @@
 //! Domain types stay plain enums and need no macro.
 
 mod aliases;
+pub(crate) mod json_text;
 mod nulls;
 mod renamed;
 
@@ -18,7 +19,6 @@ use serde_json::{Map, Value};
 
 pub(crate) use self::aliases::names_by_variant;
 pub(crate) use self::renamed::renamed_field;
-use super::json_text;
 
 /// The variant's name as serde writes it; `None` when the value is not an enum.
 pub fn variant_name<T: Serialize + ?Sized>(value: &T) -> Option<&'static str> {

@@ -4,6 +4,8 @@
 //! Invariant: a [`Slot`] is held only while reading and folding, never while waiting for anything
 //! else, so a shard with a lagging index does not block loads on other shards.
 
+pub(super) mod queue;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{Semaphore, SemaphorePermit};

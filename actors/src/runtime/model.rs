@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 pub use self::past::comparison_weight;
-use super::activation_queue::ActivationPermit;
+use super::activations::queue::ActivationPermit;
 use super::actor::Key;
 use super::actor::room::check_partition_gate;
 use super::admission::{Permit, Rendered};

@@ -3,6 +3,8 @@
 //! All speculative state belongs to a `ShardTerm` and never outlives the term. On retirement its
 //! actors stop and pending requests are answered; the next one starts from the log.
 
+mod spare_actors;
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
@@ -13,13 +15,13 @@ use parking_lot::Mutex;
 use ractor::{ActorCell, ActorRuntime, MessagingErr};
 use tokio::sync::Notify;
 
-use super::activation_queue::ActivationQueue;
+use self::spare_actors::SpareActors;
 use super::activations::Activations;
+use super::activations::queue::ActivationQueue;
 use super::actor::{AggregateActor, AggregateArguments, AggregateMessage, Lend};
 use super::admission::{Admission, Exhausted, Occupancy, Rendered};
 use super::metrics::{CommandMetrics, ResidencyMetrics, SequencerMetrics, TransactionMetrics};
 use super::sequencer::{Reply, Sequencer, closed};
-use super::spare_actors::SpareActors;
 use super::state_cache::{CachedState, Partition, StateCache};
 use super::types::TypeRegistry;
 use super::types::decider::Decider;

@@ -9,7 +9,7 @@ use crate::api::request::{Failure, FailureKind};
 use crate::api::transaction::check_partition;
 use crate::format::effects::transactions::command_name;
 use crate::modules::not_installed;
-use crate::runtime::activation_queue::ActivationPermit;
+use crate::runtime::activations::queue::ActivationPermit;
 use crate::runtime::actor::{Lend, TransactionRequest};
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard::ShardHandle;

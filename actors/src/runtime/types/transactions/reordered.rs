@@ -6,7 +6,7 @@
 use super::list::{ListBody, list_items};
 use crate::api::names::StreamName;
 use crate::format::idempotency::Fingerprint;
-use crate::format::{json_text, variant};
+use crate::format::variant::{self, json_text};
 
 /// Limits the permutations of items that share an aggregate. Beyond it, only the aggregates are compared.
 const MAX_ORDERS: u32 = 120;

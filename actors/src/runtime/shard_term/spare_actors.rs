@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use ractor::ActorCell;
 
-use super::sequencer::Sequencer;
+use crate::runtime::sequencer::Sequencer;
 
 /// The spare actors of one shard and term.
 #[derive(Debug)]
