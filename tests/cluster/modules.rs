@@ -14,10 +14,10 @@ mod unknown_names;
 
 use std::path::Path;
 
-use harness::cluster::Cluster;
+use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::node::NodeSetup;
-use harness::repository;
+use harness::{repository, wait};
 use serde_json::{Value, json};
 
 const SHARDS: usize = 3;
@@ -89,17 +89,16 @@ fn assert_decided_by(cluster: &Cluster, node: u64, name: &str, mark: u64) -> Vec
     positions.into()
 }
 
-/// Asserts that a node's view has this total for each of [`IDS`], as of these positions.
+/// Asserts that a node's view has this total for each of [`IDS`], as of these positions and under the active code.
 #[track_caller]
 fn assert_totals(cluster: &Cluster, node: u64, name: &str, positions: &[String], total: u64) {
     for (id, position) in IDS.iter().zip(positions) {
         let read = Request::get(&format!(
             "/v1/views/{name}_totals/{id}?after={position}&wait=9s"
         ));
-        assert_eq!(
-            cluster.store_at(node, &read).json()["total"],
-            total,
-            "{id} at node {node}"
-        );
+        let row = wait::until("the row is not outdated", SOON, || {
+            Some(cluster.store_at(node, &read).json()).filter(|row| row["lag"]["outdated"] == false)
+        });
+        assert_eq!(row["total"], total, "{id} at node {node}");
     }
 }

@@ -59,6 +59,8 @@ fn a_mended_handler_gets_the_dead_letters_on_every_node() {
             "bills",
             &format!("checked = (amount) => amount % {UNLUCKY};"),
         );
+        // Until the swap, a retry would run the old handler. Afterwards it must apply nothing twice.
+        assert_totals(&cluster, 12);
         attempt_all(&cluster, "retry");
         assert_totals(&cluster, 12);
     }

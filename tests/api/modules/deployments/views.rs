@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{add_to_many, finished_check, repeat, wait_for_total, with_helpers, without_sample};
 use crate::cases::Fixture;
 use crate::modules::bills::{bills, build_of, charge, rebuild};
-use crate::modules::{Modules as _, fixture, serving, tally};
+use crate::modules::{Modules as _, fixture, serving, tally, text};
 
 const HUNDREDFOLD: &str = "view.on.tally.Added = (data, {id}, rows) => rows.put({id, total: (rows.get(id)?.total ?? 0) + data.amount * 100});";
 const READER: &str = "export default {api: 1, views: {
@@ -27,10 +27,10 @@ fn a_changed_handler_rebuilds_its_view() {
         assert_eq!(reply["rebuilds"], json!(["tally_totals"]));
         assert_eq!(reply["warnings"], json!([]));
     }
-    assert_eq!(
-        site.row("tally_totals/b", &site.add("tally/b", 5))["total"],
-        500
-    );
+    let added = site.add("tally/b", 5);
+    let fresh = format!("/v1/views/tally_totals?after={}", text(&added["position"]));
+    site.wait_for(&fresh, "/lag/outdated", json!(false));
+    assert_eq!(site.row("tally_totals/b", &added)["total"], 500);
     wait_for_total(&site, "tally_totals/a", 500);
 }
 
