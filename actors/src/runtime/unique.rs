@@ -3,7 +3,7 @@
 //! Claims lie in any shard, so they are taken through the port [`Claims`].
 //!
 //! Invariant: an aggregate counts as deciding from before it takes a claim until its events are appended or
-//! dropped. So whoever has read a claim, and then waited for that decision, sees its outcome in the log.
+//! dropped. A contender that reads the claim and then waits for that decision therefore finds its outcome in the log.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
