@@ -106,7 +106,7 @@ enum Command {
     Entity(entity::Arguments),
     /// Erase one aggregate for ever, or show whether its data is purged
     Erase(erasure::Erase),
-    /// Remove the data of all erased aggregates now, or show how far that is
+    /// Remove the data of all erased aggregates now, or show the purge's progress
     Purge(erasure::Purge),
     /// Free the unique values that erased aggregates still hold
     Claims(erasure::Claims),
@@ -193,7 +193,9 @@ where
         Command::Completions(arguments) => arguments.run::<Cli>(),
         Command::Engine => match phalanx_engine::serve_parent() {
             Ok(()) => ExitCode::SUCCESS,
-            Err(error) => output::unusable(&format_args!("only a node starts an engine: {error}")),
+            Err(error) => {
+                output::unusable(&format_args!("only a node may start an engine: {error}"))
+            }
         },
     }
 }

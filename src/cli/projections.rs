@@ -398,7 +398,7 @@ impl Letter {
         }
         named.node.show(&answer, |retried: &Retried| {
             format!(
-                "{} events were applied; the aggregate goes on with the others\n",
+                "{} events were applied; the view processes the aggregate's events again\n",
                 retried.handled
             )
         })
@@ -408,8 +408,8 @@ impl Letter {
 fn warn_if_local(is_local: bool) {
     if is_local {
         crate::cli::settings::warn(
-            "this holds only for the rows that this node uses, until their next rebuild, because a member may \
-             still run an older release",
+            "this applies only to the rows that this node uses, until their next rebuild, because a member may still \
+             run an older release",
         );
     }
 }

@@ -123,7 +123,7 @@ fn as_lines(report: &Report) -> String {
 fn lines(report: &Report, out: &mut String) -> std::fmt::Result {
     writeln!(
         out,
-        "journal of node {} of cluster {:?}: {} aggregates, {} looked at",
+        "journal of node {} of cluster {:?}: {} aggregates, {} checked",
         report.node_id, report.cluster_name, report.aggregates, report.checked
     )?;
     writeln!(
@@ -166,7 +166,7 @@ fn lines(report: &Report, out: &mut String) -> std::fmt::Result {
     if report.ok {
         writeln!(
             out,
-            "ok: this build makes the recorded states of these events"
+            "ok: this build reproduces the recorded states from these events"
         )
     } else {
         writeln!(

@@ -97,8 +97,8 @@ fn warn_of_gaps(settings: &Settings) {
         if is_exposed {
             tracing::warn!(
                 address = %http.listen,
-                "listening beyond loopback without authentication: whoever reaches this port may \
-                 read, write and operate everything; set auth.policy_file"
+                "listening beyond loopback without authentication: any client that reaches this port may read, write \
+                 and operate everything; set auth.policy_file"
             );
         }
         return;
@@ -107,7 +107,9 @@ fn warn_of_gaps(settings: &Settings) {
         tracing::warn!("tokens cross the network in plain text; set [http.tls]");
     }
     if !cluster.listen.ip().to_canonical().is_loopback() && !transport.tls.is_on() {
-        tracing::warn!("whoever reaches cluster.listen bypasses [auth]; set [transport.tls]");
+        tracing::warn!(
+            "any process that reaches cluster.listen bypasses [auth]; set [transport.tls]"
+        );
     }
     if !http.principal_header.is_empty() {
         tracing::warn!("http.principal_header is ignored, because tokens name the caller");

@@ -28,9 +28,8 @@ const MONITOR_INTERVAL: Duration = GRANULARITY;
 const STALL_ROUNDS: u32 = 5;
 /// A sync that lasts longer is worth a warning.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(2);
-const SLOW_SYNC_WARNING: &str = "a sync of the disk does not return: this node acknowledges no writes \
-    meanwhile, so the cluster may not tolerate another node failure; check the device and the \
-    kernel log";
+const SLOW_SYNC_WARNING: &str = "a disk sync is hanging: this node acknowledges no writes meanwhile, so the cluster \
+    may not tolerate another node failure; check the device and the kernel log";
 
 /// Every shard of this node. A shard may lack a group while its storage is refused.
 #[derive(Debug, Clone)]

@@ -48,7 +48,7 @@ pub(crate) enum ShapeFailure {
     #[error("failed to read the recorded event shapes: {0}")]
     Record(#[from] CodecError),
     #[error(
-        "the cluster has recorded other event shapes than this node began with; start it again to use them"
+        "the cluster has recorded different event shapes than this node started with; start it again to use them"
     )]
     Overtaken,
 }

@@ -377,7 +377,7 @@ impl<'a> Tx<'a> {
 
     fn other_type(&self, aggregate_type: &str) -> Refused {
         self.fail(internal(format!(
-            "`{aggregate_type}` is registered as another Rust type than the transaction uses"
+            "`{aggregate_type}` is registered as a different Rust type than the transaction uses"
         )))
     }
 

@@ -81,7 +81,7 @@ pub(crate) fn target_hash(name: &[u8]) -> Option<u64> {
 #[non_exhaustive]
 pub enum RetryRejection {
     /// It has no view.
-    #[error("a retry names its view")]
+    #[error("a retry must name its view")]
     NoView {},
 }
 

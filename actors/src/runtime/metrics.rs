@@ -95,7 +95,10 @@ impl Default for MemoryMetrics {
             "Bytes of large resident states and key filters"
         );
         describe_counter!(KEY_LOOKUPS_TOTAL, "Idempotency keys looked up in the index");
-        describe_counter!(KEY_LOOKUPS_SAVED_TOTAL, "Keys that a filter knew to be new");
+        describe_counter!(
+            KEY_LOOKUPS_SAVED_TOTAL,
+            "Idempotency keys that a filter identified as new"
+        );
         Self {
             cache_bytes: gauge!(CACHE_BYTES),
             cache_entries: gauge!(CACHE_ENTRIES),
@@ -127,12 +130,12 @@ impl Default for SequencerMetrics {
     fn default() -> Self {
         describe_histogram!(BATCH_COMMANDS, "Commands per log entry");
         describe_histogram!(COMMIT_SECONDS, "Seconds from proposal to commit");
-        describe_histogram!(
-            GATE_ANSWERS,
-            "Answers that one check of leadership let pass"
+        describe_histogram!(GATE_ANSWERS, "Replies released by one leadership check");
+        describe_histogram!(GATE_SECONDS, "Seconds per leadership check");
+        describe_counter!(
+            GATE_REFUSED_TOTAL,
+            "Replies withheld because leadership was lost"
         );
-        describe_histogram!(GATE_SECONDS, "Seconds of a check of leadership");
-        describe_counter!(GATE_REFUSED_TOTAL, "Answers that a former leader held back");
         Self {
             batch_commands: histogram!(BATCH_COMMANDS),
             commit_seconds: histogram!(COMMIT_SECONDS),
@@ -163,7 +166,7 @@ impl Default for ResidencyMetrics {
         describe_gauge!(AGGREGATES_RESIDENT, "Aggregates in memory");
         describe_counter!(PASSIVATIONS_TOTAL, "Aggregates dropped from memory");
         describe_counter!(QUARANTINES_TOTAL, "Aggregates whose code or stream failed");
-        describe_counter!(OVERLOADED_TOTAL, "Requests refused for want of a permit");
+        describe_counter!(OVERLOADED_TOTAL, "Requests refused for lack of a permit");
         describe_gauge!(IN_FLIGHT, "Requests that are admitted and not yet answered");
         Self {
             resident: gauge!(AGGREGATES_RESIDENT),
@@ -194,7 +197,7 @@ impl Default for ActivationMetrics {
         describe_gauge!(ACTIVATIONS_LOADING, "Aggregates that are being loaded");
         describe_gauge!(
             ACTIVATIONS_LOADING_MOST,
-            "The most aggregates that were being loaded at once since the start"
+            "Peak number of aggregates loading at once since the start"
         );
         describe_histogram!(
             ACTIVATION_SECONDS,

@@ -230,7 +230,7 @@ impl Catalog {
         let allowed = self.allowed(grant);
         let command = &allowed.into_iter().find(|it| it.is_payment())?.name;
         Some(format!(
-            "the role {:?} may send `{command}` with anybody's account in `from`; add a condition such as \
+            "the role {:?} may send `{command}` with any account in `from`; add a condition such as \
              `?from={{subject}}`",
             role.name
         ))

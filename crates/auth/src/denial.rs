@@ -8,7 +8,9 @@ use super::pattern::TooManyValues;
 pub enum Denial {
     #[error("the request needs the header `Authorization: Bearer <token>`")]
     NoToken,
-    #[error("the token is not known to this node: it is no API token of the policy, and no JWT")]
+    #[error(
+        "the token is not known to this node: it is neither an API token of the policy nor a JWT"
+    )]
     UnknownToken,
     #[error("the token has expired")]
     Expired,

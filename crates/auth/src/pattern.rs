@@ -54,7 +54,7 @@ enum Symbol<'a> {
 pub(super) enum PatternError {
     #[error("a placeholder is {{subject}} or {{claim:NAME}}")]
     Placeholder,
-    #[error("`*` may only stand at the end of a part")]
+    #[error("`*` may only appear at the end of a part")]
     Star,
     #[error(
         "a placeholder needs a separator before `*` or another placeholder, as in {{claim:tenant}}:*, or \
@@ -69,7 +69,7 @@ pub(super) enum PatternError {
     )]
     Id,
     #[error(
-        "a value is neither empty nor `*` alone, and has no control characters and no spaces around it"
+        "a value must not be empty or `*` alone, and must have no control characters and no spaces around it"
     )]
     Value,
 }

@@ -428,7 +428,7 @@ impl Reader<'_> {
         let is = |text: &str| digest(text.as_bytes()) == token.sha256;
         let remedy = "replace it with one from `phalanx token new`";
         if is(EXAMPLE_TOKEN) {
-            let what = "admits nobody, because its `sha256` is that of a published example";
+            let what = "is always refused, because its `sha256` is that of a published example";
             return self.warn(span, format!("the token of {name:?} {what}; {remedy}"));
         }
         let own = token.roles.iter().chain([name]).map(String::as_str);

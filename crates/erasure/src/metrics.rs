@@ -38,7 +38,10 @@ impl NodeGauges {
             PURGING,
             "Aggregates that this node's replicas have yet to purge."
         );
-        describe_gauge!(ENTRIES_LEFT, "Log entries that they have yet to scan.");
+        describe_gauge!(
+            ENTRIES_LEFT,
+            "Log entries that this node's replicas have yet to scan for a purge."
+        );
         Self {
             shards,
             purging: gauge!(PURGING),

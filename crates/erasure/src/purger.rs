@@ -128,7 +128,7 @@ pub(super) async fn run(service: &Service, leadership: &Leadership) {
         if let Err(failure) = Box::pin(purger.step(awaiting)).await
             && throttle.is_news("failed")
         {
-            phalanx_base::warn!(shard, %failure, "a purge cannot go on; trying again");
+            phalanx_base::warn!(shard, %failure, "a purge cannot continue; retrying");
         }
         let now_us = service.clock.now().as_microsecond();
         let since_us = purger.run.request.since_us.unwrap_or(now_us);

@@ -57,11 +57,11 @@ pub struct ForwardMetrics {
 
 impl Default for ForwardMetrics {
     fn default() -> Self {
-        describe_counter!(FORWARDS, "Requests handed to another node");
+        describe_counter!(FORWARDS, "Requests forwarded to another node");
         describe_histogram!(
             FORWARD_DURATION,
             Unit::Seconds,
-            "From handing a request to another node to its answer"
+            "Seconds from forwarding a request to its response"
         );
         let of = |outcome: &'static str| counter!(FORWARDS, "outcome" => outcome);
         Self {
@@ -77,7 +77,7 @@ impl Default for ForwardMetrics {
 
 /// See [`LEADER_CHANGES`].
 pub(crate) fn leader_changes() -> Counter {
-    describe_counter!(LEADER_CHANGES, "Changes of a shard's leader that were seen");
+    describe_counter!(LEADER_CHANGES, "Leader changes that this node has observed");
     counter!(LEADER_CHANGES)
 }
 
@@ -112,14 +112,14 @@ pub fn set_disk_full(is_full: bool) {
 pub fn set_lag(peer: NodeId, entries: u64) {
     describe_gauge!(
         REPLICATION_LAG,
-        "Log entries that a node's slowest copy lacks"
+        "Log entries that a node's slowest replica lacks"
     );
     gauge!(REPLICATION_LAG, "peer" => peer.to_string()).set(entries as f64);
 }
 
 /// Exports [`REPLICA_REPAIRS`] before the first repair.
 pub fn describe_replica_repairs() {
-    describe_counter!(REPLICA_REPAIRS, "Damaged copies that were built again");
+    describe_counter!(REPLICA_REPAIRS, "Damaged replicas that were rebuilt");
     counter!(REPLICA_REPAIRS).increment(0);
 }
 
@@ -133,7 +133,7 @@ pub(crate) fn set_certificate_expiry(not_after: u64) {
     describe_gauge!(
         CERTIFICATE_EXPIRY,
         Unit::Seconds,
-        "When this node's certificate runs out, since 1970"
+        "When this node's certificate expires, in Unix time"
     );
     gauge!(CERTIFICATE_EXPIRY).set(not_after as f64);
 }
@@ -146,7 +146,10 @@ pub(crate) fn certificate_loads(outcome: &'static str) -> Counter {
 
 /// See [`FEED_FOLLOWED`].
 pub fn set_followed_shards(peer: NodeId, shards: usize) {
-    describe_gauge!(FEED_FOLLOWED, "Shards that are followed at another node");
+    describe_gauge!(
+        FEED_FOLLOWED,
+        "Shards whose events are fetched from another node"
+    );
     gauge!(FEED_FOLLOWED, "peer" => peer.to_string()).set(shards as f64);
 }
 
@@ -161,10 +164,10 @@ pub struct FeedMetrics {
 
 impl Default for FeedMetrics {
     fn default() -> Self {
-        describe_counter!(FEED_EVENTS, "Events that came from copies on other nodes");
+        describe_counter!(FEED_EVENTS, "Events fetched from replicas on other nodes");
         describe_counter!(
             FEED_SWITCHES,
-            "Times that a shard's events were taken from another node than before"
+            "Changes of the member that supplies a shard's events"
         );
         describe_counter!(FEED_POLLS, "Polls of the replicas on other nodes");
         Self {

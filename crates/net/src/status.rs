@@ -176,7 +176,7 @@ pub enum MemberRole {
     Serving,
     /// It has been added and is receiving its replicas.
     Joining,
-    /// Its replicas are being rebuilt elsewhere; it is no member after that.
+    /// Its replicas are being rebuilt elsewhere; then it leaves the cluster.
     Leaving,
     /// It hands over its leaders until the drain is cancelled or it restarts.
     Draining,
@@ -189,9 +189,9 @@ pub enum MemberRole {
 pub struct Moved {
     /// The shard.
     pub shard: u32,
-    /// Who led it before.
+    /// The previous leader.
     pub from: NodeId,
-    /// Who leads it now.
+    /// The new leader.
     pub to: NodeId,
     /// In which term.
     pub term: u64,
@@ -204,9 +204,9 @@ pub struct Drained {
     pub node: NodeId,
     /// Whether it leaves leadership to other members, until the drain is cancelled or it restarts.
     pub draining: bool,
-    /// What it handed over.
+    /// The shards that it handed over.
     pub moved: Vec<Moved>,
-    /// What it still leads, and why.
+    /// The shards that it still leads, and why.
     pub kept: Vec<UndrainedShard>,
 }
 
@@ -344,7 +344,7 @@ pub enum MoveError {
     },
 }
 
-/// How far a member is in or out.
+/// A member's stage of joining or leaving.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]

@@ -37,7 +37,7 @@ pub enum SignatureError {
     Timestamp(&'static str),
     #[error("`{0}` has more than {MAX_SIGNATURES} signatures")]
     TooMany(&'static str),
-    #[error("no signature in `{0}` is that of this request under a secret of the receiver")]
+    #[error("no signature in `{0}` matches this request with any of the receiver's secrets")]
     Mismatch(&'static str),
 }
 

@@ -32,7 +32,7 @@ pub(super) struct DeliveryMetrics {
 impl DeliveryMetrics {
     pub(super) fn new(subscription: &str) -> Self {
         describe_counter!(DELIVERED, "Messages that were acknowledged");
-        describe_counter!(FAILED, "Attempts to deliver a message that failed");
+        describe_counter!(FAILED, "Failed attempts to deliver a message");
         describe_counter!(ERASED, "Events of erased aggregates that were dropped");
         describe_gauge!(LAG_EVENTS, "Events that are not acknowledged or not read");
         describe_gauge!(LAG_SECONDS, "Age of the oldest unacknowledged message");

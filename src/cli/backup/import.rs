@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     /// Empty directory to import into; defaults to node.data_dir
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// A module whose types the events have; it is deployed in the new cluster; repeatable
+    /// A module that defines the events' types; it is deployed in the new cluster; repeatable
     #[arg(long = "module", value_name = "[NAME=]FILE")]
     modules: Vec<PathBuf>,
     /// Print the result as JSON

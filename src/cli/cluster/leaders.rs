@@ -97,7 +97,7 @@ impl Transfer {
             let words = if from == to {
                 format!("node {to} leads shard {shard} already, in term {term}\n")
             } else {
-                format!("node {to} leads shard {shard} in term {term}; node {from} did before\n")
+                format!("node {to} leads shard {shard} in term {term}; the previous leader was node {from}\n")
             };
             (words, true)
         })
@@ -146,7 +146,7 @@ fn describe_drain(drained: &Drained, url: &str) -> (String, bool) {
     } else if kept.is_empty() {
         format!("node {node} is drained: {moved} shards were handed over\n")
     } else {
-        format!("node {node} drains, {moved} shards were handed over, and it still leads:\n")
+        format!("node {node} is draining, {moved} shards were handed over, and it still leads:\n")
     };
     for kept in kept {
         // Writing to a string cannot fail.

@@ -83,7 +83,7 @@ fn tour(config: &Path, cluster: &LocalCluster) -> Result<(), TourError> {
     let urls = cluster.urls();
     say("\nWhere shards live, as `phalanx cluster status` shows it:\n");
     status(urls.first().ok_or(TourError::Answer("a node"))?)?;
-    say("Commands, each sent to another node than the one before:");
+    say("Commands, each sent to a different node than the previous one:");
     for (n, url) in urls.iter().cycle().take(6).enumerate() {
         let id = format!("tour-{}", n / 3);
         let (name, fields) = if n % 3 == 0 {

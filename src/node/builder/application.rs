@@ -150,7 +150,7 @@ impl NodeBuilder {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApplicationError {
     #[error(
-        "{0:?} is no prefix for routes: write one such as \"/shop\", with segments out of A-Z a-z 0-9 . _ ~ -"
+        "{0:?} is not a valid route prefix: write one such as \"/shop\", with segments out of A-Z a-z 0-9 . _ ~ -"
     )]
     Malformed(String),
     #[error("the prefix {0} belongs to the node's own routes; choose another")]

@@ -517,7 +517,9 @@ async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Jour
         if !other_clusters::may_start_over(&settings, &journal) {
             return Ok(journal);
         }
-        tracing::info!("this node has stored nothing while alone, and starts over with its peers");
+        tracing::info!(
+            "this node stored nothing while it ran alone, so it starts over with its peers"
+        );
         // The views' offsets may be past the event-shapes record.
         read_side::remove_files(&options.data_dir).map_err(|source| OpenError::Io {
             path: options.data_dir.clone(),

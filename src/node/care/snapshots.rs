@@ -231,5 +231,5 @@ impl Snapshotter {
 fn report_difference(stream: &StreamName, sequence: u64) {
     count_state_difference();
     let error = RefreshError::Diverged { sequence };
-    tracing::warn!(%stream, %error, "this build gives an aggregate another state, and serves that");
+    tracing::warn!(%stream, %error, "this build replays an aggregate to a different state, and serves the new state");
 }

@@ -84,7 +84,7 @@ impl Guard {
                 self.remembered_objection()
             }
             Err(error) => Some(format!(
-                "node {} founds no cluster until it knows that its backup holds no history; it keeps asking: \
+                "node {} will not bootstrap a cluster until it knows that its backup holds no history; retrying: \
                  {error}. Repair the store, or set another backup.url",
                 self.me
             )),
@@ -108,10 +108,10 @@ impl FoundingGuard for Guard {
     fn remembered_objection(&self) -> Option<String> {
         let url = self.refusal.lock().backup.clone()?;
         Some(format!(
-            "node {} founds no cluster: its data directory is empty, but the backup {url} has shown a history. \
-             To continue it, stop one node, run phalanx restore with its settings, start it, and add the others \
-             (phalanx cluster join). To begin anew, set another backup.url; if you have deleted that backup or \
-             want none, delete {} and restart",
+            "node {} will not bootstrap a cluster: its data directory is empty, but the backup {url} was found to \
+             hold a history. To continue it, stop one node, run phalanx restore with its settings, start it, and add \
+             the others (phalanx cluster join). To start a new cluster, set another backup.url; if you have deleted \
+             that backup or want none, delete {} and restart",
             self.me,
             self.file().display()
         ))

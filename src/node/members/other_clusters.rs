@@ -26,9 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A configured peer belongs to another cluster.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "[[cluster.peers]] names node {peer} at {address}, but that node and node {me} each hold a cluster of their \
-     own, and two histories cannot be made one. To keep the data of node {peer}, copy out what you need of node \
-     {me} (phalanx export --data-dir), and let it join from an empty data directory with cluster.bootstrap = false \
+    "[[cluster.peers]] names node {peer} at {address}, but that node and node {me} each hold a cluster of their own, \
+     and two histories cannot be merged. To keep the data of node {peer}, copy out what you need of node {me} \
+     (phalanx export --data-dir), and let it join from an empty data directory with cluster.bootstrap = false \
      (phalanx cluster join). To keep the data of node {me}, do that with node {peer}. To run both, correct \
      [[cluster.peers]]"
 )]
@@ -71,7 +71,7 @@ impl Outsiders {
         if !nodes.is_empty() {
             tracing::warn!(
                 ?nodes,
-                "[[cluster.peers]] names nodes that are no members of the cluster in this data directory, which \
+                "[[cluster.peers]] names nodes that are not members of the cluster in this data directory, which \
                  runs without them; start them empty with cluster.bootstrap = false, and run phalanx cluster join"
             );
         }

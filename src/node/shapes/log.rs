@@ -81,7 +81,7 @@ pub(super) enum LogError {
     #[error("another node has changed the catalog")]
     Outdated,
     #[error(
-        "they are recorded only after every member has been reached on a release that reads data format 3"
+        "event shapes are recorded only after every member has been reached on a release that reads data format 3"
     )]
     FormatGate,
 }

@@ -20,7 +20,11 @@ fn refusing(setup: &NodeSetup, words: &str) -> Node {
         assert_eq!(ready.status, 503, "it has founded a cluster");
         ready.text().contains(words).then_some(())
     });
-    assert!(node.log().contains("founds no cluster"), "{}", node.log());
+    assert!(
+        node.log().contains("will not bootstrap a cluster"),
+        "{}",
+        node.log()
+    );
     node
 }
 
@@ -47,10 +51,10 @@ fn an_emptied_node_refuses_remembers_that_and_is_restored_in_place() {
     // As on a volume that is not mounted, the store looks empty.
     let away = site.store.with_extension("away");
     fs::rename(&site.store, &away).unwrap();
-    drop(refusing(&setup, "has shown a history"));
+    drop(refusing(&setup, "was found to hold a history"));
     restore(&setup, &site.url, &[]).fails(1, "no backup");
     let without_url = setup.clone().set("BACKUP__URL", "");
-    drop(refusing(&without_url, "has shown a history"));
+    drop(refusing(&without_url, "was found to hold a history"));
     fs::rename(&away, &site.store).unwrap();
 
     fs::write(setup.data_dir.join("notes.txt"), "mine").unwrap();
@@ -155,5 +159,5 @@ fn an_import_does_not_continue_the_backup_of_its_rehearsal() {
     assert_eq!(restored("real", &["--timeline", &real]), 501);
     let earlier = ["--timeline", &real, "--to", "2020-01-02T12:00:00Z"];
     assert_eq!(restored("earlier", &earlier), 500);
-    drop(refusing(&setup, "has shown a history"));
+    drop(refusing(&setup, "was found to hold a history"));
 }

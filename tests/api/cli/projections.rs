@@ -125,7 +125,10 @@ fn dead_letters_are_shown_and_resolved_from_the_command_line() {
     );
     let (code, out, error) = phalanx(&url, &["skip", "account_totals", &id]);
     assert_eq!(code, 0, "{error}");
-    assert!(out.ends_with("goes on with the others\n"), "{out}");
+    assert!(
+        out.ends_with("processes the aggregate's events again\n"),
+        "{out}"
+    );
     let (_, none, _) = phalanx(&url, &["dead-letters", "account_totals"]);
     assert_eq!(none, "account_totals has no dead letters\n");
 }

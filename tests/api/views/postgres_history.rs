@@ -115,7 +115,7 @@ fn a_directory_that_was_copied_back_refuses_the_later_rows_however_far_it_grows(
     }
     drop(node);
     let node = setup.start();
-    refuses(&node, "another history");
+    refuses(&node, "a different history");
     site.sql(DROP);
     assert_eq!(deposit(&node, 2), 10);
 }
@@ -158,6 +158,6 @@ fn a_copy_that_runs_beside_its_original_stops_answering_once_they_differ() {
     assert_eq!(deposit(&original, 1), 6);
     wait::until("the copy notices", SOON, || {
         let answer = twin.send_once(&Request::get("/v1/views/accounts/a"));
-        answer.text().contains("another history").then_some(())
+        answer.text().contains("a different history").then_some(())
     });
 }

@@ -90,7 +90,7 @@ fn of_nodes_with_events_the_first_serves_and_the_others_name_a_way_out_that_work
     let mut cluster = after_running_alone(directory.path(), &[1, 2, 3]);
     cluster.start(1);
     cluster.wait_ready(1);
-    cluster.wait_log(1, "names nodes that are no members");
+    cluster.wait_log(1, "names nodes that are not members");
     for (id, at) in [(2, 1), (3, 2)] {
         let setup = cluster.setups[at].clone();
         assert_refuses_to_serve(&setup);
@@ -128,7 +128,7 @@ fn empty_nodes_wait_beside_one_with_events_and_take_it_once_it_is_emptied() {
     cluster.wait_ready(1);
     for node in [2, 3] {
         cluster.start(node);
-        cluster.wait_log(node, "founds no cluster");
+        cluster.wait_log(node, "will not bootstrap a cluster");
     }
     // Node 1 has asked it, which must not bind node 1 to its present directory.
     cluster.wait_log(2, "a peer refuses this node");
@@ -152,7 +152,7 @@ fn empty_nodes_that_get_their_peers_first_do_not_outvote_the_one_with_events() {
     cluster.start(1);
     cluster.wait_ready(1);
     for node in [2, 3] {
-        cluster.wait_log(node, "founds no cluster");
+        cluster.wait_log(node, "will not bootstrap a cluster");
     }
     let paid = cluster
         .store_at(1, &client::deposit("a", 1).key("k"))

@@ -279,7 +279,7 @@ fn nodes_that_a_cluster_does_not_know_found_none_beside_it() {
         cluster.start(node);
     }
     for node in [2, 3] {
-        cluster.wait_log(node, "founds no cluster");
+        cluster.wait_log(node, "will not bootstrap a cluster");
         let why = cluster.send(node, &Request::get("/readyz?verbose"));
         let advice = format!("phalanx cluster join --id {node}");
         assert_eq!(why.status, 503);

@@ -81,7 +81,9 @@ fn a_member_leaves_under_load_its_copies_are_rebuilt_and_it_disturbs_nobody() {
     cluster.wait_log(1, "was removed from the cluster");
     let why = wait::until("the node says what it is", SOON, || {
         let answer = cluster.send(1, &Request::get("/readyz?verbose")).text();
-        answer.contains("no member any more").then_some(answer)
+        answer
+            .contains("was removed from the cluster")
+            .then_some(answer)
     });
     assert!(why.contains("stop it"), "{why}");
     let deposits = load.stop_after(200);

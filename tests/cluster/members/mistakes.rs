@@ -83,7 +83,7 @@ fn nothing_is_founded_while_a_shard_would_have_no_founder() {
         cluster.nodes[at] = Some(waiting.spawn());
     }
     cluster.start(1);
-    cluster.wait_log(1, "Set cluster.bootstrap = true on all founders");
+    cluster.wait_log(1, "Set cluster.bootstrap = true on all initial members");
     for node in 1..=3 {
         cluster.kill(node);
     }

@@ -73,8 +73,8 @@ fn three_nodes_with_certificates_serve_and_survive_a_killed_leader() {
     }
     let until = expiry(cluster.node(3)).expect("the metric is there");
     assert_eq!(until.as_secs(), soon.until.as_secs());
-    cluster.wait_log(3, "runs out soon");
-    assert!(!cluster.node(1).log().contains("runs out soon"));
+    cluster.wait_log(3, "expires soon");
+    assert!(!cluster.node(1).log().contains("expires soon"));
 
     let (id, position) = &mut accounts[0];
     let victim = cluster
@@ -155,7 +155,7 @@ fn third_is_refused(
 fn a_node_without_tls_is_refused_by_those_that_have_it() {
     third_is_refused(
         |_, _| None,
-        "node 3 does not speak TLS, and this node speaks nothing else",
+        "node 3 does not speak TLS, and this node requires it",
         "speaks TLS, and this node does not",
     );
 }
@@ -164,8 +164,8 @@ fn a_node_without_tls_is_refused_by_those_that_have_it() {
 fn a_node_with_a_certificate_of_a_foreign_ca_is_refused() {
     third_is_refused(
         |_, directory| Some(Authority::new("foreign").issue(directory, &Wish::node(3))),
-        "node 3 presents a certificate that is signed by no CA",
-        "presents a certificate that is signed by no CA",
+        "node 3 presents a certificate that is not signed by any CA",
+        "presents a certificate that is not signed by any CA",
     );
 }
 
@@ -292,7 +292,7 @@ fn changed_files_are_used_by_new_connections_and_broken_ones_are_not() {
             text.contains(&line).then_some(())
         });
     }
-    cluster.wait_log(1, "cannot be used; the ones before stay in use");
+    cluster.wait_log(1, "cannot be used; the previous ones stay in use");
     assert_eq!(expiry(cluster.node(1)), Some(before));
     assert_eq!(shown(address, &other, "node-1.phalanx"), first);
 

@@ -93,7 +93,7 @@ fn versions_without_an_overlap_refuse_each_other_with_both_ranges() {
     for node in 1..=3 {
         cluster.wait_log(node, &theirs);
         cluster.wait_log(node, &ours);
-        cluster.wait_log(node, "upgrade over a release that speaks both");
+        cluster.wait_log(node, "upgrade via a release that speaks both");
     }
     for (node, other) in [(1, 3), (2, 3), (3, 1), (3, 2)] {
         let reason = wait::until("a member is refused", SOON, || {

@@ -494,9 +494,7 @@ fn a_leader_whose_disk_hangs_hands_over() {
         &format!("{test}, all nodes take commands after"),
         format!("{:?}", began.elapsed()),
     );
-    testbed
-        .cluster
-        .wait_log(ill, "a sync of the disk does not return");
+    testbed.cluster.wait_log(ill, "a disk sync is hanging");
     drop(hang);
     testbed.finish(load);
 }
@@ -568,6 +566,6 @@ fn a_disk_that_takes_longer_for_a_vote_than_the_lease_is_named_in_the_log() {
         testbed.transfer(0, *turns.next()?);
         wait::let_pass(Duration::from_secs(1));
         let log = testbed.cluster.node(ILL).log();
-        log.contains("takes so long for a vote").then_some(())
+        log.contains("takes so long to sync a vote").then_some(())
     });
 }

@@ -105,7 +105,10 @@ fn a_cancelled_order_stays_cancelled_after_a_rollback() {
 
     cluster.transfer(0, 1);
     let followed = cancelled_order(&cluster, "followed");
-    cluster.wait_log(CANARY, "this build gives an aggregate another state");
+    cluster.wait_log(
+        CANARY,
+        "this build replays an aggregate to a different state",
+    );
     cluster.transfer(0, CANARY);
     let led = cancelled_order(&cluster, "led");
     assert_eq!(status(&cluster, "led", &led), "paid");

@@ -43,7 +43,7 @@ async fn bad_names_are_refused_before_anything_is_opened() {
         (idle(idle(program())), "two tasks"),
     ];
     for prefix in ["", "/", "shop", "/a//b", "/{tenant}", "/a/..", "/a b"] {
-        cases.push((under(prefix), "is no prefix"));
+        cases.push((under(prefix), "is not a valid route prefix"));
     }
     for prefix in [
         "/v1", "/v1/shop", "/docs", "/console", "/metrics", "/readyz",

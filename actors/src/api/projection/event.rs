@@ -56,7 +56,7 @@ impl DifferenceReporter {
         self.differing
             .send_if_modified(|views| views.insert(self.view.to_owned()));
         RuleError::Unavailable(
-            "the deployed code gives other rows, so a rebuild follows".to_owned(),
+            "the deployed code produces different rows, so the view will be rebuilt".to_owned(),
         )
     }
 }

@@ -5,7 +5,7 @@
 use std::any::Any;
 use std::fmt;
 
-const OTHER_TYPE: &str = "a value reaches only the rules of its own aggregate type";
+const OTHER_TYPE: &str = "a value was passed to the rules of a different aggregate type";
 
 trait CloneAny: Any + Send + Sync {
     fn clone_box(&self) -> Box<dyn CloneAny>;

@@ -42,7 +42,7 @@ def key_filters_of(where: Mapping[str, object] | None) -> list[tuple[str, str]]:
 
 def _parameters(name: str, value: object) -> Iterator[tuple[str, list[str]]]:
     if _OF_REPORTS.fullmatch(name):
-        raise ValueError(f"{name} is no filter; use the methods group and walk")
+        raise ValueError(f"{name} is not a filter; use the methods group and walk")
     if not _is_list(value) or _PAGING.fullmatch(name):
         yield name, [joined(value)]
         return

@@ -15,7 +15,7 @@ export function filtersOf(...queries: unknown[]): Query {
     const name = given.replace(/^(and\d+\.)+/, "");
     if (name === "after" || name === "wait") throw new TypeError("a query takes no after or wait; use the options after and viewWaitMs");
     if (value === undefined || (name === "cursor" && value === null)) continue;
-    if (OF_REPORTS.test(name)) throw new TypeError(`${name} is no filter; use the methods group and walk`);
+    if (OF_REPORTS.test(name)) throw new TypeError(`${name} is not a filter; use the methods group and walk`);
     if (!PAGING.test(name)) addFilter(merged, name, value);
     else if (name in merged) throw new TypeError(`${name} is given twice`);
     else merged[name] = value;

@@ -201,8 +201,8 @@ impl Erasures {
     }
 
     pub(crate) fn require_intact(&mut self) -> Result<(), BackupError> {
-        let way_out = "put it back. Without it, a state from before those erasures has their \
-                       aggregates again; to accept that, delete it or use `restore --allow-loss`";
+        let way_out = "put it back. Without it, restoring a state from before those erasures brings their aggregates \
+                       back; to accept that, delete it or use `restore --allow-loss`";
         match self.damaged.pop() {
             Some(damage) => Err(damage.with_way_out(way_out.to_owned())),
             None => Ok(()),

@@ -114,7 +114,7 @@ impl Worker {
                 Err(error) => {
                     let error = self.explain(shard, &error);
                     if backoff.failures().is_multiple_of(60) {
-                        phalanx_base::warn!(shard, %error, "the backup fails; retrying");
+                        phalanx_base::warn!(shard, %error, "the backup is failing; retrying");
                     }
                     count_error();
                     slot.update(|progress| progress.error = Some(error));
@@ -199,7 +199,7 @@ impl Worker {
             self.store.url(),
             limit.as_secs()
         );
-        phalanx_base::warn!(shard = slot.shard, %error, "the backup stalls");
+        phalanx_base::warn!(shard = slot.shard, %error, "the backup is stalled");
         count_error();
         slot.update(|progress| progress.error = Some(error));
         step.await

@@ -191,8 +191,8 @@ impl Bootstrap {
         }
         if self.blocked_reason.lock().is_none() {
             self.set_blocked_reason(Some(format!(
-                "node {} founds no cluster until it knows that its backup holds no history; the store has not \
-                 answered yet",
+                "node {} will not bootstrap a cluster until it knows that its backup holds no history; the store has \
+                 not answered yet",
                 self.node.membership.me
             )));
         }
@@ -203,7 +203,7 @@ impl Bootstrap {
     fn peer_objection(&self, poll: &Poll) -> Option<String> {
         (!poll.is_founded && !poll.unwilling.is_empty()).then(|| {
             format!(
-                "node {} founds no cluster while nodes {:?} refuse to; their logs say why",
+                "node {} will not bootstrap a cluster while nodes {:?} refuse to; their logs say why",
                 self.node.membership.me, poll.unwilling
             )
         })
@@ -291,8 +291,8 @@ impl Bootstrap {
     fn objection(&self, poll: &Poll, guard: Option<&dyn FoundingGuard>) -> Option<String> {
         if poll.is_unknown_to_peer {
             return Some(format!(
-                "node {me} founds no cluster: a member that [[cluster.peers]] names does not know it, so \
-                 that one has a cluster already. Let node {me} join that (phalanx cluster join --id {me} \
+                "node {me} will not bootstrap a cluster: a member in [[cluster.peers]] does not know it, so that \
+                 member already has a cluster. Let node {me} join that cluster (phalanx cluster join --id {me} \
                  --address {address} --url <http address of a member>), and set cluster.bootstrap = false",
                 me = self.node.membership.me,
                 address = self.node.membership.roster.own_address(),
@@ -302,9 +302,9 @@ impl Bootstrap {
         let are_away = !poll.awaited.iter().any(|peer| self.is_refused_by(*peer));
         if let Some(guard) = guard.filter(|_| !poll.awaited.is_empty() && are_away) {
             return Some(format!(
-                "node {} founds no cluster: nodes {:?} had a cluster without this data directory when they last \
-                 answered. Start them, and let this node join (phalanx cluster join). If their data is gone, \
-                 restore a backup; to begin anew instead, delete {} and restart",
+                "node {} will not bootstrap a cluster: nodes {:?} had a cluster without this data directory when \
+                 they last answered. Start them, and let this node join (phalanx cluster join). If their data is \
+                 gone, restore a backup; to start a new cluster instead, delete {} and restart",
                 self.node.membership.me,
                 poll.awaited,
                 guard.file().display()
@@ -312,9 +312,8 @@ impl Bootstrap {
         }
         if let Some(shard) = poll.orphan.filter(|_| !poll.exists) {
             return Some(format!(
-                "no node would bootstrap shard {shard}: all nodes that should hold a replica of \
-                 it are waiting to be added. Set cluster.bootstrap = true on all founders, and \
-                 restart them"
+                "no node would bootstrap shard {shard}: all nodes that should hold a replica of it are waiting to be \
+                 added. Set cluster.bootstrap = true on all initial members, and restart them"
             ));
         }
         if poll.objectors.is_empty() && self.waits_for_all(poll) {

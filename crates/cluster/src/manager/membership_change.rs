@@ -171,7 +171,8 @@ impl MembersClient {
             let failure = Failure::new(FailureKind::Internal, reason);
             ChangeError::Failed(failure)
         };
-        let stream = Members::stream().ok_or_else(|| broken("no stream of members".to_owned()))?;
+        let stream = Members::stream()
+            .ok_or_else(|| broken("invalid name of the membership stream".to_owned()))?;
         let request = command_request(command).map_err(ChangeError::Failed)?;
         let command = CommandEnvelope::new(request);
         let answer = Box::pin(router.submit(&stream, &command, COMMAND_TIMEOUT));
@@ -219,9 +220,7 @@ impl MembersClient {
         let me = self.node.membership.me;
         let standing = self.node.membership.roster.standing(me);
         if self.is_removed() {
-            return Err(format!(
-                "node {me} was removed from the cluster and is no member any more; stop it"
-            ));
+            return Err(format!("node {me} was removed from the cluster; stop it"));
         }
         if standing.is_none() {
             if self.node.peers.is_emptied(me) {

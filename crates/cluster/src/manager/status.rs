@@ -97,7 +97,7 @@ impl StatusReporter {
             {
                 let before = reason.map_or_else(String::new, |reason| reason + "; ");
                 reason = Some(format!(
-                    "{before}it says that it is at {own}, but {CONFIGURED_WINS}"
+                    "{before}it advertises {own}, but {CONFIGURED_WINS}"
                 ));
             }
             let announced = noted

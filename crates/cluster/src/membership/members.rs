@@ -222,7 +222,7 @@ pub enum MembersRejection {
         id: NodeId,
     },
     /// No member would be left to hold replicas.
-    #[error("node {id} is the last member that stays and can hold replicas")]
+    #[error("node {id} is the last remaining member that can hold replicas")]
     LastMember {
         /// The id.
         id: NodeId,

@@ -281,7 +281,7 @@ impl<'a> ForwardingAttempts<'a> {
             () = model.began(self.shard, led.term) => Step::LeaderChanged,
             () = superseded(led.term, leader_changes) => Step::LeaderChanged,
             () = tokio::time::sleep(left) => {
-                Step::NoLeader(format!("shard {} is about to be served", self.shard))
+                Step::NoLeader(format!("the leader of shard {} is not serving it yet", self.shard))
             }
         }
     }

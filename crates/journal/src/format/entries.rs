@@ -192,7 +192,11 @@ fn check_positions(index: u64, header: &EntryHeader, records: &[Record]) -> Resu
     let mut next = records.first().map_or(0, |record| record.first_position);
     for (slot, record) in (0..).zip(records) {
         if record.first_position != next || record.event_count == 0 {
-            return Err(Damage::at(index, slot, "its position does not follow"));
+            return Err(Damage::at(
+                index,
+                slot,
+                "its position does not follow the previous record",
+            ));
         }
         next += u64::from(record.event_count);
     }

@@ -16,9 +16,8 @@ pub enum Refusal {
     Unreadable(String),
     /// The versions do not overlap.
     #[error(
-        "node {node} speaks versions {theirs_min} to {theirs_max} of the protocol between nodes, \
-         and node {me} versions {ours_min} to {ours_max}; \
-         upgrade over a release that speaks both"
+        "node {node} speaks versions {theirs_min} to {theirs_max} of the protocol between nodes, and node {me} \
+         versions {ours_min} to {ours_max}; upgrade via a release that speaks both"
     )]
     Protocol {
         /// The other node.
@@ -65,9 +64,9 @@ pub enum Refusal {
     },
     /// Another cluster of the same name.
     #[error(
-        "node {node} and node {me} have each founded a cluster without the other, and two histories cannot be \
-         made one. Keep one of the clusters; the nodes of the other may join it under new ids, with empty data \
-         directories and cluster.bootstrap = false"
+        "node {node} and node {me} have each bootstrapped a separate cluster, and two histories cannot be merged. \
+         Keep one of the clusters; the nodes of the other may join it under new ids, with empty data directories and \
+         cluster.bootstrap = false"
     )]
     Origin {
         /// The other node.
@@ -113,9 +112,8 @@ pub enum Refusal {
     },
     /// The peer was removed.
     #[error(
-        "node {node} was removed from the cluster and is no member any more, says node {me}; stop \
-         it. Its data is of no use to the cluster. A new node may take its place under a new \
-         node.id and with an empty data directory"
+        "node {node} was removed from the cluster, according to node {me}; stop it. Its data is of no use to the \
+         cluster. A new node may take its place under a new node.id and with an empty data directory"
     )]
     Removed {
         /// The other node.
@@ -125,9 +123,8 @@ pub enum Refusal {
     },
     /// The peer is not a known member.
     #[error(
-        "node {node} is no member that node {me} knows; \
-         let it join (phalanx cluster join), or, before the cluster is founded, name it in \
-         [[cluster.peers]] there"
+        "node {node} is not a member known to node {me}; let it join (phalanx cluster join), or, before the cluster \
+         is bootstrapped, name it in [[cluster.peers]] there"
     )]
     Stranger {
         /// The other node.
@@ -137,10 +134,9 @@ pub enum Refusal {
     },
     /// A known id on another disk.
     #[error(
-        "node {node} came with incarnation {found}, but node {me} knows it as {known}: its data \
-         directory was emptied or replaced, and what it once confirmed is gone, so it must not \
-         vote under its old id. Give it a new node.id and let it join as a new member, or put its \
-         old data directory back"
+        "node {node} connected with incarnation {found}, but node {me} knows it as {known}: its data directory was \
+         emptied or replaced, and the entries it acknowledged are lost, so it must not vote under its old id. Give \
+         it a new node.id and let it join as a new member, or put its old data directory back"
     )]
     Incarnation {
         /// The other node.
@@ -154,10 +150,10 @@ pub enum Refusal {
     },
     /// This node has been told that its own disk was emptied.
     #[error(
-        "the data directory of node {me} was emptied or replaced, says a member that knows it from \
-         before, so node {me} founds no cluster with node {node}: the one that it belonged to may be \
-         alive. Give it a new node.id and let it join as a new member, or put its old data directory \
-         back. If a new cluster is to begin, empty the directories of all nodes"
+        "the data directory of node {me} was emptied or replaced, according to a member that knew it, so node {me} \
+         will not bootstrap a cluster with node {node}: its former cluster may still be running. Give it a new \
+         node.id and let it join as a new member, or put its old data directory back. To start a new cluster, empty \
+         the directories of all nodes"
     )]
     Emptied {
         /// The other node.
@@ -167,10 +163,9 @@ pub enum Refusal {
     },
     /// Another process of the peer is connected.
     #[error(
-        "another process of node {node} is connected to node {me}. A node that was restarted is let in \
-         when the connections of the process before have ended; otherwise two processes run on copies of \
-         one data directory, and only the one that has been running all along may go on: stop the other, \
-         and do not start it again"
+        "another process of node {node} is connected to node {me}. A restarted node is accepted once the connections \
+         of its previous process have closed; otherwise two processes run on copies of one data directory, and only \
+         the one that has been running all along may continue: stop the other, and do not start it again"
     )]
     Twin {
         /// The other node.

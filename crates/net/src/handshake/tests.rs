@@ -89,7 +89,7 @@ fn whoever_fits_is_welcome_and_every_difference_is_named() {
     let text = refusal(|h| h.to = 3).to_string();
     assert!(text.contains("wanted node 3"), "{text}");
     let text = refusal(|h| h.from.node = 4).to_string();
-    assert!(text.contains("no member that node 1 knows"), "{text}");
+    assert!(text.contains("not a member known to node 1"), "{text}");
     let removed = refusal(|h| h.from.node = 5);
     assert!(
         removed.to_string().contains("was removed from the cluster"),

@@ -27,7 +27,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// An unauthenticated connection exceeded [`MAX_BYTES`].
 #[derive(Debug, thiserror::Error)]
-#[error("its first words are longer than {MAX_BYTES} bytes")]
+#[error("it sent more than {MAX_BYTES} bytes before completing the handshake")]
 struct TooLong;
 
 /// The unauthenticated connections, in arrival order.

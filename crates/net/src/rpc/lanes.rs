@@ -137,7 +137,7 @@ impl LaneLink {
 
     /// Fails the calls in flight because the peer was removed.
     pub(crate) fn end(&self) {
-        let reason = "it is no member any more";
+        let reason = "it is no longer a member";
         let mut state = self.state.lock();
         if let LaneState::Open(calls) = &*state {
             calls.end(reason);
@@ -150,7 +150,7 @@ impl LaneLink {
         let mut backoff = Backoff::new(MIN_BACKOFF, options.reconnect_max.min(MAX_BACKOFF));
         loop {
             let Some(address) = identity.members.read().get(&self.to).cloned() else {
-                self.note(LaneError::Refused("it is no member any more".to_owned()));
+                self.note(LaneError::Refused("it is no longer a member".to_owned()));
                 return;
             };
             let began = Instant::now();
@@ -444,7 +444,7 @@ async fn open_stream(
         .header(http::header::TE, "trailers")
         .header(FOUNDERS, identity.founders())
         .body(body)
-        .map_err(|error| broken("failed to ask")(&error))?;
+        .map_err(|error| broken("failed to build the request")(&error))?;
     let response = sender
         .send_request(request)
         .await

@@ -366,7 +366,7 @@ impl Transport {
         self.0.identity.set_founders(contacts.founders);
         for peer in self.peers() {
             if !contacts.peers.contains_key(&peer) {
-                phalanx_base::info!(peer, "it is no member any more");
+                phalanx_base::info!(peer, "it is no longer a member");
                 self.remove_peer(peer);
             }
         }

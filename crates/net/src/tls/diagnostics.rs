@@ -14,8 +14,8 @@ use super::SecurityError;
 pub(crate) const SPEAKS_TLS: &str = "speaks TLS, and this node does not: \
      set the section transport.tls on every member or on none";
 /// For a plaintext peer of a TLS node.
-pub(crate) const SPEAKS_PLAINTEXT: &str = "does not speak TLS, and this node speaks nothing else: \
-     set the section transport.tls on every member or on none";
+pub(crate) const SPEAKS_PLAINTEXT: &str = "does not speak TLS, and this node requires it: set the section \
+     transport.tls on every member or on none";
 
 /// Classifies a connection error as a refusal, by either side, or a failure.
 pub(crate) fn classify(error: io::Error) -> SecurityError {
@@ -53,8 +53,8 @@ pub(crate) fn certificate(error: &Error) -> String {
     match why {
         // A bad signature indicates another CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is signed by no CA in `transport.tls.ca_file`: sign \
-             the certificates of all members by one CA, or add the other CA to that file"
+            "is not signed by any CA in `transport.tls.ca_file`: sign the certificates of all members by one CA, or \
+             add the other CA to that file"
                 .to_owned()
         }
         CertificateError::ExpiredContext { not_after, .. } => {
@@ -92,8 +92,8 @@ pub(crate) fn lacks(name: &str, carried: &[String]) -> String {
 fn alert_of_peer(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it is signed by no CA in `transport.tls.ca_file` there: sign the certificates of all \
-             members by one CA, or add the other CA to that file"
+            "it is not signed by any CA in `transport.tls.ca_file` there: sign the certificates of all members by \
+             one CA, or add the other CA to that file"
         }
         AlertDescription::CertificateExpired => {
             "it has expired, or is not valid yet, by that node's clock: renew it"

@@ -85,7 +85,7 @@ impl Tls {
                 metrics::certificate_loads("refused").increment(1);
                 phalanx_base::error!(
                     %error,
-                    "the changed certificate files cannot be used; the ones before stay in use"
+                    "the changed certificate files cannot be used; the previous ones stay in use"
                 );
             }
             watched.complaint = complaint;
@@ -127,7 +127,7 @@ impl Tls {
                 "the certificate of this node has expired; other members refuse new connections"
             );
         } else {
-            phalanx_base::warn!(%until, "the certificate of this node runs out soon; renew it");
+            phalanx_base::warn!(%until, "the certificate of this node expires soon; renew it");
         }
     }
 }

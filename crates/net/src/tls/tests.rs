@@ -89,7 +89,10 @@ fn what_others_would_refuse_is_named_with_its_remedy() {
     let files = ca.issue(dir.path(), &Wish::node(2));
     fs::write(&files.ca, foreign.pem()).unwrap();
     let error = Tls::check(2, "phalanx", &files.clone().into()).unwrap_err();
-    assert!(error.to_string().contains("by no CA in"), "{error}");
+    assert!(
+        error.to_string().contains("not signed by any CA in"),
+        "{error}"
+    );
     // Two CAs in one file are both trusted.
     fs::write(&files.ca, [foreign.pem(), ca.pem()].concat()).unwrap();
     Tls::check(2, "phalanx", &files.into()).unwrap();

@@ -269,7 +269,7 @@ async fn release(alarm: CorruptionAlarm, entry: Arc<Entry>, feed: Arc<dyn Feed>)
             () = build.catch_up(&*feed) => {}
         }
         if alarm.release(&entry, &build) {
-            phalanx_base::info!(projection = build.name, "the rows are whole again");
+            phalanx_base::info!(projection = build.name, "the damaged view is rebuilt");
         } else if alarm.is_raised() {
             return;
         }

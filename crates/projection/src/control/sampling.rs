@@ -114,7 +114,7 @@ impl Shared {
             phalanx_base::warn!(
                 projection = build.name,
                 version = build.version,
-                "this build gives a view other rows under the same version; rebuilding it"
+                "this build produces different rows for a view under the same version; rebuilding it"
             );
         }
         if (build.notes.lock().as_ref()).is_some_and(|it| it.erasures != notes.erasures) {

@@ -174,7 +174,7 @@ impl Views {
             Need::Rebuild => {
                 phalanx_base::info!(
                     projection = entry.name,
-                    "a replay would give the view other rows"
+                    "a replay would give the view different rows"
                 );
                 self.replace(entry, false).await?;
             }

@@ -429,7 +429,7 @@ impl Outage {
             phalanx_base::warn!(
                 projection = build.name,
                 shard,
-                "a view goes on without a shard that cannot be read; it is rebuilt if its events then come too late"
+                "a view continues without a shard that cannot be read; it is rebuilt if its events then come too late"
             );
         }
         self.left_out = self.left_out.max(Some(has_events));

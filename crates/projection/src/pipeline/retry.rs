@@ -28,8 +28,8 @@ const MAX_BATCH_RECORDS: usize = 512;
 /// A page ends once it reaches this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
-const CANNOT_SKIP: &str = "a view of a state cannot leave an event out; the letter goes when the state gives a \
-                           valid row, after a later event or with other code";
+const CANNOT_SKIP: &str = "a view of a state cannot leave an event out; the dead letter is resolved when the state \
+                           gives a valid row, after a later event or with changed code";
 
 /// How an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

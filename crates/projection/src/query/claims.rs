@@ -242,7 +242,7 @@ impl Views {
         let mut session =
             Box::pin(self.session(std::slice::from_ref(entry), &fresh, &deadlines)).await?;
         if overlay.is_none() && entry.coverage() != Coverage::Whole {
-            return Err(away("the view is not whole"));
+            return Err(away("the view has not caught up"));
         }
         let (reader, build) = (&mut session.reader, session.builds.get(&source.view)?);
         let present = entry.definition();

@@ -54,23 +54,32 @@ pub(crate) struct WriterMetrics {
 impl Default for WriterMetrics {
     fn default() -> Self {
         describe_gauge!(LAG_EVENTS, "Committed events that a view does not show yet");
-        describe_gauge!(LAG_SECONDS, "Seconds that the oldest of them has waited");
+        describe_gauge!(
+            LAG_SECONDS,
+            "Age in seconds of the oldest event that a view does not show yet"
+        );
         describe_counter!(EVENTS_TOTAL, "Events that a projection handled");
-        describe_gauge!(DEAD_LETTERS, "Aggregates of which something was set aside");
-        describe_gauge!(EVENTS_PER_SECOND, "Events handled each second lately");
+        describe_gauge!(DEAD_LETTERS, "Aggregates with a dead letter");
+        describe_gauge!(
+            EVENTS_PER_SECOND,
+            "Recent rate of handled events per second"
+        );
         describe_gauge!(REBUILD_RATE, "Events that a rebuild reads each second");
-        describe_gauge!(REBUILD_SECONDS, "Seconds that a rebuild will take yet");
+        describe_gauge!(
+            REBUILD_SECONDS,
+            "Estimated seconds until a rebuild completes"
+        );
         describe_gauge!(REBUILD_RATIO, "How much of a rebuild is done, from 0 to 1");
         describe_gauge!(WHOLE, "Whether a view has caught up on this node");
         describe_gauge!(STORE_UP, "Whether the store of read models can be read");
-        describe_gauge!(STORE_WRITING, "Whether this node fills the read models");
+        describe_gauge!(STORE_WRITING, "Whether this node writes the read models");
         describe_counter!(DAMAGE_TOTAL, "Times that read models were found damaged");
-        describe_counter!(CHECKS_TOTAL, "Checks of read models, by what came of them");
+        describe_counter!(CHECKS_TOTAL, "Checks of read models, by result");
         describe_counter!(
             DIFFERENCES_TOTAL,
             "Times that a new build changed a view under the same version"
         );
-        describe_histogram!(COMMIT_SECONDS, "Seconds of one transaction of read models");
+        describe_histogram!(COMMIT_SECONDS, "Seconds per read-model transaction");
         Self {
             commit_seconds: histogram!(COMMIT_SECONDS),
         }

@@ -295,7 +295,7 @@ async fn read_models_of_another_cluster_or_history_are_refused_and_left_alone() 
         }
     }
     let node = anew.start_as(&registry(), "1").await;
-    refuses(&node, "another history").await;
+    refuses(&node, "a different history").await;
     node.stop().await;
 
     let node = world.start(&registry()).await;

@@ -33,9 +33,9 @@ impl Group {
             Err(_) => {
                 phalanx_base::warn!(
                     shard = self.shard,
-                    "the disk takes so long for a vote that leaders may lose their lease; if this \
-                     is its usual speed, raise raft.election_timeout_min_ms to four times the \
-                     sync latency, and raft.election_timeout_max_ms with it"
+                    "the disk takes so long to sync a vote that leaders may lose their lease; if this is its usual \
+                     speed, raise raft.election_timeout_min_ms to four times the sync latency, and \
+                     raft.election_timeout_max_ms with it"
                 );
                 voted.await
             }

@@ -53,7 +53,11 @@ fn the_token_of_the_former_example_admits_nobody_and_guessable_ones_are_warned_o
     }
     assert!(!said.contains("password") && !said.contains("\"root\""));
     wait::until("the node warns", SOON, || {
-        secured.node.log().contains("admits nobody").then_some(())
+        secured
+            .node
+            .log()
+            .contains("is always refused")
+            .then_some(())
     });
 }
 
@@ -73,8 +77,8 @@ allow = ["command:transfer/*/*"]
     let (code, said) = check(&format!("{roles}{}", block("ada", "customer")));
     assert_eq!(code, 0, "{said}");
     let warnings = [
-        r#":3: the role "customer" may send `StartTransfer` with anybody's account"#,
-        r#":4: the role "customer" may send `StartStandingOrder` with anybody's account"#,
+        r#":3: the role "customer" may send `StartTransfer` with any account"#,
+        r#":4: the role "customer" may send `StartStandingOrder` with any account"#,
         ":5: this node has no command `*` of `transfer` with `form`",
         r#":11: `read:account/{claim:tenant}:*` allows "ada" nothing: the token has no claim `tenant`"#,
     ];
@@ -98,7 +102,7 @@ allow = [
         "{said}"
     );
     for warning in [
-        r#":3: the role "payer" may send `MoveMoney` with anybody's account"#,
+        r#":3: the role "payer" may send `MoveMoney` with any account"#,
         ":4: this node has no transaction `MoveMoney` with `form`",
         ":5: this node has no transaction `MoveMonkey`",
     ] {

@@ -154,7 +154,7 @@ fn unusable_settings_are_refused_before_anything_is_sent() {
     set_token(&site, "good");
     let without_scheme = mock.address.to_string();
     for (key, value, words) in [
-        ("BACKUP__ROLE_ARN", "", "need each other"),
+        ("BACKUP__ROLE_ARN", "", "must be set together"),
         ("BACKUP__CREDENTIALS_FILE", "keys", "set only one of"),
         ("BACKUP__STS_ENDPOINT", &without_scheme, "an http or https"),
     ] {

@@ -29,7 +29,7 @@ pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     if has_token == backup.role_arn.trim().is_empty() {
         refuse(
             &["backup.web_identity_token_file", "backup.role_arn"],
-            "`backup.web_identity_token_file` and `backup.role_arn` need each other",
+            "`backup.web_identity_token_file` and `backup.role_arn` must be set together",
         );
     }
     for (key, endpoint) in [

@@ -18,8 +18,7 @@ pub(crate) fn check(level: &str, found: &mut Vec<Violation>) {
     let reason = match level.split(',').find(|directive| !names_a_level(directive)) {
         Some("") => "it has an empty directive".to_owned(),
         Some(word) => format!(
-            "{word:?} is none of off, error, warn, info, debug, trace; for a module, write \
-             module=level"
+            "{word:?} is not one of off, error, warn, info, debug, trace; for a module, write module=level"
         ),
         None => match EnvFilter::try_new(level) {
             Ok(_) => return,

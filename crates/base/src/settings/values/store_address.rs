@@ -44,7 +44,7 @@ impl StoreAddress {
             return Ok(Self::Sqlite);
         }
         if !text.starts_with("postgres://") && !text.starts_with("postgresql://") {
-            return Err("it is neither \"sqlite\" nor begins with postgres:// or postgresql://");
+            return Err("it must be \"sqlite\" or begin with postgres:// or postgresql://");
         }
         let url = PostgresUrl::parse(text)?;
         let options = match url.password_file.map(|file| file.read()) {

@@ -160,7 +160,7 @@ impl<'a> Tally<'a> {
         self.prune_at_bytes = (2 * self.bytes).max(PRUNE_BYTES);
         if self.bytes > MAX_BYTES {
             let reason = format!(
-                "the groups take more than {} MiB: add a filter, or group by less",
+                "the groups take more than {} MiB: add a filter, or group by fewer columns",
                 MAX_BYTES >> 20
             );
             return Err(refused(BY, reason));

@@ -142,7 +142,7 @@ pub(crate) fn foreign(found: &str, owner: &str) -> StoreError {
 
 pub(crate) fn another_history(shard: ShardId) -> StoreError {
     StoreError::Foreign(format!(
-        "shard {shard} has another history in them than on this node. {REMEDY}"
+        "shard {shard} has a different history in the database than on this node. {REMEDY}"
     ))
 }
 

@@ -45,7 +45,9 @@ impl RowChecksums {
             return Ok((row, right));
         }
         let key = row.get(self.key_at).unwrap_or(&Value::Null);
-        Err(self.damaged(&format!("the row of key {key:?} is not as it was written")))
+        Err(self.damaged(&format!(
+            "the row of key {key:?} does not match its checksum"
+        )))
     }
 
     pub(crate) fn damaged(&self, what: &str) -> StoreError {

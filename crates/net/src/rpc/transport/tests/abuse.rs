@@ -122,7 +122,10 @@ async fn first_words_without_end_are_refused_and_not_kept() {
     let said = first.expect("it is refused").unwrap().unwrap();
     assert_eq!(said.tag, Tag::Refusal);
     let text = String::from_utf8(said.payload.to_vec()).unwrap();
-    assert!(text.contains("first words are longer than"), "{text}");
+    assert!(
+        text.contains("bytes before completing the handshake"),
+        "{text}"
+    );
 }
 
 #[tokio::test]

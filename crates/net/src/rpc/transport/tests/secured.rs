@@ -79,7 +79,7 @@ async fn plaintext_and_tls_refuse_each_other_in_words() {
 async fn a_foreign_ca_is_refused_on_both_sides() {
     let (ca, foreign) = (Authority::new("ca"), Authority::new("ca"));
     let (one, two) = pair_of(good(&ca, 1), good(&foreign, 2)).await;
-    let words = "presents a certificate that is signed by no CA";
+    let words = "presents a certificate that is not signed by any CA";
     refuse(&one, &two, [words, words]).await;
 }
 
@@ -91,8 +91,8 @@ async fn a_certificate_of_a_foreign_ca_is_refused_also_where_only_one_side_minds
     std::fs::write(&files.ca, ca.pem()).unwrap();
     let (one, two) = pair_of(good(&ca, 1), secured(2, files)).await;
     let words = [
-        "presents a certificate that is signed by no CA",
-        "refuses the certificate of this node: it is signed by no CA",
+        "presents a certificate that is not signed by any CA",
+        "refuses the certificate of this node: it is not signed by any CA",
     ];
     refuse(&one, &two, words).await;
 }
