@@ -5,7 +5,9 @@
 
 #![expect(clippy::panic, reason = "a test kit reports by panicking")]
 
+mod delivery;
 mod erasure;
+mod instances;
 mod transaction;
 mod unique;
 
@@ -16,30 +18,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use serde_json::value::RawValue;
 
+use self::instances::{AnyInstances, Instances};
+use self::transaction::Deliver;
 pub use self::transaction::TransactionError;
-use self::transaction::{AnyCopy, Deliver, WorkingCopy};
 pub use self::unique::CommandError;
-use self::unique::NamedValue;
-use super::{Given, given, later};
+use super::later;
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::calls::{Call, CallError, Returned};
 use crate::api::effects::claims::Claim;
-use crate::api::effects::guard::{Guard, GuardError, States, Stop, applies_to};
-use crate::api::effects::{self, Effects, Reactor};
+use crate::api::effects::{Effects, Reactor};
 use crate::api::names::StreamName;
-use crate::api::unique::VALUE_TAKEN;
-use crate::format::effects::{Action, Delivery, JsonCommand, starts_chain};
-use crate::format::erasure::{ERASE_COMMAND, ERASED_CODE};
-use crate::format::variant;
-
-/// The default of `effects.max_depth`.
-const MAX_DEPTH: u32 = 100;
-/// A branching loop would exhaust memory long before reaching `MAX_DEPTH`.
-const MAX_QUEUED: usize = 100_000;
-/// Attempts after which a call counts as permanently failing.
-const MAX_ATTEMPTS: u32 = 100;
+use crate::format::effects::Delivery;
 
 /// Starts a test of several aggregates, at the Unix epoch. Claims are built in.
 ///
@@ -344,186 +334,6 @@ impl World {
             None => not_added(A::TYPE),
         }
     }
-
-    #[track_caller]
-    fn run_until(&mut self, end: Timestamp) {
-        loop {
-            while let Some(pending) = self.queue.pop_front() {
-                self.deliver(&pending);
-            }
-            let next = self.timers.first_entry();
-            let Some(next) = next.filter(|next| next.key().0 <= end.as_microsecond()) else {
-                break;
-            };
-            let ((due_us, _), timer) = next.remove_entry();
-            self.now = (self.now).max(Timestamp::from_microsecond(due_us).unwrap_or(end));
-            self.repeat(&timer);
-            self.queue.push_back(timer);
-        }
-        self.now = end;
-    }
-
-    /// Sets a cron timer again before it fires, so that its own command can cancel or replace it.
-    fn repeat(&mut self, fired: &Pending) {
-        let mut next = Box::new(fired.delivery.clone());
-        if let Some(due_us) = next.next_due_us(self.now.as_microsecond())
-            && let Some(timer) = &mut next.timer
-        {
-            timer.due_us = due_us;
-            self.schedule(&fired.source, vec![Action::Deliver(next)], None);
-        }
-    }
-
-    /// Delivers a command, and then the reply to its source.
-    #[track_caller]
-    fn deliver(&mut self, pending: &Pending) {
-        let (source, delivery) = (&pending.source, &pending.delivery);
-        let (command, target) = (&delivery.command.name, &delivery.target);
-        assert!(
-            pending.depth <= MAX_DEPTH && self.queue.len() <= MAX_QUEUED,
-            "the effects do not end, which looks like a loop: `{command}` from {source} to {target} is \
-             effect {} in a row, and {} more are waiting",
-            pending.depth,
-            self.queue.len()
-        );
-        let reply = if delivery.call_name().is_some() {
-            self.answer_call(delivery)
-        } else {
-            let rejection = self.guard(pending);
-            match rejection.or_else(|| self.command(target, &delivery.command, pending)) {
-                None => delivery.reply(true).map(|reply| reply.filled("")),
-                Some(code) => delivery.reply(false).map(|reply| reply.filled(&code)),
-            }
-        };
-        if let Some(reply) = reply {
-            self.command(source, &reply, pending);
-        }
-    }
-
-    /// Runs a call's handler, and returns the reply to its outcome.
-    #[track_caller]
-    fn answer_call(&mut self, delivery: &Delivery) -> Option<JsonCommand> {
-        let JsonCommand { name, body } = &delivery.command;
-        let Some(handler) = self.calls.get_mut(name.as_str()) else {
-            panic!("the world has no handler for the call `{name}`: add one with `.call(..)`")
-        };
-        let mut last_error = String::new();
-        for _ in 0..MAX_ATTEMPTS {
-            match handler(body.as_str()) {
-                Returned::Done(output) => {
-                    return Some(delivery.done.as_ref()?.filled_with(&output));
-                }
-                Returned::Rejected(code) => return Some(delivery.rejected.as_ref()?.filled(&code)),
-                Returned::Failed(error) | Returned::Deferred(error, _) => last_error = error,
-                Returned::Unstorable(reason) => panic!("the call `{name}` is parked: {reason}"),
-            }
-        }
-        panic!("the call `{name}` has failed {MAX_ATTEMPTS} times: {last_error}")
-    }
-
-    /// Returns the rejection's code, if the guard of the command's source rejects it.
-    #[track_caller]
-    fn guard(&self, pending: &Pending) -> Option<String> {
-        let (source, delivery) = (&pending.source, &pending.delivery);
-        let sender = self.types.get(source.aggregate_type());
-        let sender = sender.filter(|_| applies_to(delivery))?;
-        let mut states = States::new();
-        loop {
-            let guard = Guard {
-                source,
-                delivery,
-                states: &states,
-            };
-            match sender.guard(&guard).err()?.0 {
-                Stop::Read(stream) => {
-                    let Some(instances) = self.types.get(stream.aggregate_type()) else {
-                        not_added(stream.aggregate_type())
-                    };
-                    let state = instances.state_json(stream.id());
-                    states.insert(stream, state);
-                }
-                Stop::Rejected(code) => return Some(code),
-                Stop::Failed(reason) => panic!("the guard of {source} failed: {reason}"),
-            }
-        }
-    }
-
-    /// Returns the rejection's code, if the command is rejected.
-    #[track_caller]
-    fn command(
-        &mut self,
-        to: &StreamName,
-        command: &JsonCommand,
-        cause: &Pending,
-    ) -> Option<String> {
-        if let Some(name) = command.transaction() {
-            return self.deliver_transaction(name, cause);
-        }
-        if command.name == ERASE_COMMAND {
-            return self.deliver_erasure(to, cause);
-        }
-        if self.erased.contains(to) {
-            return Some(ERASED_CODE.to_owned());
-        }
-        let Some(instances) = self.types.get_mut(to.aggregate_type()) else {
-            not_added(to.aggregate_type())
-        };
-        match instances.deliver(to.id(), command, self.now, cause.occurred_at()) {
-            Delivered::Accepted(actions) => {
-                self.schedule(to, actions, Some(cause));
-                None
-            }
-            Delivered::Rejected { code } => Some(code),
-        }
-    }
-
-    fn schedule(&mut self, source: &StreamName, actions: Vec<Action>, cause: Option<&Pending>) {
-        let fired_due_us = cause.and_then(|cause| Some(cause.delivery.timer.as_ref()?.due_us));
-        for action in actions {
-            let delivery = match action {
-                Action::Deliver(delivery) => *delivery,
-                Action::Cancel(name) => {
-                    self.cancel(&(source.clone(), name));
-                    continue;
-                }
-            };
-            let mut pending = Pending {
-                source: source.clone(),
-                delivery,
-                depth: cause.map_or(0, |cause| cause.depth) + 1,
-            };
-            let Some(timer) = &pending.delivery.timer else {
-                self.queue.push_back(pending);
-                continue;
-            };
-            let name = (source.clone(), timer.name.clone());
-            let current = self
-                .timer_slots
-                .get(&name)
-                .and_then(|slot| self.timers.get_mut(slot));
-            if let Some(current) = current
-                && pending.delivery.cron().is_some()
-                && pending.delivery.cron() == current.delivery.cron()
-            {
-                current.delivery.command = pending.delivery.command;
-                continue;
-            }
-            let slot = (timer.due_us, self.timers_set);
-            if starts_chain(timer.due_us, self.now.as_microsecond(), fired_due_us) {
-                pending.depth = 1;
-            }
-            self.cancel(&name);
-            self.timers_set += 1;
-            self.timer_slots.insert(name, slot);
-            self.timers.insert(slot, pending);
-        }
-    }
-
-    fn cancel(&mut self, name: &(StreamName, String)) {
-        if let Some(slot) = self.timer_slots.remove(name) {
-            self.timers.remove(&slot);
-        }
-    }
 }
 
 #[track_caller]
@@ -537,135 +347,4 @@ fn stream_of(aggregate_type: &str, id: &str) -> StreamName {
 #[track_caller]
 fn not_added(aggregate_type: &str) -> ! {
     panic!("the world has no aggregate type `{aggregate_type}`: add it with `.aggregate::<..>()`")
-}
-
-/// The aggregates of one type.
-struct Instances<A: Aggregate> {
-    by_id: BTreeMap<String, Instance<A>>,
-    reactors: Vec<Reactor<A>>,
-}
-
-struct Instance<A: Aggregate> {
-    given: Given<A>,
-    events: Vec<A::Event>,
-}
-
-/// A command's events and their effects.
-type Applied<A> = (Vec<<A as Aggregate>::Event>, Vec<Action>);
-
-impl<A: Aggregate> Instances<A> {
-    #[track_caller]
-    fn decide(
-        &mut self,
-        id: &str,
-        command: A::Command,
-        now: Timestamp,
-        occurred_at: Option<Timestamp>,
-    ) -> Result<Applied<A>, CommandError<A::Rejection>> {
-        let mut next = self.copy_of(id, now);
-        let before = next.unique_values();
-        next.occurred_at = occurred_at;
-        let decided = next.decide(command, &self.reactors);
-        next.occurred_at = None;
-        let is_taken = |it: &NamedValue| !before.contains(it) && self.holder_of(it).is_some();
-        if let Some((name, _)) = next.unique_values().into_iter().find(is_taken) {
-            return Err(CommandError::ValueTaken(name.into_owned()));
-        }
-        let events = decided.as_ref().map(|(events, _)| events.clone());
-        self.keep(next, events.unwrap_or_default());
-        decided.map_err(CommandError::Rejected)
-    }
-
-    fn copy_of(&self, id: &str, now: Timestamp) -> Given<A> {
-        let mut copy = given::<A>([]).id(id).at(now);
-        if let Some(original) = self.by_id.get(id) {
-            copy.state = original.given.state.clone();
-            copy.sequence_number = original.given.sequence_number;
-        }
-        copy
-    }
-
-    /// Replaces the original of a copy.
-    fn keep(&mut self, given: Given<A>, new_events: Vec<A::Event>) {
-        let original = self.by_id.remove(&given.aggregate_id);
-        let mut events = original.map_or_else(Vec::new, |original| original.events);
-        events.extend(new_events);
-        self.by_id
-            .insert(given.aggregate_id.clone(), Instance { given, events });
-    }
-}
-
-enum Delivered {
-    Accepted(Vec<Action>),
-    Rejected { code: String },
-}
-
-/// [`Instances`] of a type that is only known by its name.
-trait AnyInstances: Any {
-    fn deliver(
-        &mut self,
-        id: &str,
-        command: &JsonCommand,
-        now: Timestamp,
-        occurred_at: Option<Timestamp>,
-    ) -> Delivered;
-
-    /// Removes an aggregate and returns the effects of that, unless it refuses. `None` if it has no events.
-    fn erase(&mut self, id: &str, now: Timestamp) -> Option<Result<Vec<Action>, &'static str>>;
-
-    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
-
-    fn state_json(&self, id: &str) -> Option<Box<RawValue>>;
-
-    fn holder(&self, value: &NamedValue) -> Option<&str>;
-
-    fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy>;
-}
-
-impl<A: Aggregate> AnyInstances for Instances<A> {
-    fn erase(&mut self, id: &str, now: Timestamp) -> Option<Result<Vec<Action>, &'static str>> {
-        let instance = self.by_id.get_mut(id).filter(|it| !it.events.is_empty())?;
-        instance.given.now = now;
-        let erased = instance.given.erase();
-        if erased.is_ok() {
-            self.by_id.remove(id);
-        }
-        Some(erased)
-    }
-
-    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
-        A::guard(guard)
-    }
-
-    fn state_json(&self, id: &str) -> Option<Box<RawValue>> {
-        serde_json::value::to_raw_value(&self.by_id.get(id)?.given.state).ok()
-    }
-
-    fn holder(&self, value: &NamedValue) -> Option<&str> {
-        self.holder_of(value)
-    }
-
-    fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy> {
-        Box::new(WorkingCopy::of(self, id, now))
-    }
-
-    fn deliver(
-        &mut self,
-        id: &str,
-        command: &JsonCommand,
-        now: Timestamp,
-        occurred_at: Option<Timestamp>,
-    ) -> Delivered {
-        let command = effects::parse::<A>(command).unwrap_or_else(|error| panic!("{error}"));
-        match self.decide(id, command, now, occurred_at) {
-            Ok((_, actions)) => Delivered::Accepted(actions),
-            Err(CommandError::ValueTaken(_)) => Delivered::Rejected {
-                code: VALUE_TAKEN.to_owned(),
-            },
-            Err(CommandError::Rejected(rejection)) => match variant::code_and_fields(&rejection) {
-                Ok((code, _)) => Delivered::Rejected { code },
-                Err(error) => panic!("a rejection must be serializable as JSON: {error}"),
-            },
-        }
-    }
 }

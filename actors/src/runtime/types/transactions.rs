@@ -10,11 +10,10 @@ use serde_json::{Value, json};
 
 pub use self::list::{ListItem, list_items};
 pub(crate) use self::reordered::is_reordered;
+use super::description::text;
 use super::erased::malformed;
 use super::validation::CommandSchemas;
-use super::{
-    ErasedType, PROBLEM_FIELDS, SchemaError, TypeRegistry, VariantDescription, text, variants,
-};
+use super::{ErasedType, PROBLEM_FIELDS, SchemaError, TypeRegistry, VariantDescription, variants};
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure};
 use crate::api::transaction::members::{

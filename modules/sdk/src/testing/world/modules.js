@@ -9,7 +9,7 @@ import { Table, checkLinks } from "../table.js";
 
 /** @type {Group[]} */
 const GROUPS = ["aggregates", "views", "publications", "calls", "inboxes", "transactions"];
-/** The members of a problem's JSON, as in `actors/src/runtime/types.rs`. */
+/** The members of a problem's JSON, as in `actors/src/runtime/types/description.rs`. */
 const PROBLEM_FIELDS = ["type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection"];
 
 export class Modules {

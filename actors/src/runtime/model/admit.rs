@@ -1,0 +1,205 @@
+//! Admits a request to its aggregate's mailbox: finds the type's code and the shard's term, takes permits, and waits
+//! for room in memory.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{CommandModel, shutting_down};
+use crate::api::names::StreamName;
+use crate::api::request::{Failure, FailureKind};
+use crate::runtime::activations::queue::ActivationPermit;
+use crate::runtime::actor::room::check_partition_gate;
+use crate::runtime::admission::Permit;
+use crate::runtime::sequencer::Reply;
+use crate::runtime::shard::ShardHandle;
+use crate::runtime::shard_term::{ShardTerm, overloaded};
+use crate::runtime::types::{AnswerReceiver, ErasedType, unknown_type};
+
+/// How long a request waits for passivation to make room.
+const PASSIVATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A request that may enter its aggregate's mailbox.
+pub(super) struct Admitted<'a> {
+    shard_term: Arc<ShardTerm>,
+    erased: Cow<'a, Arc<ErasedType>>,
+    reply: Reply,
+    receiver: AnswerReceiver,
+    /// Held until the request is in the mailbox, so later ones cannot overtake it.
+    _turn: Option<ActivationPermit>,
+}
+
+impl Admitted<'_> {
+    /// Enqueues the request and returns the answer's receiver.
+    pub(super) fn enter(
+        self,
+        enter: impl FnOnce(&ErasedType, &Arc<ShardTerm>, Reply),
+    ) -> AnswerReceiver {
+        enter(&self.erased, &self.shard_term, self.reply);
+        self.receiver
+    }
+}
+
+impl CommandModel {
+    /// Takes a permit for a forwarded request, which is in flight here too. The caller must check for shutdown,
+    /// since a stopping node finishes requests it has begun.
+    ///
+    /// # Errors
+    /// When no permit is free.
+    pub fn admit_elsewhere(&self, stream: &StreamName, bytes: usize) -> Result<Permit, Failure> {
+        let services = &self.0.services;
+        services
+            .admission
+            .admit(self.handle(stream)?.load(), bytes)
+            .and_then(|mut permit| permit.enter_elsewhere(stream).map(|()| permit))
+            .map_err(|exhausted| overloaded(services, exhausted))
+    }
+
+    pub(super) async fn admit(
+        &self,
+        kind: &str,
+        stream: &StreamName,
+        term: Option<u64>,
+        bytes: usize,
+    ) -> Result<Admitted<'_>, Failure> {
+        let erased = self.erased(kind, stream)?;
+        let (shard_term, permit) = self.admit_to_shard(stream, term, bytes)?;
+        let turn = if self.must_queue(&shard_term, stream) {
+            // Boxed to keep the common path's future small.
+            Some(Box::pin(self.wait_for_room(&shard_term, stream)).await?)
+        } else {
+            None
+        };
+        let (reply, receiver) = Reply::new(permit);
+        Ok(Admitted {
+            shard_term,
+            erased,
+            reply,
+            receiver,
+            _turn: turn,
+        })
+    }
+
+    /// Takes the permits of the node and of the stream's shard, if this node leads it in `term`.
+    pub(super) fn admit_to_shard(
+        &self,
+        stream: &StreamName,
+        term: Option<u64>,
+        bytes: usize,
+    ) -> Result<(Arc<ShardTerm>, Permit), Failure> {
+        let (handle, shard_term) = self.serving(stream)?;
+        if term.is_some_and(|term| term != shard_term.term()) {
+            return Err(Failure::new(
+                FailureKind::NoLeader,
+                "the shard's leader changed; nothing was stored",
+            ));
+        }
+        let services = &self.0.services;
+        let permit = services
+            .admission
+            .admit(handle.load(), bytes)
+            .map_err(|exhausted| overloaded(services, exhausted))?;
+        Ok((shard_term, permit))
+    }
+
+    /// Whether a request must [wait for room](Self::wait_for_room), or queue after others that do.
+    pub(super) fn must_queue(&self, shard_term: &ShardTerm, stream: &StreamName) -> bool {
+        let services = &self.0.services;
+        let has_room =
+            services.resident() < services.hard_bound() || shard_term.is_resident(stream);
+        !has_room || services.turns.is_taken(stream)
+    }
+
+    pub(super) async fn wait_for_room(
+        &self,
+        shard_term: &ShardTerm,
+        stream: &StreamName,
+    ) -> Result<ActivationPermit, Failure> {
+        let services = &self.0.services;
+        let room = async {
+            let turn = services.turns.take(stream).await;
+            loop {
+                let notified = services.room.notified();
+                if shard_term.is_resident(stream) {
+                    return turn;
+                }
+                if services.resident() < services.hard_bound() {
+                    // The next waiter may fit too. It rechecks after this request has entered.
+                    services.room.notify_one();
+                    return turn;
+                }
+                services.crowded.notify_one();
+                notified.await;
+            }
+        };
+        tokio::time::timeout(PASSIVATION_TIMEOUT, room)
+            .await
+            .map_err(|_| {
+                services.metrics.overloaded.increment(1);
+                Failure::new(
+                    FailureKind::Overloaded,
+                    "the node is at its limit of aggregates in memory, and all are in use",
+                )
+            })
+    }
+
+    /// The code of a type for a request to this stream, unless its events may not be read yet.
+    pub(super) fn erased(
+        &self,
+        name: &str,
+        stream: &StreamName,
+    ) -> Result<Cow<'_, Arc<ErasedType>>, Failure> {
+        let erased = match self.0.types.erased(name) {
+            Some(erased) => Cow::Borrowed(erased),
+            None => Cow::Owned(self.deployed(name, stream)?),
+        };
+        if !name.starts_with('_') {
+            self.0.types.shapes().check()?;
+        }
+        Ok(erased)
+    }
+
+    /// [`Self::erased`] for a module's type. Only the shard's leader knows which revision it needs.
+    fn deployed(&self, name: &str, stream: &StreamName) -> Result<Arc<ErasedType>, Failure> {
+        let serving = self.serving(stream);
+        if let Ok((_, term)) = &serving {
+            term.check_revision()?;
+        }
+        match self.current_types().erased(name) {
+            Some(erased) => serving.map(|_| Arc::clone(erased)),
+            None if self.revisions().is_followed() => {
+                Err(serving.err().unwrap_or_else(|| unknown_type(name)))
+            }
+            None => Err(unknown_type(name)),
+        }
+    }
+
+    pub(super) fn serving(
+        &self,
+        stream: &StreamName,
+    ) -> Result<(&ShardHandle, Arc<ShardTerm>), Failure> {
+        if self.is_stopping() {
+            return Err(shutting_down());
+        }
+        let handle = self.handle(stream)?;
+        if let Some(shard_term) = handle.serving() {
+            check_partition_gate(&shard_term, stream)?;
+            return Ok((handle, shard_term));
+        }
+        Err(match handle.refusal() {
+            Some(reason) => Failure::new(FailureKind::NotReady, reason),
+            None => Failure::new(
+                FailureKind::NoLeader,
+                format!(
+                    "shard {} has no leader now; nothing was stored",
+                    handle.shard()
+                ),
+            ),
+        })
+    }
+
+    fn handle(&self, stream: &StreamName) -> Result<&ShardHandle, Failure> {
+        self.shard(stream.shard(self.shards()))
+            .ok_or_else(|| Failure::new(FailureKind::Internal, "a shard without a handle"))
+    }
+}

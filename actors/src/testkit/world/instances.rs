@@ -1,0 +1,148 @@
+//! Holds the states and events of one type's aggregates in a [`World`](super::World), and decides their commands.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde_json::value::RawValue;
+
+use super::transaction::{AnyCopy, WorkingCopy};
+use super::unique::{CommandError, NamedValue};
+use crate::api::aggregate::Aggregate;
+use crate::api::effects::guard::{Guard, GuardError};
+use crate::api::effects::{self, Reactor};
+use crate::api::unique::VALUE_TAKEN;
+use crate::format::effects::{Action, JsonCommand};
+use crate::format::variant;
+use crate::testkit::{Given, given};
+
+/// The aggregates of one type.
+pub(super) struct Instances<A: Aggregate> {
+    pub(super) by_id: BTreeMap<String, Instance<A>>,
+    pub(super) reactors: Vec<Reactor<A>>,
+}
+
+pub(super) struct Instance<A: Aggregate> {
+    pub(super) given: Given<A>,
+    pub(super) events: Vec<A::Event>,
+}
+
+/// A command's events and their effects.
+type Applied<A> = (Vec<<A as Aggregate>::Event>, Vec<Action>);
+
+impl<A: Aggregate> Instances<A> {
+    #[track_caller]
+    pub(super) fn decide(
+        &mut self,
+        id: &str,
+        command: A::Command,
+        now: Timestamp,
+        occurred_at: Option<Timestamp>,
+    ) -> Result<Applied<A>, CommandError<A::Rejection>> {
+        let mut next = self.copy_of(id, now);
+        let before = next.unique_values();
+        next.occurred_at = occurred_at;
+        let decided = next.decide(command, &self.reactors);
+        next.occurred_at = None;
+        let is_taken = |it: &NamedValue| !before.contains(it) && self.holder_of(it).is_some();
+        if let Some((name, _)) = next.unique_values().into_iter().find(is_taken) {
+            return Err(CommandError::ValueTaken(name.into_owned()));
+        }
+        let events = decided.as_ref().map(|(events, _)| events.clone());
+        self.keep(next, events.unwrap_or_default());
+        decided.map_err(CommandError::Rejected)
+    }
+
+    pub(super) fn copy_of(&self, id: &str, now: Timestamp) -> Given<A> {
+        let mut copy = given::<A>([]).id(id).at(now);
+        if let Some(original) = self.by_id.get(id) {
+            copy.state = original.given.state.clone();
+            copy.sequence_number = original.given.sequence_number;
+        }
+        copy
+    }
+
+    /// Replaces the original of a copy.
+    pub(super) fn keep(&mut self, given: Given<A>, new_events: Vec<A::Event>) {
+        let original = self.by_id.remove(&given.aggregate_id);
+        let mut events = original.map_or_else(Vec::new, |original| original.events);
+        events.extend(new_events);
+        self.by_id
+            .insert(given.aggregate_id.clone(), Instance { given, events });
+    }
+}
+
+pub(super) enum Delivered {
+    Accepted(Vec<Action>),
+    Rejected { code: String },
+}
+
+/// [`Instances`] of a type that is only known by its name.
+pub(super) trait AnyInstances: Any {
+    fn deliver(
+        &mut self,
+        id: &str,
+        command: &JsonCommand,
+        now: Timestamp,
+        occurred_at: Option<Timestamp>,
+    ) -> Delivered;
+
+    /// Removes an aggregate and returns the effects of that, unless it refuses. `None` if it has no events.
+    fn erase(&mut self, id: &str, now: Timestamp) -> Option<Result<Vec<Action>, &'static str>>;
+
+    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
+
+    fn state_json(&self, id: &str) -> Option<Box<RawValue>>;
+
+    fn holder(&self, value: &NamedValue) -> Option<&str>;
+
+    fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy>;
+}
+
+impl<A: Aggregate> AnyInstances for Instances<A> {
+    fn erase(&mut self, id: &str, now: Timestamp) -> Option<Result<Vec<Action>, &'static str>> {
+        let instance = self.by_id.get_mut(id).filter(|it| !it.events.is_empty())?;
+        instance.given.now = now;
+        let erased = instance.given.erase();
+        if erased.is_ok() {
+            self.by_id.remove(id);
+        }
+        Some(erased)
+    }
+
+    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
+        A::guard(guard)
+    }
+
+    fn state_json(&self, id: &str) -> Option<Box<RawValue>> {
+        serde_json::value::to_raw_value(&self.by_id.get(id)?.given.state).ok()
+    }
+
+    fn holder(&self, value: &NamedValue) -> Option<&str> {
+        self.holder_of(value)
+    }
+
+    fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy> {
+        Box::new(WorkingCopy::of(self, id, now))
+    }
+
+    fn deliver(
+        &mut self,
+        id: &str,
+        command: &JsonCommand,
+        now: Timestamp,
+        occurred_at: Option<Timestamp>,
+    ) -> Delivered {
+        let command = effects::parse::<A>(command).unwrap_or_else(|error| panic!("{error}"));
+        match self.decide(id, command, now, occurred_at) {
+            Ok((_, actions)) => Delivered::Accepted(actions),
+            Err(CommandError::ValueTaken(_)) => Delivered::Rejected {
+                code: VALUE_TAKEN.to_owned(),
+            },
+            Err(CommandError::Rejected(rejection)) => match variant::code_and_fields(&rejection) {
+                Ok((code, _)) => Delivered::Rejected { code },
+                Err(error) => panic!("a rejection must be serializable as JSON: {error}"),
+            },
+        }
+    }
+}
