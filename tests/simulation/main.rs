@@ -116,7 +116,7 @@ fn one_seed() {
          damages={} refusals={} repairs={} moves={} changes={} \
          plots={} effects={} receipts={} transfers={} refunds={} timers={} dropped_timers={} \
          taken_values={} transactions={} in_doubt={} rolled_back={} transaction_replays={} \
-         name_takeovers={} name_moves={} taken_names={} \
+         name_takeovers={} name_moves={} taken_names={} deployed_names={} restored_names={} \
          erased={} purges={} confirmed_purges={} filtered_keys={} outage_ms={} simulated_ms={} real_ms={}",
         report.hash,
         report.steps,
@@ -150,6 +150,8 @@ fn one_seed() {
         report.names.takeovers,
         report.names.moves,
         report.names.rejections,
+        report.stages.deployed,
+        report.stages.restored,
         report.erasures.erased,
         report.erasures.purges,
         report.erasures.confirmed,
@@ -235,7 +237,7 @@ fn the_same_seed_gives_the_same_run() {
 /// Whether one of the first seeds reports this violation when the variable is set.
 fn is_noticed(variable: &str, violation: &str) -> bool {
     // In some runs, the variable does no harm.
-    (1..=8).any(|seed: u64| {
+    (1..=24).any(|seed: u64| {
         let output = Command::new(std::env::current_exe().unwrap())
             .args(["one_seed", "--exact", "--nocapture"])
             .env("PHALANX_SEED", seed.to_string())
@@ -268,6 +270,16 @@ fn the_checks_notice_a_name_that_two_profiles_have() {
         unique::PRIVATE_NAMES,
         "two states share a value"
     ));
+}
+
+#[test]
+fn the_checks_notice_a_deployment_without_a_pass() {
+    assert!(is_noticed(unique::SKIP_PASS, "two states share a value"));
+}
+
+#[test]
+fn the_checks_notice_a_restore_that_ignores_dependencies() {
+    assert!(is_noticed(unique::SKIP_CUT, "two states share a value"));
 }
 
 #[test]
@@ -344,6 +356,8 @@ fn no_seed_breaks_a_promise() {
         "name_takeovers",
         "name_moves",
         "taken_names",
+        "deployed_names",
+        "restored_names",
         "erased",
         "purges",
         "filtered_keys",

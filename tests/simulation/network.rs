@@ -96,6 +96,12 @@ impl Network {
         })
     }
 
+    /// A separate network of one node, which no late message of this one reaches.
+    pub(crate) fn separate(&self, node: NodeId) -> Arc<Self> {
+        let (options, trace) = (self.options.clone(), Arc::clone(&self.trace));
+        Self::new(vec![node], self.manners, options, self.dice.fork(), trace)
+    }
+
     /// Begins a node's life: it connects to the others.
     pub(crate) fn join(self: &Arc<Self>, me: NodeId) -> Arc<Lines> {
         let life = {

@@ -15,13 +15,15 @@ use phalanx::cluster::router::Router;
 use phalanx::domain::move_money::MoveMoney;
 use phalanx::domain::{Account, Customer, StandingOrder, Transfer};
 use phalanx::journal::{
-    FatalHook, Identity, Journal, JournalOptions, MemoryDisk, Storage, Survivors,
+    Done, FatalHook, Identity, Journal, JournalOptions, MemoryDisk, Storage, Survivors,
 };
 use phalanx::node::core::{Core, Ground};
 use phalanx::settings::Settings;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::ports::Clock;
+use phalanx_actors::record::Record;
 use phalanx_actors::types::TypeRegistry;
+use phalanx_replication::storage::seed::LogSeed;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -30,7 +32,7 @@ use crate::chance::{Dice, Trace};
 use crate::effects::alarm::Alarm;
 use crate::erasure::person::Person;
 use crate::network::Network;
-use crate::unique::profile::Profile;
+use crate::unique::profile::{self, Build};
 use crate::watch::Terms;
 use crate::wounds::Wounds;
 
@@ -108,6 +110,8 @@ pub(crate) struct Node {
     wounds: Arc<Wounds>,
     /// How long the disk takes for a write, in microseconds.
     pub(crate) disk_us: Arc<Mutex<(u64, u64)>>,
+    /// What it runs from its next start.
+    pub(crate) build: Build,
     running: Option<Running>,
 }
 
@@ -155,6 +159,7 @@ impl Node {
             terms,
             wounds,
             disk_us: Arc::new(Mutex::new(DISK_US)),
+            build: profile::ORIGINAL,
             running: None,
         }
     }
@@ -243,7 +248,7 @@ impl Node {
         types.register::<Customer>().unwrap();
         types.register::<Alarm>().unwrap();
         types.register::<Person>().unwrap();
-        types.register::<Profile>().unwrap();
+        (self.build)(&mut types);
         types.register_transaction::<MoveMoney>().unwrap();
         let lines = self.network.join(self.id);
         let ground = Ground {
@@ -277,6 +282,19 @@ impl Node {
             watches,
             gone: watch::Sender::new(false),
         });
+    }
+
+    /// Fills the empty disk with a log for each shard, whose only voter is this node.
+    pub(crate) fn seed(&self, logs: Vec<Vec<Record>>) {
+        let journal = self.open();
+        let done = || -> Done { Box::new(Result::unwrap) };
+        for (shard, records) in (0..).zip(logs) {
+            let mut log = LogSeed::begin(journal.clone(), shard, self.id, done()).unwrap();
+            for entry in records.chunks(self.settings.raft.max_batch_commands) {
+                log.append(entry.to_vec(), done()).unwrap();
+            }
+        }
+        journal.shutdown();
     }
 
     fn open(&self) -> Journal {

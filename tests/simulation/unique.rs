@@ -2,7 +2,9 @@
 //!
 //! A purge leaves only the keys of a profile's records, so the check takes their names from the requests.
 
+mod backup;
 pub(crate) mod profile;
+pub(crate) mod stages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,17 +15,15 @@ use harness::unique::history::{self, Operation, Outcome, Streams, Verdict, Write
 use parking_lot::Mutex;
 use phalanx::cluster::router::Router;
 use phalanx::journal::LogEntry;
-use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::record::RecordView;
+use phalanx_actors::record::{Record, RecordView};
 use phalanx_actors::request::{Answer, FailureKind};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_actors::unique::VALUE_TAKEN;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use self::profile::Profile;
 use crate::chance::{Dice, Trace};
 use crate::checks::records;
 use crate::clients::{Desk, is_not_applied};
@@ -37,12 +37,16 @@ const PARTITIONS: [&str; 3] = ["red", "green", "cyan"];
 const SLOTS: usize = 2 * PARTITIONS.len();
 /// With this variable set, a name is unique only within its profile, which the check must notice.
 pub(crate) const PRIVATE_NAMES: &str = "PHALANX_PRIVATE_NAMES";
+/// With this one, the deployment changes the values without a pass.
+pub(crate) const SKIP_PASS: &str = "PHALANX_SKIP_PASS";
+/// With this one, the restore keeps records whose dependencies are lost.
+pub(crate) const SKIP_CUT: &str = "PHALANX_SKIP_CUT";
 /// The time in which a whole cluster must have freed all names.
 const FREED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Whether the stream is one of this workload, or of its claims.
 pub(crate) fn owns(stream: &StreamName) -> bool {
-    [Profile::TYPE, UNIQUE_TYPE, PASSES_TYPE].contains(&stream.aggregate_type())
+    [profile::TYPE, UNIQUE_TYPE, PASSES_TYPE].contains(&stream.aggregate_type())
 }
 
 /// Everything that these clients did.
@@ -70,22 +74,37 @@ impl Contest {
 
     /// Compares the answers with the logs.
     pub(crate) fn check(&self, trace: &Trace, logs: &BTreeMap<ShardId, Vec<LogEntry>>) -> Verdict {
-        let mut streams = Streams::new();
-        for record in logs.values().flat_map(|log| records(log)) {
-            if record.stream.aggregate_type() == Profile::TYPE {
-                let key = RecordView::open(&record.bytes).unwrap().head.key.to_owned();
-                streams
-                    .entry(record.stream.id().to_owned())
-                    .or_default()
-                    .push(key);
-            }
-        }
+        let streams = streams_of(logs.values().flat_map(|log| records(log)));
         let mut verdict = history::check(&self.operations, &streams);
         for violation in verdict.violations.drain(..) {
             trace.violated(violation);
         }
         verdict
     }
+
+    /// Forgets the requests of which a restore has kept no record.
+    fn rewind<'a>(&mut self, kept: impl Iterator<Item = &'a Record>) {
+        let keys: BTreeSet<String> = streams_of(kept).into_values().flatten().collect();
+        self.operations.retain(|it| keys.contains(&it.key));
+        self.names.clear();
+        for operation in &self.operations {
+            self.names.extend(operation.writes.iter().cloned());
+        }
+    }
+}
+
+fn streams_of<'a>(all: impl Iterator<Item = &'a Record>) -> Streams {
+    let mut streams = Streams::new();
+    for record in all {
+        if record.stream.aggregate_type() == profile::TYPE {
+            let key = RecordView::open(&record.bytes).unwrap().head.key.to_owned();
+            streams
+                .entry(record.stream.id().to_owned())
+                .or_default()
+                .push(key);
+        }
+    }
+    streams
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -271,7 +290,7 @@ async fn send(
     within: Duration,
 ) -> Answer {
     let (id, names) = &writes[0];
-    let stream = StreamName::new(Profile::TYPE, id).unwrap();
+    let stream = StreamName::new(profile::TYPE, id).unwrap();
     let mut command = request(
         "Rename",
         json!({"names": names}).to_string(),
@@ -299,5 +318,5 @@ async fn send(
 }
 
 fn item((id, names): &Write) -> Value {
-    json!({"aggregate_type": Profile::TYPE, "aggregate_id": id, "command": "Rename", "body": {"names": names}})
+    json!({"aggregate_type": profile::TYPE, "aggregate_id": id, "command": "Rename", "body": {"names": names}})
 }

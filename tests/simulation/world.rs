@@ -13,6 +13,7 @@ use phalanx::cluster::status::{MemberRole, MemberView, ShardView};
 use phalanx::settings::{Peer, ReadMode, Settings};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::ports::{Clock as _, Journal as _};
+use phalanx_actors::record::Record;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -26,7 +27,7 @@ use crate::network::{Manners, Network};
 use crate::node::{DISK_US, Node, START_US, SimulatedClock};
 use crate::siege;
 use crate::transactions::{self, Ledger, checks::TransactionTally};
-use crate::unique::{self, Contest};
+use crate::unique::{self, Contest, stages::StageTally};
 use crate::watch::Terms;
 use crate::wounds::{Tally, Wounds};
 
@@ -56,6 +57,7 @@ pub(crate) struct Report {
     pub(crate) transactions: TransactionTally,
     pub(crate) erasures: ErasureTally,
     pub(crate) names: Verdict,
+    pub(crate) stages: StageTally,
     /// How long a majority took no commands in the siege.
     pub(crate) outage: Duration,
     pub(crate) simulated: Duration,
@@ -123,6 +125,7 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     Box::pin(erasure::purge_all(&world)).await;
     let days = Box::pin(effects::let_days_pass(&mut world)).await;
     let (effects, transactions, erasures, names) = world.check(days);
+    let stages = Box::pin(unique::stages::run(&mut world)).await;
     let book = &world.desk.book;
     let acknowledged = book.count(|o| matches!(o.outcome, Outcome::Accepted { .. }));
     if acknowledged < FLOOR {
@@ -138,6 +141,7 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
         transactions,
         erasures,
         names,
+        stages,
         outage,
         simulated: trace.elapsed(),
         hash: trace.hash(),
@@ -205,6 +209,25 @@ impl World {
             clients: Vec::new(),
             client_numbers: 0,
         }
+    }
+
+    /// Replaces all nodes by a stopped cluster of one with these logs, as a restore does.
+    pub(crate) fn replace_cluster(&mut self, logs: Vec<Vec<Record>>) {
+        let counts = Vec::from_iter(logs.iter().map(Vec::len));
+        self.trace.note(&format!("a restore of {counts:?} records"));
+        self.nodes.iter_mut().for_each(Node::crash);
+        self.network = self.network.separate(1);
+        let mut node = Node::new(
+            settings(&[1], None, self.shards, &self.dice).remove(0),
+            Arc::clone(&self.network),
+            Terms::new(Arc::clone(&self.trace)),
+            Wounds::new(Arc::clone(&self.trace)),
+            self.dice.fork(),
+            Arc::clone(&self.clock),
+        );
+        node.build = self.nodes[0].build;
+        node.seed(logs);
+        self.nodes = vec![node];
     }
 
     pub(crate) fn client(&mut self, habits: Habits) -> Client {

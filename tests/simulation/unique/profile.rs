@@ -1,12 +1,35 @@
 //! An aggregate whose state is a list of unique names.
 
 use phalanx_actors::prelude::*;
+use phalanx_actors::types::TypeRegistry;
 
 use super::PRIVATE_NAMES;
 use crate::effects::alarm::Rejection;
 
+pub(super) const TYPE: &str = "profile";
+
+/// Registers the type with the unique functions of one build.
+pub(crate) type Build = fn(&mut TypeRegistry);
+
+pub(crate) const ORIGINAL: Build = register::<0>;
+pub(super) const ADDED: Build = register::<1>;
+pub(super) const RENAMED: Build = register::<2>;
+/// No pass follows, because all simulated builds have one id.
+pub(super) const CHANGED_UNNOTICED: Build = register::<3>;
+
+const FUNCTIONS: [&[Unique<State>]; 4] = [
+    &[Unique::many("name", names)],
+    &[Unique::many("name", names), Unique::many("handle", handles)],
+    &[Unique::many("handle", handles)],
+    &[Unique::many("name", handles)],
+];
+
+fn register<const BUILD: usize>(types: &mut TypeRegistry) {
+    types.register::<Profile<BUILD>>().unwrap();
+}
+
 #[derive(Debug)]
-pub(crate) struct Profile;
+struct Profile<const BUILD: usize>;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct State {
@@ -28,10 +51,14 @@ fn names(state: &State, id: &str) -> Vec<String> {
         .collect()
 }
 
-impl Aggregate for Profile {
-    const TYPE: &'static str = "profile";
+fn handles(state: &State, id: &str) -> Vec<String> {
+    names(state, id).iter().map(|it| format!("@{it}")).collect()
+}
+
+impl<const BUILD: usize> Aggregate for Profile<BUILD> {
+    const TYPE: &'static str = TYPE;
     const DESCRIPTION: &'static str = "Has names that no other profile has.";
-    const UNIQUE: &'static [Unique<State>] = &[Unique::many("name", names)];
+    const UNIQUE: &'static [Unique<State>] = FUNCTIONS[BUILD];
 
     type State = State;
     type Command = Step;

@@ -1,0 +1,138 @@
+//! Continues the contest through a deployment and then a restore, after the other workloads have been checked.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use harness::unique::history::{Operation, Outcome};
+use phalanx::journal::LogEntry;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::ports::Journal as _;
+use phalanx_cluster::unique::status;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::profile::{self, Build};
+use super::{Client, SKIP_PASS, backup};
+use crate::checks::read_log;
+use crate::node::Node;
+use crate::world::World;
+
+const PASS_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) type Logs = BTreeMap<ShardId, Vec<LogEntry>>;
+
+/// Stored requests with names, after the pass of each stage.
+#[derive(Debug)]
+pub(crate) struct StageTally {
+    pub(crate) deployed: usize,
+    pub(crate) restored: usize,
+}
+
+pub(crate) async fn run(world: &mut World) -> StageTally {
+    let clients = start_clients(world);
+    sleep(Duration::from_secs(1)).await;
+    Box::pin(deploy(world)).await;
+    Box::pin(wait_for_pass(world)).await;
+    // No shard's backup ends earlier: a renamed function's claims do not depend on losses before its pass.
+    let earliest_ends = Vec::from_iter((0..world.shards).map(|shard| {
+        let journals = world.nodes.iter().filter_map(Node::journal);
+        journals.map(|it| it.indexed_position(shard)).max().unwrap()
+    }));
+    let deployed = Box::pin(finish(world, clients)).await;
+    Box::pin(world.settle()).await;
+    let logs = read_logs(world, |shard| world.copies(shard).next().unwrap());
+    world.contest.lock().check(&world.trace, &logs);
+
+    let restored_logs = backup::restore(&world.dice, &logs, &earliest_ends);
+    world.contest.lock().rewind(restored_logs.iter().flatten());
+    world.replace_cluster(restored_logs);
+    Box::pin(world.mend()).await;
+    let clients = start_clients(world);
+    sleep(world.dice.millis(0, *world.dice.pick(&[30, 1_000]))).await;
+    Box::pin(restart(world, &[0], world.nodes[0].build)).await;
+    Box::pin(wait_for_pass(world)).await;
+    let restored = Box::pin(finish(world, clients)).await;
+    Box::pin(Client::new(world).probe()).await;
+    // Simulated time, in which the only replica applies what it has acknowledged.
+    sleep(POLL_INTERVAL).await;
+    let logs = read_logs(world, |_| &world.nodes[0]);
+    world.contest.lock().check(&world.trace, &logs);
+    StageTally { deployed, restored }
+}
+
+/// Builds that share no function never run together, since neither sees the other's claims.
+async fn deploy(world: &mut World) {
+    let all = Vec::from_iter(0..world.nodes.len());
+    let (build, nodes_at_once) = if std::env::var_os(SKIP_PASS).is_some() {
+        (profile::CHANGED_UNNOTICED, all.len())
+    } else if world.dice.happens(0.5) {
+        (profile::RENAMED, all.len())
+    } else {
+        (profile::ADDED, 1)
+    };
+    world
+        .trace
+        .note(&format!("a deployment to {nodes_at_once} nodes at once"));
+    for places in all.chunks(nodes_at_once) {
+        Box::pin(restart(world, places, build)).await;
+        sleep(world.dice.millis(100, 1_200)).await;
+    }
+    let victim = *world.dice.pick(&all);
+    Box::pin(restart(world, &[victim], build)).await;
+}
+
+async fn restart(world: &mut World, places: &[usize], build: Build) {
+    for &place in places {
+        world.nodes[place].crash();
+        world.nodes[place].build = build;
+    }
+    world.open_doors();
+    sleep(world.dice.millis(50, 300)).await;
+    Box::pin(world.mend()).await;
+}
+
+async fn wait_for_pass(world: &World) {
+    let (doors, deadline) = (world.desk.doors.all(), Instant::now() + PASS_TIMEOUT);
+    while Instant::now() < deadline {
+        let router = &world.dice.pick(&doors).router;
+        let types = Box::pin(status(router, Duration::from_secs(1))).await;
+        let types = types.unwrap_or_default();
+        if types
+            .iter()
+            .any(|it| it.aggregate_type == profile::TYPE && it.takes_values)
+        {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    world.trace.violated("a pass does not end".to_owned());
+}
+
+fn start_clients(world: &World) -> [JoinHandle<()>; 2] {
+    world.desk.closing.store(false, Ordering::SeqCst);
+    std::array::from_fn(|_| tokio::spawn(Client::new(world).run()))
+}
+
+/// Stops the clients after a while. Returns how many requests with names were stored meanwhile.
+async fn finish(world: &World, clients: [JoinHandle<()>; 2]) -> usize {
+    let before = world.contest.lock().operations.len();
+    sleep(Duration::from_secs(3)).await;
+    world.desk.closing.store(true, Ordering::SeqCst);
+    for client in clients {
+        client.await.unwrap();
+    }
+    let counts = |it: &&Operation| it.outcome == Outcome::Stored && !it.writes[0].1.is_empty();
+    world.contest.lock().operations[before..]
+        .iter()
+        .filter(counts)
+        .count()
+}
+
+fn read_logs<'a>(world: &World, replica: impl Fn(ShardId) -> &'a Node) -> Logs {
+    let read = |shard| read_log(replica(shard).journal().unwrap(), shard).unwrap();
+    (0..world.shards)
+        .map(|shard| (shard, read(shard)))
+        .collect()
+}
