@@ -1,5 +1,6 @@
 // Checks the form of a module's default export, and describes it as JSON: its manifest.
 
+import { checkReferences } from "./declared.js";
 import { ContractError, fields, isPlain, kindOf, seal, text } from "./json.js";
 import { describeFields, jsonSchemaOf } from "./schema.js";
 
@@ -102,7 +103,9 @@ function aggregate(value, path) {
 function presented(it, path) {
   callable(it.present, `${path}.present`);
   const schema = jsonSchemaOf(it.presented ?? {}, "output", `${path}.presented`);
-  return { name: "presented", description: "", schema, isStandard: Boolean(it.presented?.["~standard"]) };
+  const isStandard = Boolean(it.presented?.["~standard"]);
+  if (!isStandard) checkReferences(schema, `${path}.presented`);
+  return { name: "presented", description: "", schema, isStandard };
 }
 
 /**

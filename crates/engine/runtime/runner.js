@@ -2,6 +2,7 @@
 // that a test sees what a cluster does.
 
 import { withAnyClock, withClock } from "./clock.js";
+import { declaredPart } from "./declared.js";
 import { readEffects } from "./effects.js";
 import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
 import { Random } from "./random.js";
@@ -272,7 +273,9 @@ export class Runner {
     this.enter(type, "", "present");
     const result = aggregate.present(state, caller);
     if (result === undefined) throw new ContractError("it must return what the caller sees, but returned undefined");
-    return seal(conform(aggregate.presented, result, "the result"), "the result");
+    const schema = aggregate.presented;
+    const sealed = seal(conform(schema, result, "the result"), "the result");
+    return !schema || schema["~standard"] ? sealed : seal(declaredPart(schema, sealed), "the result");
   }
 
   /**

@@ -31,6 +31,7 @@ const GLOBALS_2: &[(&str, &str)] =
 const NATIVE: &[(&str, &str)] = runtime_files!("json.js", "native.js");
 const RUNTIME: &[(&str, &str)] = runtime_files!(
     "schema.js",
+    "declared.js",
     "manifest.js",
     "calls.js",
     "cron.js",

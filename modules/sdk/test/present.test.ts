@@ -37,11 +37,45 @@ test("both kits present a state by caller", () => {
 
 test("the result passes through `presented`", () => {
   assert.deepEqual(shownBy({ present: () => initial, presented: z.object({ balance: z.number() }) }), { balance: 5 });
-  assert.throws(() => shownBy({ present: () => initial, presented: { additionalProperties: false } }), /violates its schema/);
+  assert.throws(() => shownBy({ present: () => initial, presented: { required: ["side"] } }), /violates its schema/);
 });
 
 test("a missing or impure `present` throws", () => {
   for (const parts of [{ presented }, { present: undefined }]) assert.throws(() => shownBy(parts), /present must be a function/);
   assert.throws(() => shownBy({ present() {} }), /returned undefined/);
   assert.throws(() => shownBy({ present: () => Date.now() }), /not available here/);
+});
+
+test("a plain schema drops the fields that it does not declare", () => {
+  const shown = { balance: 5 };
+  const part = { type: "object", properties: { balance: { type: "integer" } } };
+  const withRisk = (balance: number) => ({ properties: { balance: { const: balance }, risk: {} } });
+  const cases: [object, unknown, unknown][] = [
+    [part, { ...initial, constructor: 1, ["__proto__"]: 1 }, shown],
+    [{ ...part, additionalProperties: false }, initial, shown],
+    [{ ...part, additionalProperties: true }, initial, initial],
+    [{ allOf: [part], unevaluatedProperties: true }, initial, initial],
+    [{}, initial, initial],
+    [{ type: "object" }, initial, {}],
+    [{ type: "object", const: initial }, initial, initial],
+    [{ required: ["balance"] }, initial, shown],
+    [{ additionalProperties: part }, { a: initial }, { a: shown }],
+    [{ patternProperties: { "^a": part } }, { a: initial, b: 1 }, { a: shown }],
+    [{ prefixItems: [true], items: part }, [initial, initial], [initial, shown]],
+    [{ $ref: "#/$defs/a~1b%20c", $defs: { "a/b c": part } }, initial, shown],
+    [{ properties: { next: { $ref: "#" } } }, { next: { next: initial, risk: 1 } }, { next: { next: {} } }],
+    [{ allOf: [part, { properties: { risk: {} } }] }, { ...initial, pin: 1 }, initial],
+    [{ items: { anyOf: [{ type: "null" }, part] } }, [null, initial], [null, shown]],
+    [{ anyOf: [part, withRisk(5)] }, initial, initial],
+    [{ oneOf: [withRisk(6), part] }, initial, shown],
+    [{ anyOf: [{ additionalProperties: { type: "string" } }, part] }, initial, shown],
+    [{ if: withRisk(6), then: withRisk(6), else: part }, initial, shown],
+    [{ dependentSchemas: { balance: part, pin: withRisk(5) } }, initial, shown],
+  ];
+  for (const [presented, result, expected] of cases) {
+    assert.deepEqual(shownBy({ present: () => result, presented }), expected, JSON.stringify(presented));
+  }
+  for (const presented of [{ $ref: "#anchor" }, { $dynamicRef: "#" }, { items: { $id: "inner", items: { $ref: "#" } } }]) {
+    assert.throws(() => shownBy({ present: () => initial, presented }), /may only have references/);
+  }
 });

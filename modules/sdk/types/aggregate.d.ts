@@ -210,7 +210,7 @@ export interface Definition<
     state: NoInfer<Frozen<State<Initial, StateSchema>>>,
     caller: Caller,
   ) => Returns<EventName, Presented extends StandardSchema<unknown, unknown> ? Frozen<Input<Presented>> : {} | null>;
-  /** Validates the result of `present`, and types it in OpenAPI and the clients. */
+  /** Drops undeclared fields from the result of `present`, validates it, and types it in OpenAPI and the clients. */
   presented?: Presented & (StandardSchema<unknown, unknown> | JsonSchema);
   /** Raise it when the same events give another state. */
   stateVersion?: number;

@@ -119,7 +119,7 @@ fn a_failure_shows_nothing_of_the_state_and_commands_go_on() {
     for statements in [
         "t.present = (state) => { throw new Error(JSON.stringify(state)); };",
         "t.present = () => {};",
-        "t.present = (state) => state; t.presented = {additionalProperties: false};",
+        "t.present = (state) => state; t.presented = {properties: {total: {type: 'string'}}};",
     ] {
         site.deploy("tally", &tally("tally", statements));
         let reply = site.ok(&add(1));
@@ -160,4 +160,32 @@ fn the_example_of_the_manual_is_served_and_described() {
     ] {
         assert!(part.to_string().contains(schema), "{part}");
     }
+}
+
+#[test]
+fn a_plain_schema_drops_the_fields_that_it_does_not_declare() {
+    let site = serving(&[]);
+    let statements = "
+        t.present = (state) => {
+            const it = {...state, kind: 'a'};
+            return {...state, one: it, list: [it, null], map: {x: it}, open: it, tagged: it};
+        };
+        const part = {$ref: '#/$defs/part'};
+        t.presented = {type: 'object', $defs: {part: {properties: {kind: {const: 'a'}}}}, properties: {
+            one: part,
+            list: {items: {anyOf: [{type: 'null'}, part]}},
+            map: {additionalProperties: part},
+            open: {type: 'object', additionalProperties: true},
+            tagged: {oneOf: [{properties: {kind: {const: 'b'}, total: integer}}, part]},
+        }};";
+    site.deploy("tally", &tally("tally", statements));
+    let part = json!({"kind": "a"});
+    let shown = json!({
+        "one": part, "list": [part, null], "map": {"x": part}, "tagged": part,
+        "open": {"kind": "a", "total": 5},
+    });
+    assert_eq!(site.ok(&add(5))["state"], shown);
+    assert_eq!(site.state("tally/a"), shown);
+    let mut watch = Stream::open(site.setup.address, WATCH, None);
+    assert_eq!(watch.told().json()["state"], shown);
 }
