@@ -1,11 +1,12 @@
 //! Transactions that effects, timers and inboxes send.
 
 use harness::backup::{file_url, point, restore, resume_effects};
+use harness::cluster::SOON;
 use harness::erasure::{erase_and_start_purge, wait_for_only};
 use harness::http::Request;
 use harness::inbox::outcomes;
 use harness::node::NodeSetup;
-use harness::temp_dir;
+use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::effects::{set_off, with_replies};
@@ -152,6 +153,25 @@ fn timers_fire_and_repeat_unless_they_are_cancelled_or_replaced() {
     ));
     site.wait_for("/v1/aggregates/script/p!3", "/state/notes/1", json!("tick"));
     assert_eq!(notes(&site, "p!1"), json!(["new"]));
+}
+
+#[test]
+fn a_rejected_timer_is_logged_without_its_body() {
+    let site = serving(&["script", "each"]);
+    let body = json!({"text": "Lovelace"});
+    for (name, effect) in [
+        ("of-command", json!({"command": "Refuse", "body": body})),
+        ("of-transaction", to_each(&["p!1"], "Refuse", body)),
+    ] {
+        site.ok(&run("p!s", json!([timer(name, effect)])));
+        let line = wait::until("the rejection is logged", SOON, || {
+            let log = site.node.log();
+            let is_wanted = |line: &&str| line.contains(name) && line.contains("refused");
+            log.lines().find(is_wanted).map(str::to_owned)
+        });
+        assert!(line.contains("script/p!s"), "{line}");
+    }
+    assert!(!site.node.log().contains("Lovelace"));
 }
 
 #[test]

@@ -349,6 +349,16 @@ impl Deliverer {
             let id = &effect.id;
             phalanx_base::warn!(effect = %id, transaction, "rejected a transaction whose aggregates no longer share a partition");
         }
+        // A timer has no reply. The rejection's detail and fields may quote user data.
+        if let (Some(timer), Some(refusal)) = (&effect.delivery.timer, &outcome.refusal) {
+            phalanx_base::warn!(
+                stream = %effect.id.source,
+                timer = timer.name.as_str(),
+                command = effect.delivery.command.name.as_str(),
+                rejection = refusal.code(),
+                "the command of a timer was rejected"
+            );
+        }
         if let Some(due_us) = phalanx_journal::queued_at_us(effect) {
             let late_us = self.clock.now().as_microsecond().saturating_sub(due_us);
             self.metrics.lateness.record(late_us.max(0) as f64 / 1e6);
