@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::access::{by, policy};
 use super::{
-    Modules as _, SOON, activate, assert_refused, command, documented, patched, post, put, serving,
-    tally, two_shards,
+    Modules as _, SOON, activate, assert_refused, command, documented, item, patched, post, put,
+    serving, tally, transaction, two_shards,
 };
 use crate::cases::Fixture;
 
@@ -188,4 +188,43 @@ fn a_plain_schema_drops_the_fields_that_it_does_not_declare() {
     assert_eq!(site.state("tally/a"), shown);
     let mut watch = Stream::open(site.setup.address, WATCH, None);
     assert_eq!(watch.told().json()["state"], shown);
+}
+
+#[test]
+fn event_data_in_a_reply_needs_the_permission_for_the_history() {
+    let directory = temp_dir();
+    let file = directory.path().join("policy.toml");
+    let text = policy().replace(r#"roles = ["ada"]"#, "roles = ['sender']")
+        + "[roles.sender]\nallow = ['command:tally/*/Add', 'command:plain/*/Add', 'read:tally/*', 'history:tally/own']\n";
+    std::fs::write(&file, text).unwrap();
+    let site = Fixture::with(|setup| two_shards(setup).set("AUTH__POLICY_FILE", file.display()));
+    site.ok(&by("root", put("tally", tally("tally", SUM))));
+    site.ok(&by("root", put("plain", tally("plain", ""))));
+    let asking = |request: Request| by("ada", request.header("Prefer", "return=representation"));
+    let data = json!({"amount": 1});
+
+    for (aggregate, is_shown) in [("tally/a", false), ("tally/own", true), ("plain/a", true)] {
+        let assert_data = |reply: &Value| {
+            let event = &reply["events"][0];
+            assert_eq!(event["type"], "Added", "{reply}");
+            assert_eq!(event.get("data"), is_shown.then_some(&data), "{reply}");
+        };
+        let send = |name: &str| command(aggregate, name, data.clone());
+        let items = [item(aggregate, "Add", data.clone())];
+        for (request, pointer) in [
+            (send("Add").key("one"), ""),
+            (send("Add?dry_run=true"), ""),
+            (transaction(&items).key("list"), "/results/0"),
+        ] {
+            let response = site.answer(&asking(request));
+            assert_data(response.json().pointer(pointer).unwrap());
+            assert_eq!(response.header("preference-applied").is_some(), is_shown);
+        }
+        let batch = post("/v1/commands", json!({"commands": items}));
+        assert_data(&site.ok(&asking(batch))["results"][0]["body"]);
+
+        // A replay has the first request's form, also without `Prefer`.
+        assert_data(&site.ok(&by("ada", send("Add").key("one"))));
+        assert_data(&site.ok(&by("ada", transaction(&items).key("list")))["results"][0]);
+    }
 }

@@ -8,6 +8,7 @@ pub(crate) mod audience;
 pub(crate) mod audit;
 pub(crate) mod claims;
 mod commands;
+pub(crate) mod event_data;
 mod ids;
 pub(crate) mod limits;
 mod rows;
@@ -201,7 +202,7 @@ pub(crate) fn authorize(
         .parameters(parts.uri.path())
         .map(|segment| percent_decode_str(segment).decode_utf8_lossy());
     if !caller.view_claims().is_empty() {
-        require_handler_claims(caller, rules, &parts.headers, &first, &second)?;
+        require_handler_claims(app, caller, rules, &parts.headers, &first, &second)?;
     }
     let need = match rules.permission {
         Permission::Probe | Permission::Public | Permission::Authenticated => return Ok(()),
@@ -240,6 +241,7 @@ pub(crate) fn authorize(
 
 /// Requires the claims by which a handler filters its response. With an unread claim it would silently omit data.
 fn require_handler_claims(
+    app: &App,
     caller: &Caller,
     rules: &Rules,
     headers: &HeaderMap,
@@ -251,6 +253,7 @@ fn require_handler_claims(
             return claims::require_read(caller, Need::History(kind, None));
         }
         Permission::Read => return claims::require_read(caller, Need::History(kind, Some(id))),
+        Permission::Command => return event_data::require_claims(app, caller, headers, kind, id),
         Permission::SomeDeploy => return claims::require_read(caller, Need::Deploy("NAME")),
         Permission::History => rules.template.ends_with("/saga"),
         Permission::Transaction | Permission::PerItem => headers.contains_key(PREFER),

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use super::{entity_tags, state, versioned};
 use crate::api::Endpoint;
 use crate::api::access;
+use crate::api::access::event_data::{self, Sender};
 use crate::api::app::App;
 use crate::api::body;
 use crate::api::effects::{scheduled, wait};
@@ -107,7 +108,7 @@ pub(super) fn parameters() -> Vec<Value> {
         ),
         header(
             "Prefer",
-            "`return=representation`: include each event's data.",
+            "`return=representation`: include each event's data. For a type with `present`, that needs `history:`.",
             string(),
         ),
         header(
@@ -320,7 +321,7 @@ pub(crate) async fn answer(
         timer.within(limit, routed).await
     };
     crash_point!("http::before_reply");
-    let accepted = match answered {
+    let mut accepted = match answered {
         Ok(Ok(Answer::Accepted(accepted))) => accepted,
         Ok(Ok(other)) => return Err(Box::new(refusal(other))),
         Ok(Err(error)) => return Err(Box::new(error.into())),
@@ -335,6 +336,7 @@ pub(crate) async fn answer(
         Some(_) if dry_run && !accepted.replayed => Some(Settlement::Settled(None)),
         Some(until) => Some(Box::pin(wait::until(app, &accepted, until)).await),
     };
+    event_data::withhold(app, parts, &mut accepted, Sender::Client);
     let mut reply = render_accepted(app, &accepted, prefer, dry_run);
     if let Some(member) = state {
         let body: &[u8] = reply.body();

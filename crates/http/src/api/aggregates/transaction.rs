@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, Version, request};
 use hyper::body::Body;
 use phalanx_actors::names::Position;
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, EventView};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_actors::runtime::types::{ListItem, list_items};
 use phalanx_auth::Need;
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::command;
 use crate::api::Endpoint;
+use crate::api::access::event_data::{self, Sender};
 use crate::api::access::{self, limits};
 use crate::api::app::App;
 use crate::api::body;
@@ -312,7 +313,7 @@ async fn run(
         TransactionAnswer::Invalid(invalid) => return Err(by_own_code(app, name, invalid.into())),
         other => return Err(Box::new(named_refusal(other))),
     };
-    let withheld = !name.is_empty() && withhold_data(app, parts, &mut results);
+    let withheld = withhold_data(app, parts, name, &mut results);
     let settlements: Option<Vec<Settlement>> = match wait_until {
         None => None,
         Some(_) if dry_run && !replayed => {
@@ -349,25 +350,15 @@ fn named_refusal(answer: TransactionAnswer) -> Problem {
         .with("aggregate_id", id)
 }
 
-/// Removes the event data of the aggregates that the caller may not read, and says whether there was any.
-/// Events would reveal what `present` hides, so for such a type `read:` is not enough.
-fn withhold_data(app: &App, parts: &request::Parts, results: &mut [Accepted]) -> bool {
+/// Filters every result, and says whether any lost its event data. `name` is empty for a list.
+fn withhold_data(app: &App, parts: &request::Parts, name: &str, results: &mut [Accepted]) -> bool {
+    let sender = match name {
+        "" => Sender::Client,
+        _ => Sender::NamedTransaction,
+    };
     let mut withheld = false;
     for result in results {
-        let (kind, id) = (result.stream.aggregate_type(), result.stream.id());
-        if result.events.iter().all(|event| event.data.is_none())
-            || (access::may(app, parts, Need::Read(kind, id)) && !app.router.presents(kind))
-            || access::may(app, parts, Need::History(kind, Some(id)))
-        {
-            continue;
-        }
-        let bare = |event: &EventView| EventView {
-            event_type: event.event_type.clone(),
-            sequence_number: event.sequence_number,
-            data: None,
-        };
-        result.events = result.events.iter().map(bare).collect();
-        withheld = true;
+        withheld |= event_data::withhold(app, parts, result, sender);
     }
     withheld
 }

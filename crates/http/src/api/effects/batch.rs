@@ -26,6 +26,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::api::Endpoint;
+use crate::api::access::event_data::{self, Sender};
 use crate::api::access::{self, limits::BatchLimits};
 use crate::api::aggregates::command::{self, Command};
 use crate::api::app::App;
@@ -167,6 +168,7 @@ async fn answer(
 fn require_decided(app: &App, parts: &request::Parts, item: &Item<'_>) -> Result<(), Box<Problem>> {
     let (kind, id) = (&*item.aggregate_type, &*item.aggregate_id);
     let body = item.body.map_or("{}", RawValue::get).as_bytes();
+    event_data::require_item_claims(app, parts, kind, id)?;
     access::claims::require_decided(parts, Need::Command(kind, id, &item.command), || {
         StreamName::new(kind, id)
             .is_ok_and(|it| access::may_send(app, parts, &it, &item.command, body))
@@ -404,10 +406,13 @@ pub(super) fn command_reply(
     answer: Result<Answer, RequestError>,
 ) -> (StatusCode, Bytes) {
     match answer {
-        Ok(Answer::Accepted(accepted)) => (
-            command::status_of(&accepted),
-            render::accepted(&accepted).body,
-        ),
+        Ok(Answer::Accepted(mut accepted)) => {
+            event_data::withhold(app, parts, &mut accepted, Sender::Client);
+            (
+                command::status_of(&accepted),
+                render::accepted(&accepted).body,
+            )
+        }
         other => {
             let path = format!("/v1/aggregates/{stream}/commands/{command}");
             let problem = other.map_or_else(Problem::from, refusal);
