@@ -27,8 +27,9 @@ export function uniqueValues(runner, type, state, id) {
     const result = functions[name](state, id) ?? null;
     if (typeof result === "string") values.push([name, text(result, "the value")]);
     else if (Array.isArray(result)) {
-      if (result.length > MAX_VALUES) throw new ContractError(`it returned ${result.length} values, but the limit is ${MAX_VALUES}`);
-      for (const value of result) values.push([name, text(value, "each value")]);
+      const given = result.filter((value) => value !== null && value !== undefined);
+      if (given.length > MAX_VALUES) throw new ContractError(`it returned ${given.length} values, but the limit is ${MAX_VALUES}`);
+      for (const value of given) values.push([name, text(value, "each value")]);
     } else if (result !== null) throw new ContractError(`it must return a string, an array of strings or null, but returned ${kindOf(result)}`);
   }
   return values;

@@ -63,6 +63,20 @@ test("a value is taken until its holder loses it or is erased", () => {
   site.send("user", "c", "Name", { names: ["ada", "bob"] }).thenAccepted();
 });
 
+test("null and undefined in a list are ignored, and do not count towards the limit", () => {
+  const user = defineAggregate({
+    state: names,
+    initial: { names: [] },
+    unique: { name: (state) => [null, ...state.names, undefined] },
+    commands: { Name: { schema: names, decide: (_, data) => [{ type: "Named", data }] } },
+    events: { Named: { schema: names, evolve: (_, data) => data } },
+  });
+  const site = world(defineModule({ api: 2, aggregates: { user } }));
+  site.send("user", "a", "Name", { names: [..."abcdefghijklmnop"] }).thenAccepted();
+  site.send("user", "b", "Name", { names: [] }).thenAccepted();
+  site.send("user", "b", "Name", { names: ["p"] }).thenRejected("value-taken");
+});
+
 test("a transaction is judged by its resulting states", () => {
   const site = adaAndBob();
   site.send("user", "c", "Name", { names: ["cy"] });
@@ -86,7 +100,7 @@ test("a function must succeed on the resulting state only", () => {
   nameWith(() => undefined);
   assert.throws(() => nameWith("name"), /unique.name must be a function/);
   assert.throws(() => nameWith(() => 7), /returned a number \(in `unique` of user.name\)/);
-  assert.throws(() => nameWith(() => [null]), /each value must be a string/);
+  assert.throws(() => nameWith(() => [null, false]), /each value must be a string/);
   assert.throws(() => nameWith(() => Array.from({ length: 17 }, String)), /the limit is 16/);
   assert.throws(() => nameWith(() => String(Date.now())), /not available here/);
 });

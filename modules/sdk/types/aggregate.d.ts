@@ -202,9 +202,9 @@ export interface Definition<
   initial?: StateSchema extends StandardSchema<unknown, unknown> ? NoInfer<Frozen<Output<StateSchema>>> : Initial;
   /**
    * Pure functions that each give up to 16 values of a state. A command that would give one to a second aggregate of
-   * this type is rejected with `value-taken`.
+   * this type is rejected with `value-taken`. Null and undefined are ignored, also in a list.
    */
-  unique?: Record<UniqueName, (state: NoInfer<Frozen<State<Initial, StateSchema>>>, id: string) => string | readonly string[] | null | undefined>;
+  unique?: Record<UniqueName, (state: NoInfer<Frozen<State<Initial, StateSchema>>>, id: string) => string | readonly (string | null | undefined)[] | null | undefined>;
   /** What a caller sees in place of the state: in fresh reads, `?state=true` and watches. It is pure, and has no clock. */
   present?: (
     state: NoInfer<Frozen<State<Initial, StateSchema>>>,

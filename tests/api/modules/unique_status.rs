@@ -45,6 +45,17 @@ fn the_example_of_the_manual_is_served_and_described() {
 }
 
 #[test]
+fn null_and_undefined_in_a_list_are_ignored() {
+    let site = serving(&[]);
+    let sparse = "t.unique = {total: ({total}) => [null, String(total), undefined]};";
+    site.deploy("tally", &tally("tally", sparse));
+    site.add("tally/a", 1);
+    site.add("tally/b", 2);
+    let refused = site.answer(&command("tally/a", "Add", json!({"amount": 1})));
+    assert_eq!(refused.json()["rejection"], "value-taken");
+}
+
+#[test]
 fn a_declared_value_taken_shares_its_schema() {
     let site = serving(&[]);
     let own = "t.rejections = {'value-taken': object({by: integer})};";
