@@ -119,6 +119,10 @@ fn a_failure_shows_nothing_of_the_state_and_commands_go_on() {
     for statements in [
         "t.present = (state) => { throw new Error(JSON.stringify(state)); };",
         "t.present = () => {};",
+        "t.present = (state) => { throw JSON.stringify(state); };",
+        "t.present = () => ({total: NaN});",
+        "t.present = (state) => state; t.presented = {'~standard': {jsonSchema: {output: () => ({})},
+            validate: (value) => ({issues: [{message: JSON.stringify(value)}]})}};",
         "t.present = (state) => state; t.presented = {properties: {total: {type: 'string'}}};",
     ] {
         site.deploy("tally", &tally("tally", statements));
