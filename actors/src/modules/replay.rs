@@ -14,6 +14,7 @@ use crate::replay::fold::{LoadError, Replayed};
 use crate::replay::rules::RuleError;
 use crate::runtime::types::TypeRegistry;
 use crate::runtime::types::decider::Decider;
+use crate::runtime::unique::{UniqueValue, claims_of};
 
 /// One stream under one version of a module.
 #[expect(missing_debug_implementations, reason = "a state has none")]
@@ -63,18 +64,18 @@ impl Replay {
         state.filter(|_| self.failure.is_none())
     }
 
-    /// Why a `unique` function fails on the state, if one does. It blocks.
+    /// The state's distinct unique values, or why a function fails on it. It blocks.
     ///
     /// # Errors
     /// When the code cannot be run now.
     #[doc(hidden)]
-    pub fn unique_failure(&self, id: &str) -> Result<Option<String>, Failure> {
+    pub fn unique_values(&self, id: &str) -> Result<Result<Vec<UniqueValue>, RuleError>, Failure> {
         if !self.rules.has_unique() || self.failure.is_some() || self.folded.sequence == 0 {
-            return Ok(None);
+            return Ok(Ok(Vec::new()));
         }
         match self.rules.unique_values(&self.folded.state, id) {
             Err(RuleError::Unavailable(reason)) => Err(Failure::new(FailureKind::NotReady, reason)),
-            values => Ok(values.err().map(String::from)),
+            values => Ok(values.map(|it| Vec::from_iter(claims_of(self.rules.name(), &it)))),
         }
     }
 

@@ -17,6 +17,7 @@ use phalanx_actors::projection::Preview;
 use phalanx_actors::replay::fold::LoadError as FoldError;
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::unique::UniqueValue;
 use phalanx_journal::Journal;
 
 pub(crate) use self::changes::{Changes, MAX_FORMER_FIELDS, shown};
@@ -78,6 +79,8 @@ pub(super) struct Verdict {
     pub(super) shared_failure: Option<String>,
     /// Why only the later code has a `unique` function that fails. The reason may quote the state.
     pub(super) unique_failure: Option<String>,
+    /// The distinct values of the newest state, under the later code.
+    pub(super) unique_values: Vec<UniqueValue>,
 }
 
 /// A stream under both revisions.
@@ -343,11 +346,14 @@ impl Comparison {
                 break;
             }
         }
-        if let Some(Replays { old, new, .. }) = replays.filter(|_| self.tries_unique && is_newest)
-            && let Some(reason) = new.unique_failure(stream.id())?
-            && old.unique_failure(stream.id())?.is_none()
-        {
-            verdict.unique_failure = Some(reason);
+        if let Some(Replays { old, new, .. }) = replays.filter(|_| self.tries_unique && is_newest) {
+            match new.unique_values(stream.id())? {
+                Ok(values) => verdict.unique_values = values,
+                Err(error) => {
+                    let is_new = old.unique_values(stream.id())?.is_ok();
+                    verdict.unique_failure = is_new.then(|| String::from(error));
+                }
+            }
         }
         Ok(verdict)
     }

@@ -4,6 +4,7 @@
 
 mod findings;
 mod pending;
+mod unique;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -307,6 +308,9 @@ impl Sampler<'_> {
             )?;
             if let Some((old, new)) = manifests {
                 self.found.sampled += 1;
+                self.survey
+                    .unique
+                    .note((old, new), stream, &verdict.unique_values);
                 let is_detailed = index < DETAILED_STREAMS;
                 let has_new_upcaster = compatibility::changed_upcasters(old, new).next().is_some();
                 if is_detailed || has_new_upcaster {

@@ -94,6 +94,38 @@ fn a_function_must_fit_the_newest_states_and_its_removal_warns() {
 }
 
 #[test]
+fn a_change_of_the_functions_warns_of_the_pass_and_of_sampled_duplicates() {
+    const PASS: &str = "get 503; `phalanx modules show tally`";
+    let site = serving(&["tally"]);
+    let ids = ["a", "b", "c", "d", "e", "f"];
+    for id in ids {
+        site.add(&format!("tally/{id}"), 1);
+    }
+    let warnings = |name: &str, functions: &str| {
+        let source = tally("tally", &format!("t.unique = {{{functions}}};"));
+        site.deploy(name, &source)["warnings"].to_string()
+    };
+    // Some of these pairs span both shards.
+    for id in &ids[1..] {
+        let function = format!("key: (_, id) => (id === '{id}' ? 'a' : id)");
+        let told = warnings("tally?dry_run=true", &function);
+        let pair = format!("tally/a and tally/{id} already share a value of `unique.key`");
+        assert!(told.contains(PASS) && told.contains(&pair), "{told}");
+    }
+    for (functions, has_pass) in [
+        ("key: (_, id) => [id, id], other: (_, id) => id", true),
+        ("key: (_, id) => [id, id]", true),
+        ("key: (_, id) => id", true),
+        ("/* the same */ key: (_, id) => id", false),
+        ("", false),
+    ] {
+        let told = warnings("tally", functions);
+        assert_eq!(told.contains(PASS), has_pass, "{functions}: {told}");
+        assert!(!told.contains("already share"), "{functions}: {told}");
+    }
+}
+
+#[test]
 fn duplicates_and_unreadable_aggregates_are_named_until_they_are_mended() {
     let site = Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", 0));
     site.deploy("tally", &tally("tally", ""));

@@ -35,6 +35,9 @@ impl Reviewer<'_> {
     pub(super) fn review(&self, mut survey: Survey, index: &mut Index) -> Review {
         let mut review = Review::default();
         review.reasons.extend(survey.refusals.into_values());
+        review
+            .warnings
+            .extend(survey.unique.warnings(self.before, self.next));
         review.warnings.extend(survey.warnings.into_values());
         let mut losses = Vec::from_iter(survey.losses.into_values());
         for (owner, new) in self.next.aggregates() {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::unique::SampledValues;
 use crate::compatibility::{Reason, ReasonCode};
 use crate::plan::{PendingCommands, StateChanges};
 
@@ -32,6 +33,7 @@ pub(crate) struct Survey {
     /// By type.
     pub(crate) events: BTreeMap<String, EventCount>,
     pub(crate) pending: Vec<PendingCommands>,
+    pub(crate) unique: SampledValues,
     /// By subject, so that each is told once.
     pub(crate) refusals: BTreeMap<String, Reason>,
     /// Like `refusals`, but `--accept-loss` makes them warnings.
@@ -62,6 +64,7 @@ impl Survey {
         for pending in other.pending {
             pending.add_to(&mut self.pending);
         }
+        self.unique.add(other.unique);
         self.undeclared.extend(other.undeclared);
         self.refusals.extend(other.refusals);
         self.losses.extend(other.losses);

@@ -1,0 +1,99 @@
+//! Warns of what follows a change of `unique` functions: a pass, and the duplicates that the sample already shows.
+
+use std::collections::BTreeMap;
+
+use phalanx_actors::modules::manifest::{AggregateManifest, UniqueManifest};
+use phalanx_actors::names::StreamName;
+use phalanx_actors::runtime::unique::UniqueValue;
+use serde::{Deserialize, Serialize};
+
+use crate::loader::Installed;
+
+/// The most values of one type that a shard reports.
+const MAX_VALUES: usize = 8192;
+
+/// By type: the values that new or changed functions give the sampled states. Duplicates may lie in different shards,
+/// so only the deploying node can find them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct SampledValues(BTreeMap<String, Vec<SampledValue>>);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SampledValue {
+    function: String,
+    hash: String,
+    id: String,
+}
+
+impl SampledValues {
+    /// Notes the distinct values of one state, given its type's active and new manifest.
+    pub(super) fn note(
+        &mut self,
+        (old, new): (&AggregateManifest, &AggregateManifest),
+        stream: &StreamName,
+        values: &[UniqueValue],
+    ) {
+        for function in changed(old, new) {
+            let noted = self.0.entry(new.name.clone()).or_default();
+            let own = values.iter().filter(|it| it.name == function.name);
+            noted.extend(own.map(|it| SampledValue {
+                function: it.name.clone(),
+                hash: it.claim.id().to_owned(),
+                id: stream.id().to_owned(),
+            }));
+            noted.truncate(MAX_VALUES);
+        }
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        for (kind, values) in other.0 {
+            self.0.entry(kind).or_default().extend(values);
+        }
+    }
+
+    /// A new type gets no warning, because it has no aggregates.
+    pub(crate) fn warnings(&self, active: &Installed, next: &Installed) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (module, new) in next.aggregates().filter(|(_, it)| !it.unique.is_empty()) {
+            let kind = &new.name;
+            let Some((_, old)) = active.aggregate(kind) else {
+                continue;
+            };
+            if old.unique.len() != new.unique.len() || changed(old, new).next().is_some() {
+                warnings.push(format!(
+                    "the `unique` functions of `{kind}` change, so a pass over its aggregates follows. Until it \
+                     ends, commands that gain a value get 503; `phalanx modules show {module}` shows the progress"
+                ));
+            }
+            for (function, [first, second]) in self.duplicates(kind) {
+                warnings.push(format!(
+                    "{kind}/{first} and {kind}/{second} already share a value of `unique.{function}`, and keep \
+                     it; after the pass, `phalanx modules show {module}` names the duplicates"
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// By function: the ids of one pair that shares a value.
+    fn duplicates(&self, kind: &str) -> BTreeMap<&str, [&str; 2]> {
+        let (mut holders, mut pairs) = (BTreeMap::new(), BTreeMap::new());
+        for value in self.0.get(kind).into_iter().flatten() {
+            if let Some(other) = holders.insert(&value.hash, value.id.as_str()) {
+                let mut ids = [other, value.id.as_str()];
+                ids.sort_unstable();
+                pairs.insert(value.function.as_str(), ids);
+            }
+        }
+        pairs
+    }
+}
+
+/// The functions that are new, or have another text.
+fn changed<'a>(
+    old: &'a AggregateManifest,
+    new: &'a AggregateManifest,
+) -> impl Iterator<Item = &'a UniqueManifest> {
+    new.unique.iter().filter(move |function| {
+        (old.unique.iter()).all(|it| it.name != function.name || it.code_hash != function.code_hash)
+    })
+}
