@@ -107,7 +107,6 @@ pub(crate) async fn take(
     participants: &[StreamName],
     is_dry_run: bool,
 ) -> Result<Verdict, Failure> {
-    term.services().require_format(5, "a unique value")?;
     let claims = term.services().claims.get().and_then(Weak::upgrade);
     let absent = || {
         Failure::new(

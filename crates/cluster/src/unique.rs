@@ -168,6 +168,8 @@ impl Claims for Service {
         is_dry_run: bool,
     ) -> BoxFuture<'a, Result<Verdict, Failure>> {
         Box::pin(async move {
+            let gate = self.router.require_format(5, "a unique value").await;
+            gate.map_err(|failure| unavailable(&failure.detail))?;
             let mut reason = PASS_RUNS;
             let taking = Box::pin(async {
                 for gain in gains {
