@@ -29,7 +29,8 @@ ajv.removeKeyword("multipleOf").addKeyword({
  */
 export function compile(schema, path) {
   try {
-    const isValid = ajv.compile(schema);
+    // Ajv resolves `$ref: "#"` in an unregistered schema only if it has an id.
+    const isValid = ajv.compile({ $id: "phalanx:///schema", ...schema });
     return (value) => (isValid(value) ? undefined : mismatchOf(isValid.errors?.at(-1)));
   } catch (error) {
     throw new ContractError(`the schema of ${path} is invalid: ${error instanceof Error ? error.message : error}`);
