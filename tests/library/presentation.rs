@@ -34,6 +34,8 @@ impl Aggregate for PrivateAccount {
         command: AccountCommand,
         context: &Context<'_>,
     ) -> Result<Vec<AccountEvent>, AccountRejection> {
+        let is_doomed = context.aggregate_id == "doomed" && context.sequence_number > 0;
+        assert!(!is_doomed, "{state:?}");
         Account::decide(state, command, context)
     }
 
@@ -119,6 +121,19 @@ fn a_kept_state_is_presented_anew_for_each_caller() {
         assert_eq!(node.block_on(real).unwrap().owner, "Lovelace");
         let deposit = node.command("account", "ada", "Deposit", r#"{"amount_cents":5}"#);
         assert_eq!(deposit.send().status, 200);
+    }
+}
+
+#[test]
+fn a_panic_in_a_command_shows_nothing_of_the_state() {
+    let node = TestNode::start(Node::builder().aggregate::<PrivateAccount>());
+    let send = |name: &str, body: &str| node.command("account", "doomed", name, body).send();
+    assert_eq!(send("OpenAccount", OPEN).status, 201);
+    // The second command finds the aggregate quarantined.
+    for cents in [1, 2] {
+        let answer = send("Deposit", &json!({"amount_cents": cents}).to_string());
+        assert_eq!(answer.json()["code"], "aggregate-quarantined");
+        assert!(!answer.body.contains("Lovelace"), "{}", answer.body);
     }
 }
 

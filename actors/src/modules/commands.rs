@@ -382,7 +382,8 @@ impl Decider for Scripted {
         context: &Context<'_>,
     ) -> Result<Decision, Refused> {
         let decided = self.try_decide(state.get(), typed_command(command)?, context);
-        let decided = decided.unwrap_or_else(|failure| Err(Answer::Failed(failure)));
+        let decided = decided
+            .unwrap_or_else(|failure| Err(Answer::Failed(self.masked("the command", failure))));
         decided.map_err(|answer| Refused::Answer(Box::new(answer)))
     }
 
@@ -465,7 +466,7 @@ impl Decider for Scripted {
         let presented = schema.map(|it| self.call_present(it, state.get(), viewer));
         presented
             .transpose()
-            .map_err(|error| self.present_failure(error))
+            .map_err(|error| self.masked("`present`", error.into()))
     }
 
     fn guard(&self, _: &Guard<'_>) -> Result<(), GuardError> {

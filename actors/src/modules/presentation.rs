@@ -48,14 +48,15 @@ impl Scripted {
         Ok(presented)
     }
 
-    /// What the caller learns of an error. The module's own text may quote the state, so only its log has that.
-    pub(super) fn present_failure(&self, error: ScriptError) -> Failure {
-        let (module, kind) = (&self.0.code.name, self.name());
-        match error {
-            ScriptError::Unavailable(_) => error.into(),
-            ScriptError::Failed { .. } => Failure::module_failed(format!(
-                "{module}.js: `present` of {kind} has failed; `phalanx modules logs {module}` says why"
-            )),
+    /// What the caller learns of a failure. The module's own text may quote what `present` hides, so only its log
+    /// has that.
+    pub(super) fn masked(&self, subject: &str, failure: Failure) -> Failure {
+        if self.manifest().presented.is_none() || !failure.is_of_module() {
+            return failure;
         }
+        let (module, kind) = (&self.0.code.name, self.name());
+        Failure::module_failed(format!(
+            "{module}.js: {subject} of {kind} has failed; `phalanx modules logs {module}` says why"
+        ))
     }
 }

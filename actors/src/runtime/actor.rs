@@ -243,7 +243,7 @@ impl AggregateState {
                 self.phase = Phase::Erased(Box::new(erased));
             }
             Err(failure) if failure.kind == FailureKind::Quarantined => {
-                self.quarantine(failure.detail);
+                self.quarantine(&failure.detail);
             }
             Err(failure) => return Err(failure),
         }
@@ -390,7 +390,7 @@ impl AggregateState {
         match result {
             Ok(None) => {}
             Ok(Some(tombstone)) => self.drop_state(tombstone),
-            Err(reason) => self.quarantine(reason),
+            Err(reason) => self.quarantine(&reason),
         }
     }
 
@@ -484,8 +484,8 @@ impl AggregateState {
         Ok(None)
     }
 
-    fn quarantine(&mut self, reason: String) {
-        tracing::error!(stream = %self.stream, reason = %self.rules.loggable(&reason), "aggregate quarantined");
+    fn quarantine(&mut self, reason: &str) {
+        tracing::error!(stream = %self.stream, reason = %self.rules.loggable(reason), "aggregate quarantined");
         self.shard_term.services().metrics.quarantines.increment(1);
         // Reload after the idle timeout even under constant traffic: through passivation, or on the next message if
         // requests are always in flight.
@@ -494,7 +494,7 @@ impl AggregateState {
             Phase::Live(live) => (live.keys, live.ticket),
             Phase::Cold | Phase::Quarantined(..) | Phase::Erased(_) => (Keys::default(), 0),
         };
-        self.phase = Phase::Quarantined(reason, keys, ticket);
+        self.phase = Phase::Quarantined(self.rules.disclosable(reason).to_owned(), keys, ticket);
     }
 
     /// Whether the quarantine has outlasted the idle timeout, and the failed state's records are committed.

@@ -140,6 +140,18 @@ fn a_failure_shows_nothing_of_the_state_and_commands_go_on() {
 }
 
 #[test]
+fn a_failed_command_shows_nothing_of_the_state() {
+    let site = serving(&[]);
+    let throws = "t.commands.Add.decide = (state) => { throw new Error(JSON.stringify(state)); };";
+    site.deploy("tally", &tally("tally", &format!("{SUM} {throws}")));
+    let failed = site.answer(&add(1));
+    assert_refused(&failed, 500, "module-failed", "phalanx modules logs tally");
+    assert!(!failed.text().contains("total"), "{}", failed.text());
+    let log = site.get("/v1/modules/tally/logs").to_string();
+    assert!(log.contains("total"), "{log}");
+}
+
+#[test]
 fn the_example_of_the_manual_is_served_and_described() {
     let site = serving(&[]);
     let opens = "const {wallet} = m.aggregates;

@@ -233,9 +233,10 @@ impl Live {
             }
             Ok(plan) => self.carry_out(stream, shard_term, plan, &request, reply),
             Err(reason) => {
+                let answer = quarantined(self.rules.disclosable(&reason));
                 shard_term
                     .sequencer()
-                    .answer_after(self.ticket, quarantined(&reason), reply);
+                    .answer_after(self.ticket, answer, reply);
                 return Err(reason);
             }
         }

@@ -70,6 +70,14 @@ pub(crate) trait Decider: Rules {
         }
     }
 
+    /// The error text for a client. The code's own text may quote what `present` hides.
+    fn disclosable<'a>(&self, reason: &'a str) -> &'a str {
+        match self.presents() {
+            true => "its code has failed; the leader's or the module's log says why",
+            false => reason,
+        }
+    }
+
     /// The same code with the type's reactors, if it has any.
     fn with_reactors(&self, _types: &TypeRegistry) -> Option<Arc<dyn Decider>> {
         None
