@@ -43,6 +43,8 @@ enum Call {
     Holds {
         aggregate: StreamName,
         claim: StreamName,
+        /// Of the functions that the asking leader runs.
+        signature: u64,
         reply: Reply<Holding>,
     },
     Status(Reply<Vec<UniqueStatus>>),
@@ -193,8 +195,12 @@ impl LeaderService for Service {
                 Call::Holds {
                     aggregate,
                     claim,
+                    signature,
                     reply,
-                } => reply.with(Box::pin(claims::holding(&leadership, &aggregate, &claim)).await?),
+                } => {
+                    let holding = claims::holding(&leadership, &aggregate, &claim, signature);
+                    reply.with(Box::pin(holding).await?)
+                }
                 Call::Status(reply) => {
                     reply.with(status::collect(&self.progress, &leadership).await?)
                 }

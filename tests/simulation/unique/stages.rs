@@ -62,13 +62,12 @@ pub(crate) async fn run(world: &mut World) -> StageTally {
     StageTally { deployed, restored }
 }
 
-/// Builds that share no function never run together, since neither sees the other's claims.
 async fn deploy(world: &mut World) {
     let all = Vec::from_iter(0..world.nodes.len());
     let (build, nodes_at_once) = if std::env::var_os(SKIP_PASS).is_some() {
         (profile::CHANGED_UNNOTICED, all.len())
     } else if world.dice.happens(0.5) {
-        (profile::RENAMED, all.len())
+        (profile::RENAMED, 1)
     } else {
         (profile::ADDED, 1)
     };

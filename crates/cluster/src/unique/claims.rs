@@ -12,7 +12,7 @@ use phalanx_actors::format::unique::ClaimChange;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::request::{Answer, Failure, Precondition};
 use phalanx_actors::runtime::leadership::Leadership;
-use phalanx_actors::runtime::unique::Gain;
+use phalanx_actors::runtime::unique::{Gain, UniqueCode};
 use serde::{Deserialize, Serialize};
 
 use super::{CLAIM_TIMEOUT, Call, unavailable};
@@ -38,8 +38,16 @@ pub(super) async fn holding(
     leadership: &Leadership,
     aggregate: &StreamName,
     claim: &StreamName,
+    signature: u64,
 ) -> Result<Holding, Failure> {
     let shard = leadership.unique_values();
+    // A renamed or removed function would make every aggregate seem to lack the value.
+    let asked = (aggregate.aggregate_type(), signature);
+    if !(shard.codes()?.iter()).any(|it| (it.aggregate_type, it.signature) == asked) {
+        return Err(unavailable(
+            "the leaders run different unique functions until the rollout ends",
+        ));
+    }
     let mut decided = pin!(shard.decided(aggregate));
     if decided.as_mut().now_or_never().is_none() {
         // This needs no wait, so two aggregates that swap their values are both rejected at once.
@@ -104,12 +112,12 @@ impl Claim {
         &mut self,
         router: &Router,
         stream: &StreamName,
-        aggregate_type: &str,
+        code: &UniqueCode,
         exempt: &[StreamName],
     ) -> Result<Vec<String>, Failure> {
         let (mut asked, mut calls) = (Vec::new(), Vec::new());
         for id in &self.holders {
-            let aggregate = StreamName::new(aggregate_type, id).map_err(internal)?;
+            let aggregate = StreamName::new(code.aggregate_type, id).map_err(internal)?;
             if !exempt.contains(&aggregate) {
                 let (shard, claim) = (aggregate.shard(router.shards()), stream.clone());
                 calls.push(router.ask(
@@ -117,6 +125,7 @@ impl Claim {
                     |reply| Call::Holds {
                         aggregate,
                         claim,
+                        signature: code.signature,
                         reply,
                     },
                     CLAIM_TIMEOUT,
@@ -190,7 +199,7 @@ pub(super) async fn take(
     }
     loop {
         let mut claim = Claim::read(router, stream).await?;
-        let others = claim.ask_holders(router, stream, holder.aggregate_type(), participants);
+        let others = claim.ask_holders(router, stream, &gain.code, participants);
         if !others.await?.is_empty() {
             return Ok(Claimed::Taken);
         }
@@ -219,6 +228,7 @@ pub(super) async fn register(
     router: &Router,
     stream: &StreamName,
     holder: &StreamName,
+    code: &UniqueCode,
     trusts_full_list: bool,
 ) -> Result<Registered, Failure> {
     loop {
@@ -230,9 +240,7 @@ pub(super) async fn register(
             });
         }
         let exempt = std::slice::from_ref(holder);
-        let duplicates = claim
-            .ask_holders(router, stream, holder.aggregate_type(), exempt)
-            .await?;
+        let duplicates = claim.ask_holders(router, stream, code, exempt).await?;
         let is_new = !claim.lists(holder) && duplicates.len() < MAX_HOLDERS;
         if !is_new || claim.store_with(router, stream, holder).await?.is_some() {
             return Ok(Registered { is_new, duplicates });

@@ -243,9 +243,14 @@ impl Runner<'_> {
             return Ok(checked);
         };
         for value in values {
-            let registered =
-                claims::register(&self.service.router, &value.claim, stream, trusts_full_list)
-                    .await?;
+            let registered = claims::register(
+                &self.service.router,
+                &value.claim,
+                stream,
+                self.code,
+                trusts_full_list,
+            )
+            .await?;
             if registered.is_new || !registered.duplicates.is_empty() {
                 // The value may have moved to another aggregate since the state was read.
                 self.leadership.released_indexed().await?;

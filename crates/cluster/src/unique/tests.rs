@@ -51,9 +51,10 @@ fn the_calls_and_their_replies_keep_their_bytes() {
     let holds = Call::Holds {
         aggregate: StreamName::new("u", "a").unwrap(),
         claim: StreamName::new("_unique", "f").unwrap(),
+        signature: 9,
         reply: Reply::default(),
     };
-    assert_eq!(bytes(&holds), b"\x00\x03u\0a\x09_unique\0f");
+    assert_eq!(bytes(&holds), b"\x00\x03u\0a\x09_unique\0f\x09");
     assert_eq!(bytes(&Holding::Has), b"\x00");
     assert_eq!(bytes(&Holding::Lacks(7)), b"\x01\x07");
 
