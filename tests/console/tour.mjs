@@ -49,7 +49,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await page.keyboard.press("Enter");
   await see("bob+1@x");
   await look("aggregates");
-  await tabTo(page.getByLabel("Id or its beginning"));
+  await tabTo(page.getByLabel("Id or prefix"));
   await page.keyboard.type("ad");
   await page.getByText("bob+1@x").waitFor({ state: "detached" });
   await see("Create “ad”");

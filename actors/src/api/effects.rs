@@ -62,7 +62,7 @@ impl<A> fmt::Debug for Effects<'_, A> {
 pub(crate) enum EffectError {
     #[error("the id of the target `{target_type}` is invalid: {InvalidId}")]
     Id { target_type: &'static str },
-    #[error("the name of a timer has 1 to {MAX_TIMER_NAME_BYTES} bytes")]
+    #[error("the name of a timer must have 1 to {MAX_TIMER_NAME_BYTES} bytes")]
     TimerName,
     #[error("`erase` sets a timer, which could never fire")]
     TimerAfterErasure,

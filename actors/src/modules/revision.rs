@@ -35,7 +35,7 @@ const LOADING_GRACE: Duration = Duration::from_secs(5);
 #[non_exhaustive]
 pub enum Conflict {
     /// Other code has this name.
-    #[error("the module `{module}` declares the {kind} `{name}`, which {owner} has")]
+    #[error("the module `{module}` declares the {kind} `{name}`, which already belongs to {owner}")]
     NameTaken {
         /// The module.
         module: String,

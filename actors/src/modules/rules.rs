@@ -376,7 +376,9 @@ impl Rules for Scripted {
                 data: data.into(),
             })),
             (Some(invalid), _) => Err(malformed(invalid.into())),
-            (None, None) => Err(Failure::module_failed("the event's schema gives no data")),
+            (None, None) => Err(Failure::module_failed(
+                "the event's schema returned no data",
+            )),
         }
     }
 
@@ -451,7 +453,7 @@ pub(super) fn read_object(body: &[u8]) -> Result<Value, Mismatch> {
         None => Ok(value),
         Some(pointer) => Err(Mismatch {
             pointer: variant::brief(pointer),
-            detail: "a module cannot hold numbers from ±2^53 on exactly; send it as a string"
+            detail: "a module cannot represent numbers of magnitude 2^53 or more exactly; send it as a string"
                 .to_owned(),
         }),
     }

@@ -238,7 +238,7 @@ impl InboxDefinition {
             Mapping::Typed { .. } => return Err(refused("the inbox takes only CloudEvents")),
         };
         let id = id.filter(|it| !it.trim().is_empty());
-        let id = id.ok_or_else(|| refused("the inbox finds no id in it"))?;
+        let id = id.ok_or_else(|| refused("the inbox found no event id in it"))?;
         // No CloudEvent has an empty source.
         let commands = self.keyed(&digest(b"", id.as_bytes()), commands)?;
         Ok((id, commands))
@@ -263,7 +263,7 @@ impl InboxDefinition {
         if is_taken || sent.command.transaction().is_some() {
             return Ok(());
         }
-        let reason = format!("this node takes no command `{name}` for `{kind}`");
+        let reason = format!("this node does not accept the command `{name}` for `{kind}`");
         Err(match &self.mapping {
             Mapping::Module(code) => code.mistake(&reason),
             Mapping::Typed { .. } | Mapping::Json(_) => MappingError::Failed(reason),

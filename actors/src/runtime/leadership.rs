@@ -273,7 +273,7 @@ pub enum BookkeepingRejection {
 
 impl Aggregate for Bookkeeping {
     const TYPE: &'static str = BOOKKEEPING_TYPE;
-    const DESCRIPTION: &'static str = "Receipts, and what became of effects.";
+    const DESCRIPTION: &'static str = "Receipts and the outcomes of effects.";
 
     type State = ();
     type Command = BookkeepingCommand;

@@ -25,7 +25,7 @@ pub enum ShapeError {
     Conflicts(Vec<Conflict>),
     /// One process has one translation for each type.
     #[error(
-        "another node in this process stores `{0}` in other shapes; run the two in separate processes"
+        "another node in this process stores `{0}` with different event shapes; run the two in separate processes"
     )]
     InUse(&'static str),
 }

@@ -111,7 +111,7 @@ pub(crate) async fn take(
     let absent = || {
         Failure::new(
             FailureKind::NotReady,
-            "this node does not serve unique values now",
+            "this node cannot check unique values now",
         )
     };
     claims

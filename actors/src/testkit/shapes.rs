@@ -13,7 +13,7 @@ enum Failed {
     Io(#[from] io::Error),
     #[error("the file cannot be read: {0}")]
     Json(#[from] serde_json::Error),
-    #[error("{0}. For a shape that was never deployed, restore the file from before it instead")]
+    #[error("{0}. For a shape that was never deployed, restore the file's earlier version instead")]
     Shapes(ShapeError),
     #[error(
         "the file lacks this build's shapes; run the test without the variable CI, and commit it"

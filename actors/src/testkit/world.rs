@@ -340,7 +340,7 @@ impl World {
 fn stream_of(aggregate_type: &str, id: &str) -> StreamName {
     match StreamName::new(aggregate_type, id) {
         Ok(stream) => stream,
-        Err(error) => panic!("{id:?} is no id: {error}"),
+        Err(error) => panic!("{id:?} is not a valid id: {error}"),
     }
 }
 

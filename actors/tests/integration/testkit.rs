@@ -78,7 +78,7 @@ fn mistakes_panic_with_their_reason() {
     panics(invalid, || {
         bookings().send::<Booking>("b", book("12 a", "ada"))
     });
-    panics("\"b 1\" is no id", || {
+    panics("\"b 1\" is not a valid id", || {
         bookings().send::<Booking>("b 1", book("12a", "ada"))
     });
     panics("no aggregate type `seat`", || {

@@ -158,7 +158,7 @@ fn not_stored(failure: Failure) -> Failure {
     }
     let reason = failure.detail.trim_end_matches("; nothing was stored");
     unavailable(&format!(
-        "failed to take a unique value: {reason}; nothing was stored"
+        "failed to claim a unique value: {reason}; nothing was stored"
     ))
 }
 

@@ -21,9 +21,9 @@ export function buildRequest(call, body, key, time = 0) {
   const request = seal(fields(returned, "the request", ["method", "path", "query", "headers", "json", "form"]), "the request");
   const { method = "POST", path = "", json, form } = request;
   if (!METHODS.includes(method)) throw new ContractError(`\`method\` must be one of ${METHODS.join(", ")}`);
-  if (json !== undefined && form !== undefined) throw new ContractError("a request has either `json` or `form`");
+  if (json !== undefined && form !== undefined) throw new ContractError("a request cannot have both `json` and `form`");
   const content = form === undefined ? JSON.stringify(json) : encode(form, "`form`");
-  if (method === "GET" && content !== undefined) throw new ContractError("a GET has no `json` or `form`; use `query`");
+  if (method === "GET" && content !== undefined) throw new ContractError("a GET cannot have `json` or `form`; use `query`");
   const type = form === undefined ? "application/json" : "application/x-www-form-urlencoded";
   const query = encode(request.query, "`query`");
   return {
@@ -51,7 +51,7 @@ export function isRetried(status) {
 export function readResponse(call, body, reply, time = 0) {
   const returned = call.response({ ...reply, json: parsed(reply.text) }, inputAt(time, call, body));
   const result = seal(fields(returned, "the result", ["output", "rejection", "retry"]), "the result");
-  if (Object.keys(result).length !== 1) throw new ContractError("it must return just one of `output`, `rejection` and `retry`, which is not undefined");
+  if (Object.keys(result).length !== 1) throw new ContractError("it must return just one of `output`, `rejection` and `retry`, with a value other than undefined");
   if ("retry" in result) {
     text(result.retry, "`retry`");
   } else if ("output" in result) {
@@ -92,7 +92,7 @@ function checkedPath(path) {
   }
   const decoded = path.replace(/%(25)?2e/gi, ".").replace(/%(25)?(2f|5c)/gi, "/");
   if (path.includes("//") || /\/\.\.?($|[/;])/.test(decoded)) {
-    throw new ContractError("`path` must stay below the endpoint's URL, so it has no `..`, `.` or `//`");
+    throw new ContractError("`path` must stay below the endpoint's URL, so it cannot contain `..`, `.` or `//`");
   }
   return path;
 }

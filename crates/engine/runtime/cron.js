@@ -25,7 +25,7 @@ export function parseCron(expression) {
       .split(",")
       .flatMap((item) => {
         const found = valuesOf(item, min, max, names);
-        if (found.length === 0) throw invalid(`\`${item}\` is none of *, N, A-B, */STEP and A-B/STEP within ${min} to ${max}`);
+        if (found.length === 0) throw invalid(`\`${item}\` is not *, N, A-B, */STEP or A-B/STEP within ${min} to ${max}`);
         return found;
       })
       .toSorted((a, b) => a - b);

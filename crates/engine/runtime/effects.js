@@ -66,7 +66,7 @@ function claimed(effect, key) {
 /** @param {Record<string, any>} timer */
 function schedule({ at, cron, zone }) {
   if (cron === undefined && zone === undefined) return { at: time(at, "`at` of a timer") };
-  if (at !== undefined) throw new ContractError("a timer has either `at`, or `cron` and `zone`");
+  if (at !== undefined) throw new ContractError("a timer must have either `at`, or `cron` and `zone`");
   parseCron(text(cron, "`cron` of a timer"));
   return { cron, zone: zone === undefined ? "UTC" : text(zone, "`zone` of a timer") };
 }
@@ -79,7 +79,7 @@ function command(owner) {
 /** @param {Record<string, any>} timer */
 function fired(timer) {
   if (timer.transaction === undefined) return command(timer);
-  if (timer.command !== undefined) throw new ContractError("a timer has either `command` or `transaction`");
+  if (timer.command !== undefined) throw new ContractError("a timer must have either `command` or `transaction`");
   return readTransaction(timer);
 }
 

@@ -55,7 +55,7 @@ function retryableCodes(runner, { send, retryable = [] }) {
   return retryable.map((it) => {
     const code = text(it, "a code in `retryable`");
     if (code === VALUE_TAKEN && target?.unique !== undefined) return code;
-    if (target && !Object.hasOwn(target.rejections ?? {}, code)) throw new ContractError(`\`${code}\` in \`retryable\` is no rejection of \`${send}\``);
+    if (target && !Object.hasOwn(target.rejections ?? {}, code)) throw new ContractError(`\`${code}\` in \`retryable\` is not a rejection of \`${send}\``);
     return code;
   });
 }

@@ -276,7 +276,7 @@ export function checkErasure(it, type) {
 function stateReader(it, path) {
   const name = text(it.from, `${path}.from`);
   if (!TYPE.pattern.test(name)) throw new ContractError(`${path}.from must be the name of an aggregate type`);
-  if (it.on !== undefined) throw new ContractError(`${path} shows a state with \`from\`, so it has no \`on\`; \`row\` can shape its row`);
+  if (it.on !== undefined) throw new ContractError(`${path} shows a state with \`from\`, so it cannot have \`on\`; \`row\` can shape its row`);
   return {
     description: description(it, path),
     version: version(it.version, `${path}.version`),
@@ -298,8 +298,8 @@ function scope(it, path, sources) {
   if (it.scope !== undefined && it.scope !== "aggregate") throw new ContractError(`${path}.scope must be "aggregate"`);
   if (it.onErased !== undefined) throw new ContractError(`the rows of ${path} are deleted with their aggregate, so remove \`onErased\``);
   if (it.keepsErased) throw new ContractError(`the rows of ${path} are deleted with their aggregate, so remove \`keepsErased\``);
-  if (isOfState && it.tables !== undefined) throw new ContractError(`${path} shows a state with \`from\`, so it has no \`tables\``);
-  if (isOnDemand && it.links !== undefined) throw new ContractError(`${path} has no lists, which alone follow \`links\`, because it is \`onDemand\``);
+  if (isOfState && it.tables !== undefined) throw new ContractError(`${path} shows a state with \`from\`, so it cannot have \`tables\``);
+  if (isOnDemand && it.links !== undefined) throw new ContractError(`${path} cannot have \`links\`: only lists follow them, and an \`onDemand\` view has no lists`);
   if (sources > 1) throw new ContractError(`each row of ${path} belongs to one aggregate, so \`on\` must name only one type`);
   return { isScoped: true, isOnDemand, isOfState, hasRow: it.row !== undefined };
 }

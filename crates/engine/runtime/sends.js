@@ -44,7 +44,7 @@ export function readSend(returned, otherKeys = []) {
  * @param {unknown} body
  */
 export function readCommand(name, body) {
-  if (name.startsWith(TRANSACTION)) throw new ContractError("a transaction is sent with `transaction`, not with `command`");
+  if (name.startsWith(TRANSACTION)) throw new ContractError("a transaction must be sent with `transaction`, not with `command`");
   return { name, body: JSON.stringify(sealObject(body, `the body of \`${name}\``)) };
 }
 

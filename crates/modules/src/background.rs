@@ -267,7 +267,7 @@ impl Modules {
         log::write_texts(&self.router, &texts).await?;
         let is_current = active.index.deployed() == progress.revision;
         if !is_current || !log::write_head(&self.router, sequence, index.revision, &hash).await? {
-            return Err(not_ready("a deployment came first"));
+            return Err(not_ready("superseded by a concurrent deployment"));
         }
         self.propagate(index.revision).await.map(drop)
     }

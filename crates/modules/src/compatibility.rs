@@ -145,7 +145,7 @@ pub(super) fn check_events(
                 let detail = match above {
                     0 => format!("{event} is missing; keep it, or retire it with `replace`"),
                     _ => format!(
-                        "{event} has had version {version}, and this module knows only {above}"
+                        "{event} has had version {version}, and this module knows only versions up to {above}"
                     ),
                 };
                 refuse_if_stored(
@@ -401,7 +401,7 @@ fn removed_inputs(active: &Installed, next: &Installed) -> Vec<String> {
     let warnings = old.iter().filter_map(|(subject, schema)| {
         let paths = fields::removed(schema, new.get(subject)?);
         (!paths.is_empty()).then(|| format!(
-            "{subject} no longer has `{}`; what a client still sends there is refused or ignored",
+            "{subject} no longer has `{}`; if a client still sends it, it is refused or ignored",
             paths.join("`, `")
         ))
     });

@@ -97,7 +97,7 @@ impl Directory {
         let stored =
             (serde_json::from_slice(&head).ok()).and_then(|head| Stored::gather(head, text));
         if stored.is_none() {
-            phalanx_base::warn!("the copy of the modules is damaged; taking them from the log");
+            phalanx_base::warn!("the copy of the modules is damaged; loading them from the log");
         }
         stored
     }

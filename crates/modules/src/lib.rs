@@ -92,7 +92,7 @@ pub struct Modules {
 
 /// An invalid module name.
 #[derive(Debug, thiserror::Error)]
-#[error("a module's name is 1 to 64 of a-z, 0-9 and _, not starting with _")]
+#[error("a module's name must be 1 to 64 of a-z, 0-9 and _, not starting with _")]
 pub struct InvalidName;
 
 pub fn check_name(name: &str) -> Result<(), InvalidName> {

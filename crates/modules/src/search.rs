@@ -89,7 +89,7 @@ impl Query {
         Ok(match &self.wanted {
             _ if record.stream.aggregate_type() != self.kind => None,
             Wanted::Any if erasure::is_erased(record) => {
-                Some(", which is erased: an empty type `{}` keeps such ids taken".to_owned())
+                Some(", which is erased: an empty type `{}` keeps such ids reserved".to_owned())
             }
             Wanted::Any => Some(String::new()),
             _ if erasure::is_erased(record) => None,

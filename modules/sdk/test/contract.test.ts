@@ -68,7 +68,7 @@ test("states are frozen JSON, and evolve is pure", () => {
   let calls = 0;
   assert.throws(() => set({ event: { evolve: (state: any) => Object.assign(state, { n: 1 }) } }), /read only.*`evolve` of counter.Set/);
   assert.throws(() => set({ event: { evolve: () => ({ n: new Map() }) } }), /at \/n, an instance of Map/);
-  assert.throws(() => set({ event: { evolve: () => ({ n: ++calls }) } }), /another state in a replay/);
+  assert.throws(() => set({ event: { evolve: () => ({ n: ++calls }) } }), /replay to a different state/);
 });
 
 test("an effect must fit its target", () => {

@@ -19,7 +19,7 @@ test("a request that could leave its endpoint, or is ambiguous, is refused", () 
   for (const path of ["a", "//a", "/a/..", "/%2E%2e/a", "/..%2Fa", "/..;/a", "/a?b", "/a b"]) assert.throws(() => request({ path }), /`path`/, path);
   assert.throws(() => request({ headers: { Host: "a" } }), /cannot set the header `host`/);
   assert.throws(() => request({ headers: { a: "b\nc" } }), /printable/);
-  assert.throws(() => request({ json: {}, form: {} }), /either/);
+  assert.throws(() => request({ json: {}, form: {} }), /cannot have both/);
   assert.throws(() => request({ form: { amount: NaN } }), /NaN/);
 });
 

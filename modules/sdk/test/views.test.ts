@@ -34,7 +34,7 @@ test("what a node refuses of a view is refused", () => {
   view({}, undefined, 1);
   view({ keepsErased: true, links: { same: { column: "id", view: "notes" } } });
   view({ onErased: { note: () => {} } });
-  assert.throws(() => view({ scope, links: { same: { column: "at", view: "notes" } } }), /key has another type/);
+  assert.throws(() => view({ scope, links: { same: { column: "at", view: "notes" } } }), /key has a different type/);
   assert.throws(() => view({ scope, links: { same: { column: "ib", view: "others" } } }), /no column `ib`/);
   assert.throws(() => view({ scope }, (_, { id }, rows) => rows.put({ id, at: Date.UTC(9999, 11, 31) })), /to 9999-12-30T22:00:00Z/);
 });

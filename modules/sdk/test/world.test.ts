@@ -143,7 +143,7 @@ test("what a node would refuse or park throws, and names its cause", () => {
     [() => world(club, club), /`member` is among the aggregates of two modules/],
     [() => view({ on: { member: { Payed() {} } } }), /`Payed` is not among the events of member/],
     [() => view({ on }), /would keep the rows of an erased `member`/],
-    [() => view({ on, keepsErased: true, links: { to: { column: "id", view: "members" } } }), /key has another type/],
+    [() => view({ on, keepsErased: true, links: { to: { column: "id", view: "members" } } }), /key has a different type/],
   ];
   for (const [action, message] of cases) assert.throws(action, message);
 });

@@ -39,10 +39,10 @@ pub(super) struct DeployFlags {
     /// Accept the loss of a field that stored events or pending commands have, or that another module reads
     #[arg(long)]
     accept_loss: bool,
-    /// Rebuild no view for a change of its code
+    /// Do not rebuild views whose code has changed
     #[arg(long)]
     keep_rows: bool,
-    /// Accept that stored events give other states, and fold them all again
+    /// Accept that stored events replay to different states, and fold them all again
     #[arg(long)]
     refold: bool,
 }

@@ -46,7 +46,7 @@ pub(crate) enum BundleError {
     #[error("`{}` cannot be used: {source}", name.escape_debug())]
     Name { name: String, source: InvalidName },
     #[error(
-        "the name of {} gives no name for the module: rename it, using only ASCII letters, digits, \
+        "no module name can be derived from {}: rename it, using only ASCII letters, digits, \
          hyphens and underscores, or give --name",
         file.display()
     )]
@@ -61,7 +61,7 @@ pub(crate) enum BundleError {
     Tool(#[from] ToolError),
     #[error("failed to bundle {}:\n{messages}", file.display())]
     Refused { file: PathBuf, messages: String },
-    #[error("failed to use a temporary directory for esbuild, which TMPDIR changes: {0}")]
+    #[error("failed to use a temporary directory for esbuild (set TMPDIR to choose another): {0}")]
     Temporary(#[source] io::Error),
     #[error("failed to read the module's `api`: {0}")]
     Engine(#[source] EngineError),

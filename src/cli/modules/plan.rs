@@ -16,7 +16,7 @@ pub(super) fn lines(plan: &DeploymentPlan) -> Vec<String> {
         ));
         if !view.stops_at.is_empty() {
             lines.push(format!(
-                "  meanwhile, its old rows stand still from the next {}",
+                "  meanwhile, its old rows stop updating at the next {}",
                 view.stops_at.join(" or ")
             ));
         }

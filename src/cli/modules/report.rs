@@ -260,7 +260,7 @@ fn unique_fields(status: &UniqueStatus) -> Vec<(&'static str, String)> {
         fields.push(("", format!("the values of {kind}/{id} cannot be computed")));
     }
     if status.has_more {
-        fields.push(("", "more appear as these are mended".to_owned()));
+        fields.push(("", "more appear as these are fixed".to_owned()));
     }
     fields
 }

@@ -76,9 +76,9 @@ fn a_cron_timer_repeats_until_it_is_cancelled_replaced_or_erased() {
         (
             "zone",
             json!("Europe/Bonn"),
-            "`Europe/Bonn` is no IANA time zone",
+            "`Europe/Bonn` is not an IANA time zone",
         ),
-        ("cron", json!("0 24 * * *"), "`24` is none of"),
+        ("cron", json!("0 24 * * *"), "`24` is not *"),
         ("at", json!(1), "either `at`, or `cron`"),
     ] {
         let mut timer = yearly.clone();

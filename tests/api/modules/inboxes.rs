@@ -244,7 +244,7 @@ fn bad_requests_and_bad_mappings_are_named_and_apply_nothing() {
             with("command", json!("Nope")),
             500,
             "module-failed",
-            "no command `Nope`",
+            "does not accept the command `Nope`",
         ),
         (with("send", json!("_claim")), 503, "not-ready", "`_claim`"),
         (

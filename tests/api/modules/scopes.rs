@@ -150,7 +150,7 @@ fn what_a_scope_forbids_is_refused_at_the_deployment() {
         ("lines.scope = 'shard';", "aggregate"),
         ("lines.row = () => null;", "needs `from`"),
         ("lines.key = 'running';", "text"),
-        ("state.on = lines.on;", "no `on`"),
+        ("state.on = lines.on;", "cannot have `on`"),
         ("state.from = 'bills';", "bills"),
         (
             "m.views.rust = {from: 'account', key: 'id', columns: {id: 'text', balnce: 'integer'}};",

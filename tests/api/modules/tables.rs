@@ -72,7 +72,7 @@ fn a_link_follows_deployments_and_holds_its_target() {
 
     for (link, words) in [
         ("all: {column: 'person', view: 'nobody'}", "not registered"),
-        ("all: {column: 'total', view: 'debts'}", "another type"),
+        ("all: {column: 'total', view: 'debts'}", "a different type"),
         ("all: {column: 'typo', view: 'debts'}", "visible column"),
     ] {
         let refused = site.answer(&put("debts", linking(link)));

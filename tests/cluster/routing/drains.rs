@@ -187,7 +187,7 @@ fn refusals_are_told_in_words_with_what_to_do_next() {
         (
             &["transfer", "99", "--to", "1"],
             "unknown-shard",
-            "there are 0 to 3",
+            "the shards are 0 to 3",
         ),
         (
             &["leave", "--id", "9"],

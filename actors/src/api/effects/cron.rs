@@ -28,7 +28,7 @@ pub(crate) enum InvalidCron {
         "it must have 5 fields, or 6 with seconds first, in at most {MAX_EXPRESSION_BYTES} bytes"
     )]
     Fields,
-    #[error("`{0}` is none of *, N, A-B, */STEP and A-B/STEP within the range of its field")]
+    #[error("`{0}` is not *, N, A-B, */STEP or A-B/STEP within the range of its field")]
     Item(String),
     #[error("the day of the month or the weekday must be *; set two timers to have both")]
     BothDays,
@@ -36,7 +36,7 @@ pub(crate) enum InvalidCron {
     Syntax(String),
     #[error("it matches no date")]
     Never,
-    #[error("`{0}` is no IANA time zone, such as Europe/Berlin")]
+    #[error("`{0}` is not an IANA time zone, such as Europe/Berlin")]
     Zone(String),
 }
 

@@ -483,7 +483,7 @@ impl ProjectionRegistry {
                 _ if is_apart => "which is in another store".to_owned(),
                 None => "which is not registered".to_owned(),
                 Some(linked) if type_of(linked, &linked.key) != type_of(table, column) => {
-                    format!("whose key has another type than `{column}`")
+                    format!("whose key has a different type than `{column}`")
                 }
                 Some(_) => continue,
             };

@@ -211,7 +211,7 @@ impl ViewEvent {
             learned.runs += 1;
             if learned.runs > MAX_RUNS_PER_PART * self.parts.len().max(1) {
                 return Err(HandlerError::refused(
-                    "a handler reads other rows each time that it runs",
+                    "a handler reads different rows on each run",
                 ));
             }
             if let Some(prefetch) = self.prefetch(event.stream.aggregate_type()) {

@@ -504,7 +504,7 @@ fn unstorable(
     error: &CodecError,
 ) -> Answer {
     let event = event.unwrap_or_default();
-    tracing::error!(%stream, event, "refused an event that would not be read back");
+    tracing::error!(%stream, event, "refused an event that could not be read back");
     let detail = format!("nothing was stored: event `{event}`: {error}");
     Answer::Failed(Failure {
         pointer: Some(format!("/events/{index}")),

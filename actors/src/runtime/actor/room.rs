@@ -69,7 +69,7 @@ pub(crate) fn check_room(
     check_space(term, space)?;
     let (journal, kind) = (&term.services().journal, stream.aggregate_type());
     if journal.is_behind(term.shard()) {
-        let reason = "the disk does not keep up with writes; nothing was stored";
+        let reason = "the disk cannot keep up with writes; nothing was stored";
         return Err(Failure::new(FailureKind::Overloaded, reason));
     }
     if needs_format_2 || (kind.starts_with('_') && kind != MEMBERS_TYPE) {

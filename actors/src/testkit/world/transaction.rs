@@ -316,7 +316,7 @@ impl<A: Aggregate> AnyCopy for WorkingCopy<A> {
         occurred_at: Option<Timestamp>,
     ) -> Result<Vec<Action>, Box<Answer>> {
         let Ok(command) = command.downcast::<A::Command>() else {
-            panic!("`{}` was added as another Rust type", A::TYPE)
+            panic!("`{}` was added as a different Rust type", A::TYPE)
         };
         self.given.occurred_at = occurred_at;
         let decided = self.given.decide(*command, &self.reactors);

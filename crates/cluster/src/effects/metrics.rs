@@ -35,7 +35,10 @@ impl EffectMetrics {
             PENDING,
             "Commands to deliver, in the shards that this node leads."
         );
-        describe_gauge!(PARKED, "Effects that wait for an operator, in the same.");
+        describe_gauge!(
+            PARKED,
+            "Effects that wait for an operator, in the shards that this node leads."
+        );
         describe_gauge!(
             PAUSED,
             "1 for a shard that this node leads and whose effects are paused."
@@ -55,7 +58,7 @@ impl EffectMetrics {
         describe_histogram!(
             LATENESS,
             Unit::Seconds,
-            "From a timer's time to its outcome."
+            "Delay from a timer's due time to its outcome."
         );
         Self {
             done: counter!(DELIVERED, "outcome" => "done"),

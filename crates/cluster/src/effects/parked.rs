@@ -167,8 +167,7 @@ async fn give_up(
 }
 
 fn still_parked(reason: impl std::fmt::Display) -> Failure {
-    let detail =
-        format!("the effect is still parked and may have its outcome; ask again ({reason})");
+    let detail = format!("the effect is still parked, but may have completed; retry ({reason})");
     Failure::new(FailureKind::OutcomeUnknown, detail)
 }
 

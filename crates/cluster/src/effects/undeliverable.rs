@@ -17,7 +17,7 @@ pub(super) enum Undeliverable {
     #[error("it is effect {0} in a row, more than effects.max_depth allows: this may be a loop")]
     TooDeep(u32),
     #[error(
-        "its cause keeps sending this command, and more of it waited than effects.max_loop_width allows: \
+        "its cause keeps sending this command, and more were pending than effects.max_loop_width allows: \
          this may be a loop"
     )]
     TooWide,
@@ -33,7 +33,7 @@ pub(super) enum Undeliverable {
          effect; the log has the handler's errors"
     )]
     Overdue,
-    #[error("the handler of the call has returned what cannot be stored: {0}")]
+    #[error("the call's handler returned a value that cannot be stored: {0}")]
     Unstorable(String),
     #[error("the call has no outcome, and may have taken effect: {0}")]
     ModuleCall(String),

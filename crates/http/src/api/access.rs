@@ -52,7 +52,7 @@ const INVALID_TOKEN: &str = r#"Bearer realm="phalanx", error="invalid_token""#;
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let unbound = json!({"permission": string(), "reason": string()});
     let mut unbound = array(object(&["permission", "reason"], unbound));
-    unbound["description"] = "The permissions that allow this caller nothing.".into();
+    unbound["description"] = "The permissions that have no effect for this caller.".into();
     let fields = json!({
         "principal": nullable_string(),
         "roles": array(string()),
@@ -425,7 +425,7 @@ async fn whoami(State(app): AppState, parts: request::Parts) -> Answered {
         None | Some("false") => false,
         Some("true") => true,
         Some(_) => {
-            let detail = "`permissions` is true or false";
+            let detail = "`permissions` must be true or false";
             return Err(Box::new(Problem::query("permissions", detail)));
         }
     };

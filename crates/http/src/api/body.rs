@@ -145,12 +145,12 @@ async fn drain(body: &mut (impl Body<Data = Bytes> + Unpin), max_bytes: usize) -
 fn too_large(max_bytes: usize) -> Problem {
     Problem::new(
         Code::ContentTooLarge,
-        format!("a body has at most {max_bytes} bytes"),
+        format!("a body may have at most {max_bytes} bytes"),
     )
 }
 
 fn too_late() -> Problem {
-    Problem::new(Code::RequestTimeout, "the body was not complete in time")
+    Problem::new(Code::RequestTimeout, "the body did not arrive in time")
 }
 
 /// The problem for a failed body read.

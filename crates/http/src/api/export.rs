@@ -67,7 +67,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "A page of `application/x-ndjson`, possibly empty.",
             ).header(
                 "Phalanx-Omitted",
-                "`claims=N, timers=N, commands=N, erasures=N, inbox_keys=N`. Summed over all pages: what the cluster holds and no export carries.",
+                "`claims=N, timers=N, commands=N, erasures=N, inbox_keys=N`. Summed over all pages: the data that an export omits.",
             ))
             .problems(&[400, 409, 500, 503]),
     ]
@@ -79,7 +79,7 @@ pub enum ExportError {
     #[error("there is no aggregate type `{0}`")]
     UnknownFilter(String),
     #[error(
-        "this program has no aggregate type for {0}; use one that has, or name the types to export"
+        "this program has no aggregate type for {0}; use a program that has it, or name the types to export"
     )]
     UnknownType(StreamName),
     #[error("the events of {stream} cannot be read: {reason}")]
@@ -162,7 +162,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
     let after = after.filter(|after| after.shard < shards).ok_or_else(|| {
         Problem::query(
             "after",
-            "`after` is a position from the link to the next page",
+            "`after` must be the position from the link to the next page",
         )
     })?;
     let (shard, within) = (after.shard, app.limits.answer_within());
@@ -249,7 +249,7 @@ async fn wait_for_erasures(
     let feed = app.feed.as_deref().ok_or_else(no_feed)?;
     while !feed.hides_through(shard, until) {
         if Instant::now() > deadline {
-            let detail = format!("the events of shard {shard} do not reach this node");
+            let detail = format!("the events of shard {shard} did not reach this node in time");
             return Err(Problem::new(Code::NotReady, detail));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -280,7 +280,7 @@ pub(super) async fn read(
         let arrival = feed.wait_committed(cursor.shard(), cursor.position());
         if timeout_at(deadline, arrival).await.is_err() || Instant::now() > deadline {
             let detail = format!(
-                "the events of shard {} do not reach this node",
+                "the events of shard {} did not reach this node in time",
                 cursor.shard()
             );
             return Err(Problem::new(Code::NotReady, detail));

@@ -67,7 +67,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  secrets takes a signature in place of a token.",
             )
             .body_schema(json!({"oneOf": [event, batch]}))
-            .reply::<InboxReply>(200, "Every command has its outcome, which may be a rejection.")
+            .reply::<InboxReply>(200, "Every command has completed, possibly with a rejection.")
             .problems(&[401, 404, 500, 503, 504, 507]),
     ]
 }

@@ -276,7 +276,7 @@ pub(crate) async fn ask_until(
             );
         }
         if matches!(error, Unanswered::Nobody(_)) && query.target.contains(FILTER_SEPARATOR) {
-            detail.push_str("; the caller's row filter needs a member of release 0.3.0 or later, on a list 0.4.0");
+            detail.push_str("; the caller's row filter needs a member of release 0.3.0 or later (0.4.0 for a list column)");
         }
         Box::new(match error {
             Unanswered::NoMember(_) => unknown_node(app, &detail).with("parameter", "node"),

@@ -69,7 +69,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         .details("Leaves out those that are being retried already.")
         .reply_schema(
             200,
-            "The dead letters that it started.",
+            "The dead letters whose retry has started.",
             list_of("dead_letters", "ParkedAggregate"),
         )
     };
@@ -210,7 +210,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .body::<ExtendBody>()
             .reply_schema(
                 200,
-                "The time that the lease now has.",
+                "The lease's remaining time.",
                 object(&["lease_ms"], json!({"lease_ms": integer()})),
             ),
     ];
@@ -350,7 +350,8 @@ async fn retry_all(
     match Box::pin(outbox.retry_all(&name, skip)).await {
         Ok(started) => letter_list(&started),
         Err(OutboxError::Failed(failure)) => {
-            let partly = "some may have been started: list the dead letters, and ask again";
+            let partly =
+                "some retries may have started: list the dead letters, and repeat the request";
             Err(Problem::from(failure).and(partly).into())
         }
         Err(refused) => Err(refused.into()),
@@ -395,8 +396,8 @@ async fn create(
     let in_name = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
     let begins_well = name.starts_with(|c: char| c.is_ascii_alphanumeric());
     if name.len() > 64 || !begins_well || !name.bytes().all(in_name) {
-        let detail = "the name of a subscription is 1 to 64 characters of A-Z a-z 0-9 . _ - and \
-                      begins with a letter or a digit";
+        let detail = "the name of a subscription must be 1 to 64 characters of A-Z a-z 0-9 . _ - \
+                      and begin with a letter or a digit";
         return Err(Box::new(Problem::new(Code::InvalidId, detail)));
     }
     let start = start_at(body.start.as_deref().unwrap_or("now"), "/start")?;

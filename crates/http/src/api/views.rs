@@ -138,7 +138,11 @@ fn report_parameters() -> [Value; 6] {
             "The value at which the walk starts.",
             string(),
         ),
-        query("walk[depth]", "The most hops; 1 by default.", depth),
+        query(
+            "walk[depth]",
+            "The maximum number of hops; 1 by default.",
+            depth,
+        ),
     ]
 }
 

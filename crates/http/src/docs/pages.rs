@@ -94,7 +94,7 @@ pub(super) async fn problem(
             retry = if text.retryable {
                 "worth a retry"
             } else {
-                "not worth a retry as it is"
+                "not retryable unchanged"
             },
             outcome = text.outcome.as_str(),
             cause = escape(text.cause),

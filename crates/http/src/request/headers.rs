@@ -248,7 +248,7 @@ fn occurred_at(value: &HeaderValue) -> Result<Timestamp, Problem> {
         Problem::header(
             "Phalanx-Occurred-At",
             format!(
-                "Phalanx-Occurred-At takes a timestamp of RFC 3339 from {first} to {}, such as \
+                "Phalanx-Occurred-At takes an RFC 3339 timestamp from {first} to {}, such as \
                      2026-11-21T08:30:00Z",
                 end - 1
             ),
@@ -266,7 +266,7 @@ fn check_json(value: &HeaderValue) -> Result<(), Problem> {
     Err(Problem::media(
         ACCEPT,
         "application/json",
-        "a command's fields are sent as application/json",
+        "a command's fields must be sent as application/json",
     ))
 }
 

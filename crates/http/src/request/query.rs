@@ -137,7 +137,7 @@ pub(crate) fn boolean(name: &'static str, value: &str) -> Result<bool, Problem> 
 
 /// A parameter that is a duration.
 pub(crate) fn duration(name: &'static str, value: &str) -> Result<Duration, Problem> {
-    let detail = || format!("`{name}` is a time such as 2s or 250ms");
+    let detail = || format!("`{name}` must be a duration such as 2s or 250ms");
     phalanx_base::util::duration::parse(value).ok_or_else(|| Problem::query(name, detail()))
 }
 

@@ -247,7 +247,7 @@ codes! {
     SkipRefused "skip-refused" CONFLICT false NotApplied
         "The event cannot be skipped"
         "The policy takes a claim from this view, and the event may take a permission away."
-        "Mend the view's handler, and retry the dead letter.";
+        "Fix the view's handler, and retry the dead letter.";
     MembershipRefused "membership-refused" CONFLICT false NotApplied
         "This change of the members is refused"
         "`rejection` says why. `id-taken`: another member has this id, or the member is known at another \
@@ -300,7 +300,7 @@ codes! {
          quotes and without `W/`.";
     ContentTooLarge "content-too-large" PAYLOAD_TOO_LARGE false NotApplied
         "The body is too large"
-        "The body exceeds http.max_body_bytes, 1 MiB by default, or a module modules.max_source_bytes."
+        "The body exceeds http.max_body_bytes, 1 MiB by default, or a module exceeds modules.max_source_bytes."
         "Split the command, or store large content elsewhere and send a reference.";
     TransactionTooLarge "transaction-too-large" PAYLOAD_TOO_LARGE false NotApplied
         "The transaction's events are too large"
@@ -325,7 +325,7 @@ codes! {
         "The domain refuses the command"
         "The command is well-formed, but the aggregate's rules forbid it in the current state. `rejection` \
          is the domain's code, and the rejection's fields are further members of the problem. In a \
-         transaction, `index` says which command it is; the transaction's own rules have none."
+         transaction, `index` says which command it is; a rejection by the transaction's own rules has no `index`."
         "See the type's rejections in /v1/types. The decision is not stored, so the same command may \
          succeed after the state changes.";
     IdempotencyKeyReused "idempotency-key-reused" UNPROCESSABLE_ENTITY false NotApplied
@@ -356,8 +356,8 @@ codes! {
          declared reason in Phalanx-Justification.";
     RateLimited "rate-limited" TOO_MANY_REQUESTS true NotApplied
         "Too many requests"
-        "The rate limit of the caller or of the justification is exceeded on this node, the caller has its \
-         share of streams or of requests in flight, or the justification is disabled (its limit is 0)."
+        "The rate limit of the caller or of the justification is exceeded on this node, the caller has reached \
+         its limit of streams or of requests in flight, or the justification is disabled (its limit is 0)."
         "Wait as long as Retry-After says, or query a read model.";
     HeaderTooLarge "request-header-fields-too-large" REQUEST_HEADER_FIELDS_TOO_LARGE false NotApplied
         "The head of the request is too large"
@@ -388,7 +388,7 @@ codes! {
         "The node is overloaded"
         "The node, the shard or the aggregate has reached its limit of requests in flight, or the request \
          timed out. Requests that would queue too long are refused immediately. A command also gets this \
-         while its unique value cannot be taken yet."
+         while its unique value cannot be claimed yet."
         "Wait as long as Retry-After says, then retry; back off further each time.";
     NoLeader "no-leader" SERVICE_UNAVAILABLE true NotApplied
         "Nobody leads the shard at the moment"

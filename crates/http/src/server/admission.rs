@@ -88,7 +88,7 @@ pub(super) fn violation(violation: Violation) -> Problem {
         }
         Violation::Timeout => Problem::new(
             Code::RequestTimeout,
-            "the head of the request was not complete in time",
+            "the request head did not arrive in time",
         ),
     }
 }

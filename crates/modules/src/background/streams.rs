@@ -121,7 +121,7 @@ impl Modules {
                 states.add_to(&mut report.states);
                 report.findings.push(match (verdict.failure, unexpected) {
                     (Some((sequence, _)), _) => format!("{stream} no longer replays: event {sequence} fails"),
-                    (None, Some(sequence)) => format!("{stream} has another state after event {sequence} than the former code gave it"),
+                    (None, Some(sequence)) => format!("{stream} replays to a different state after event {sequence} than with the previous code"),
                     (None, None) => continue,
                 });
                 count_state_difference();

@@ -149,7 +149,8 @@ impl Modules {
             }
         }
         if !is_upgraded {
-            let unknown = "members of an earlier release cannot tell whether one is stored";
+            let unknown =
+                "members of an earlier release cannot tell whether such an event is stored";
             reasons.extend(
                 if_stored
                     .drain(..)

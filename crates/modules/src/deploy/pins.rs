@@ -139,13 +139,13 @@ impl Modules {
                 } else if old == new {
                     pins.insert(target.clone(), *version);
                     warnings.push(format!(
-                        "{subject} still returns version {version} of `{target}`, so that is upcast; return \
+                        "{subject} still returns version {version} of `{target}`, so its result is upcast; return \
                          `version: {version}` beside its `type` for the test kit to do the same"
                     ));
                 } else if event.pinned.contains_key(target) {
                     return Err(DeployError::Incompatible(vec![ReasonCode::SchemaChanged.because(format!(
-                        "{subject} returned version {version} of `{target}`, and has changed; say which it returns \
-                         now, with `version` beside its `type`"
+                        "{subject} returned version {version} of `{target}`, and has changed; declare which version \
+                         it returns now, with `version` beside its `type`"
                     ))], None));
                 } else {
                     pins.remove(target);

@@ -116,7 +116,7 @@ impl Reviewer<'_> {
                 let detail = format!("seems to read `{path}` of the state of `{kind}`");
                 if *is_lost {
                     losses.push(ReasonCode::InUse.because(format!(
-                        "the module `{name}` {detail}, which this version removes or gives another type; adapt \
+                        "the module `{name}` {detail}, which this version removes or changes to a different type; adapt \
                          that module and deploy both in one command"
                     )));
                 }

@@ -97,7 +97,7 @@ pub(crate) fn undeclared_change(states: &StateChanges) -> Reason {
         })
     });
     ReasonCode::ReplayDiverged.because(format!(
-        "stored events give other states{}; if that is intended, repeat this with `--refold` (`?refold=true`), or \
+        "stored events replay to different states{}; if that is intended, repeat this with `--refold` (`?refold=true`), or \
          raise `stateVersion`",
         example.unwrap_or_default()
     ))

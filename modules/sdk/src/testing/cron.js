@@ -58,6 +58,6 @@ function firstInstant(local, offsetAt) {
  * @returns {(time: number) => number}
  */
 function offsetsOf(zone) {
-  if (!zoneName(zone)) throw new ContractError(`\`${zone}\` is no IANA time zone, such as Europe/Berlin`);
+  if (!zoneName(zone)) throw new ContractError(`\`${zone}\` is not an IANA time zone, such as Europe/Berlin`);
   return (time) => zoneOffset(zone, time) * 1000;
 }

@@ -31,7 +31,7 @@ export function decide(module, stream, command, body, circumstances) {
   // A node replays these events on other members, and quarantines the aggregate if the states differ.
   const replayed = module.run((runner) => runner.fold(stream.type, stream.state, reply.events, false));
   if (JSON.stringify(replayed) !== JSON.stringify(reply.state)) {
-    throw new ContractError(`the events of \`${command}\` give another state in a replay: \`evolve\` is not pure`);
+    throw new ContractError(`the events of \`${command}\` replay to a different state: \`evolve\` is not pure`);
   }
   return { after: { ...stream, sequence: stream.sequence + reply.events.length, state: reply.state }, reply };
 }

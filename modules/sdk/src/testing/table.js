@@ -126,6 +126,6 @@ export function checkLinks(module, view) {
     if (!module.has(link.view, "views")) continue;
     const target = module.described("views", link.view);
     if (target.isOnDemand || (target.store ?? "default") !== store) throw refusal("needs a view with rows in the same store");
-    if (new Table(target, `the view ${link.view}`).key.type !== type) throw refusal("leads to a view whose key has another type");
+    if (new Table(target, `the view ${link.view}`).key.type !== type) throw refusal("leads to a view whose key has a different type");
   }
 }

@@ -45,7 +45,7 @@ fn the_token_of_the_former_example_admits_nobody_and_guessable_ones_are_warned_o
     let (code, said) = check(&fs::read_to_string(&secured.policy).unwrap());
     assert_eq!(code, 0, "{said}");
     for warning in [
-        r#"policy.toml:7: the token of "till-1" admits nobody"#,
+        r#"policy.toml:7: the token of "till-1" is always refused"#,
         r#"policy.toml:11: the token of "till-2" is easy to guess"#,
         r#"policy.toml:15: the token of "ops" is easy to guess"#,
     ] {

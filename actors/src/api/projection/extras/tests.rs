@@ -244,7 +244,10 @@ fn invalid_declarations_are_refused_with_their_cause() {
         (problem::<6>(), "the link `title` needs a valid name"),
         (problem::<7>(), "a visible column `sum` that can hold a key"),
         (problem::<8>(), "`folders`, which is not registered"),
-        (problem::<9>(), "whose key has another type than `title`"),
+        (
+            problem::<9>(),
+            "whose key has a different type than `title`",
+        ),
     ] {
         assert!(problem.contains(cause), "{problem}");
     }

@@ -57,7 +57,7 @@ pub fn list_items(body: &[u8]) -> Result<Vec<ListItem>, InvalidTransaction> {
     let ListBody { commands } = variant::parse_object(body).map_err(erased::malformed)?;
     let count = commands.len();
     if !(1..=MAX_ITEMS).contains(&count) {
-        let detail = format!("a transaction has 1 to {MAX_ITEMS} items, not {count}");
+        let detail = format!("a transaction must have 1 to {MAX_ITEMS} items, not {count}");
         return Err(malformed("/commands", detail).into());
     }
     let items = commands.iter().enumerate();

@@ -111,9 +111,16 @@ pub(super) struct Provider {
 impl Provider {
     pub(super) fn new(name: &str, settings: CallSettings) -> Self {
         describe_counter!(ATTEMPTS, "Runs of a call's handler, by result.");
-        describe_histogram!(DURATION, Unit::Seconds, "The time of one such run.");
+        describe_histogram!(
+            DURATION,
+            Unit::Seconds,
+            "Duration of one run of a call's handler."
+        );
         describe_gauge!(BREAKER_OPEN, "1 while the call's breaker is open.");
-        describe_gauge!(BREAKER_OPEN_SECONDS, "For how long it has been open.");
+        describe_gauge!(
+            BREAKER_OPEN_SECONDS,
+            "How long the call's breaker has been open."
+        );
         describe_gauge!(IN_FLIGHT, "Handlers that are running.");
         describe_gauge!(WAITING, "Calls that wait for their next attempt.");
         let gauge = |metric: &'static str| gauge!(metric, "call" => name.to_owned());

@@ -164,7 +164,7 @@ fn require_one_partition(
         return Ok(());
     }
     let detail = "the caller's roles allow the transaction only with conditions, so if one of its \
-                  aggregates has a partition, all must have that one";
+                  aggregates has a partition, all must share it";
     Err(refuse(app, parts, detail))
 }
 

@@ -53,7 +53,7 @@ pub(super) fn restrict(
     if is_named && own.is_none() {
         let columns: Vec<&str> = granted.iter().map(|(column, _)| *column).collect();
         let columns = columns.join("` or `");
-        let hint = format!("or set the filter `{columns}` to a value of the caller's");
+        let hint = format!("or set the filter `{columns}` to a value that the caller may read");
         return require_all_rows().map_err(|problem| Box::new(problem.and(&hint)));
     }
     if own.is_none() {

@@ -33,7 +33,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::OPERATION,
                 "Create a named restore point",
             )
-            .details("`phalanx restore --point` restores it. A failing backup makes none.")
+            .details("`phalanx restore --point` restores it. No point is created while the backup is failing.")
             .body::<NewPoint>()
             .reply::<Point>(201, "Everything acknowledged earlier is in the store.")
             .problems(&[409, 503, 504]),
@@ -65,8 +65,7 @@ async fn make_point(
     JsonBody(NewPoint { name }): JsonBody<NewPoint>,
 ) -> Answered {
     if !is_point_name(&name) {
-        let detail =
-            "a point's name is 1 to 100 of A-Z a-z 0-9 . _ : - and starts with a letter or digit";
+        let detail = "a point's name must be 1 to 100 of A-Z a-z 0-9 . _ : - and start with a letter or digit";
         let problem = Problem::new(Code::MalformedBody, detail).with("pointer", "/name");
         return Err(Box::new(problem));
     }
@@ -76,7 +75,7 @@ async fn make_point(
     let made = find(&app)?.make_point(&name, app.limits.answer_within());
     let made = tokio::time::timeout(app.limits.request_timeout(), made).await;
     let made = made.map_err(|_| {
-        let detail = "the store did not confirm the point in time; it may exist";
+        let detail = "timed out waiting for the store to confirm the restore point; it may exist";
         Problem::new(Code::OutcomeUnknown, detail)
     })?;
     let mut reply = rendered(&made.map_err(refusal)?)?;

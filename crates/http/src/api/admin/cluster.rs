@@ -160,10 +160,13 @@ async fn add_node(
         Box::new(Problem::new(Code::MalformedBody, detail).with("pointer", pointer))
     };
     if id == 0 || i64::try_from(id).is_err() {
-        return Err(malformed("/id", "an id is from 1 to 9223372036854775807"));
+        return Err(malformed(
+            "/id",
+            "an id must be from 1 to 9223372036854775807",
+        ));
     }
     if !is_host_port(&address) {
-        let detail = "an address is host:port that members can reach: an IPv6 address in brackets, \
+        let detail = "an address must be a host:port that members can reach: an IPv6 address in brackets, \
                       and no wildcard";
         return Err(malformed("/address", detail));
     }
@@ -226,7 +229,12 @@ impl FromRequestParts<Arc<App>> for NodePath {
         app: &Arc<App>,
     ) -> Result<Self, Self::Rejection> {
         let [node] = parameters(parts)?;
-        let none = || Box::new(unknown_node(app, "the id of a member is a whole number"));
+        let none = || {
+            Box::new(unknown_node(
+                app,
+                "the id of a member must be a whole number",
+            ))
+        };
         number(node).map(Self).ok_or_else(none)
     }
 }
@@ -243,7 +251,7 @@ impl FromRequestParts<Arc<App>> for ShardPath {
     ) -> Result<Self, Self::Rejection> {
         let [shard] = parameters(parts)?;
         let shard = number(shard).and_then(|shard| u32::try_from(shard).ok());
-        let none = || Box::new(unknown_shard(app, "a shard is a whole number"));
+        let none = || Box::new(unknown_shard(app, "a shard must be a whole number"));
         shard.map(Self).ok_or_else(none)
     }
 }
@@ -273,7 +281,7 @@ fn unknown_shard(app: &App, cause: &str) -> Problem {
     let shards = app.router.shards();
     let detail = match shards {
         1 => format!("{cause}; the only one is 0"),
-        _ => format!("{cause}; there are 0 to {}", shards.saturating_sub(1)),
+        _ => format!("{cause}; the shards are 0 to {}", shards.saturating_sub(1)),
     };
     Problem::new(Code::UnknownShard, detail).with("shards", shards)
 }

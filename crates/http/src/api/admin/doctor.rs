@@ -124,7 +124,7 @@ async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     }
     for (store, nodes) in &app.views.directory().elsewhere {
         if !members.values().any(|it| it.stores.contains(store)) {
-            let detail = format!("no member that answers has the store `{store}` open");
+            let detail = format!("no reachable member has the store `{store}` open");
             findings.push(Finding {
                 nodes: nodes.clone(),
                 ..finding::STORE_NOT_KEPT.found(detail)
@@ -209,7 +209,7 @@ fn of_unique_type(status: &UniqueStatus) -> Vec<Finding> {
     let (kind, mut findings) = (&status.aggregate_type, Vec::new());
     if !status.takes_values {
         findings.push(finding::UNIQUE_UNFINISHED.found(format!(
-            "`{kind}` takes no new unique values until the pass ends in the shards {:?}; aggregates checked: {}",
+            "`{kind}` accepts no new unique values until indexing ends in the shards {:?}; aggregates checked: {}",
             status.unfinished_shards, status.checked
         )));
     }

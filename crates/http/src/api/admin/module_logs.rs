@@ -27,7 +27,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .details("Each member keeps its newest entries in memory, until a restart or a purge.")
             .parameters([
                 query("after", "`next_after` of an earlier response.", string()),
-                query("limit", "Only so many of the newest entries.", at_least(1)),
+                query(
+                    "limit",
+                    "The maximum number of entries; the newest are returned.",
+                    at_least(1),
+                ),
             ])
             .reply::<ModuleLogs>(200, "The entries of the members that have answered.")
             .problems(&[400, 404, 503]),
@@ -41,7 +45,12 @@ async fn logs(
 ) -> Answered {
     let [after, limit] = query::parse(parts.uri.query(), ["after", "limit"])?;
     let after = after.map_or(Some(LogCursor::default()), |it| LogCursor::parse(&it));
-    let invalid = || Problem::query("after", "`after` is `next_after` of an earlier response");
+    let invalid = || {
+        Problem::query(
+            "after",
+            "`after` must be the `next_after` of an earlier response",
+        )
+    };
     let after = after.ok_or_else(invalid)?;
     let limit = limit.map_or(Ok(u64::MAX), |it| query::number("limit", &it, 1..=u64::MAX))?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);

@@ -43,10 +43,13 @@ const OPTIONS: [(&str, &str); 4] = [
         "accept_loss",
         "Accepts the loss of a field that stored events or pending commands have, or that another module reads.",
     ),
-    ("keep_rows", "Rebuilds no view for a change of its code."),
+    (
+        "keep_rows",
+        "Does not rebuild views whose code has changed.",
+    ),
     (
         "refold",
-        "Accepts that stored events give other states within one `stateVersion`.",
+        "Accepts that stored events replay to different states within one `stateVersion`.",
     ),
 ];
 
@@ -361,7 +364,7 @@ async fn run(
 ) -> Result<Vec<Deployed>, Box<Problem>> {
     let modules = find(app)?;
     if !modules.allows_deployments {
-        let detail = "this node takes no deployments; they need `[auth]` or a listener on loopback, or else \
+        let detail = "this node does not accept deployments; they need `[auth]` or a listener on loopback, or else \
                       `[modules] allow_deploy = true`";
         return Err(Box::new(Problem::new(Code::Forbidden, detail)));
     }

@@ -60,7 +60,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         .problems(&[400, 404, 409, 500, 503, 504, 507])
     };
     let attempt_all = |path, skip, id, summary| {
-        let limit = query("limit", "The most dead letters to attempt.", at_least(1));
+        let limit = query(
+            "limit",
+            "The maximum number of dead letters to attempt.",
+            at_least(1),
+        );
         Endpoint::post(path, move |app, name, uri| retry_all(app, name, uri, skip))
             .access(Permission::Operate, NodeRole::Projections)
             .describe(id, Tag::OPERATION, summary)
@@ -146,8 +150,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 
 /// Admission takes this parameter out of the query.
 fn node() -> Value {
-    let description = "The member whose read models are meant. By default this node or, if it has none, \
-        a member that has.";
+    let description = "The member whose read models to use. By default this node or, if it has none, a \
+        member with read models.";
     query("node", description, at_least(1))
 }
 
@@ -221,7 +225,12 @@ async fn retry_all(
     let [limit, cursor] = query::parse(uri.query(), ["limit", "cursor"])?;
     let limit = limit.map(|limit| query::number("limit", &limit, 1..=u64::MAX));
     let limit = limit.transpose()?.unwrap_or(u64::MAX);
-    let invalid = || Problem::query("cursor", "`cursor` is the `next_cursor` of a response");
+    let invalid = || {
+        Problem::query(
+            "cursor",
+            "`cursor` must be the `next_cursor` of an earlier response",
+        )
+    };
     let cursor = cursor.map(|text| RetryCursor::parse(&text).ok_or_else(invalid));
     let cursor = cursor.transpose()?;
     let (views, name) = (find(&app, &name)?, decoded(&name)?);
@@ -244,7 +253,7 @@ fn check_skip(app: &App, name: &str, skip: bool) -> Result<(), Box<Problem>> {
         return Ok(());
     };
     let detail = format!(
-        "the view `{view}` gives the claim `{}`, so none of its events can be skipped",
+        "the view `{view}` is the source of the claim `{}`, so none of its events can be skipped",
         claim.name
     );
     Err(Box::new(Problem::new(Code::SkipRefused, detail)))

@@ -254,12 +254,12 @@ impl Options {
         let when = scheduled::when(at.as_deref(), delay.as_deref())?;
         if when.is_some() && (dry_run || wait_until.is_some()) {
             let name = if dry_run { "dry_run" } else { "wait" };
-            let detail = format!("`{name}` does not go with `at` or `delay`");
+            let detail = format!("`{name}` cannot be combined with `at` or `delay`");
             return Err(Problem::query(name, detail));
         }
         let state = state.map_or(Ok(false), |value| query::boolean("state", &value))?;
         if state && (dry_run || when.is_some()) {
-            let detail = "`state` does not go with `dry_run`, `at` or `delay`";
+            let detail = "`state` cannot be combined with `dry_run`, `at` or `delay`";
             return Err(Problem::query("state", detail));
         }
         Ok(Self {

@@ -138,7 +138,7 @@ fn release_endpoint() -> Endpoint {
     let counts = |description: &str| json!({"type": "object", "additionalProperties": integer(), "description": description});
     let batch = json!({
         "released": counts("The number of released claims, by their holder's `type/id`."),
-        "blocked": counts("Likewise those that stay, because their holder has pending effects."),
+        "blocked": counts("The number of claims that are kept because their holder has pending effects."),
         "next_cursor": nullable_string(),
     });
     let batch = object(&["released", "blocked", "next_cursor"], batch);
@@ -373,7 +373,7 @@ async fn purge(State(app): AppState, _: NoQuery, body: Body) -> Answered {
         app.limits.answer_within(),
     ));
     let count = tokio::time::timeout(limit, asked).await;
-    let partly = "the purge may have begun on some shards: ask again";
+    let partly = "the purge may have begun on some shards: repeat the request";
     let count = count.map_err(|_| timed_out(true, limit).and(partly))?;
     let count = count.map_err(|failure| Problem::from(failure).and(partly))?;
     let mut reply = rendered(&json!({ "aggregates": count }))?;
@@ -386,8 +386,9 @@ async fn release_claims(State(app): AppState, uri: Uri, body: Body) -> Answered 
     let [cursor, dry_run] = query::parse(uri.query(), ["cursor", "dry_run"])?;
     let dry_run = dry_run.map_or(Ok(false), |it| query::boolean("dry_run", &it))?;
     let cursor = match cursor {
-        Some(text) => ClaimCursor::parse(&text, app.router.shards())
-            .ok_or_else(|| Problem::query("cursor", "this is no `next_cursor` of this route"))?,
+        Some(text) => ClaimCursor::parse(&text, app.router.shards()).ok_or_else(|| {
+            Problem::query("cursor", "the cursor is not a `next_cursor` of this route")
+        })?,
         None => ClaimCursor::default(),
     };
     let detail = "a release has no fields; give `cursor` or `dry_run` in the query";
@@ -398,7 +399,7 @@ async fn release_claims(State(app): AppState, uri: Uri, body: Body) -> Answered 
     let batch = tokio::time::timeout(limit, Box::pin(asked)).await;
     let partly = |problem: Problem| match dry_run {
         true => problem,
-        false => problem.and("some claims may have been released: ask again"),
+        false => problem.and("some claims may have been released: repeat the request"),
     };
     let batch = batch.map_err(|_| partly(timed_out(!dry_run, limit)))?;
     let batch = batch.map_err(|failure| partly(Problem::from(failure)))?;

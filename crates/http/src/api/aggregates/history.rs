@@ -65,7 +65,10 @@ async fn answer(
     let descends = match order {
         Some(order) if order.eq_ignore_ascii_case("desc") => true,
         Some(order) if !order.eq_ignore_ascii_case("asc") => {
-            return Err(Box::new(Problem::query("order", "`order` is asc or desc")));
+            return Err(Box::new(Problem::query(
+                "order",
+                "`order` must be asc or desc",
+            )));
         }
         _ => false,
     };

@@ -64,7 +64,7 @@ async fn answer(
     let [prefix, limit, cursor] = query::parse(parts.uri.query(), ["prefix", "limit", "cursor"])?;
     let prefix = prefix.unwrap_or_default();
     if !can_begin_id(&prefix) {
-        let detail = "`prefix` is at most 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and one `!` \
+        let detail = "`prefix` must be at most 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and one `!` \
                       after a partition";
         return Err(Box::new(Problem::query("prefix", detail)));
     }
@@ -156,5 +156,10 @@ fn read_cursor(aggregate_type: &'static str, text: &str) -> Result<StreamName, P
     let id = URL_SAFE_NO_PAD.decode(text).ok();
     let id = id.and_then(|bytes| String::from_utf8(bytes).ok());
     let stream = id.and_then(|id| StreamName::new(aggregate_type, &id).ok());
-    stream.ok_or_else(|| Problem::query("cursor", "`cursor` is the `next_cursor` of a page"))
+    stream.ok_or_else(|| {
+        Problem::query(
+            "cursor",
+            "`cursor` must be the `next_cursor` of an earlier page",
+        )
+    })
 }

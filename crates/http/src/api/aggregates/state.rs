@@ -205,7 +205,7 @@ fn justify(
     if position.shard != stream.shard(app.router.shards()) {
         return Err(Problem::query(
             "after",
-            "the position belongs to another shard than this aggregate",
+            "the position does not belong to this aggregate's shard",
         ));
     }
     if app.after_write.window().is_none() {

@@ -29,7 +29,10 @@ impl Paging {
             Some(text) => read_cursor(text)
                 .filter(|cursor| cursor.shard < app.router.shards())
                 .ok_or_else(|| {
-                    Problem::query("cursor", "`cursor` is the `next_cursor` of a page")
+                    Problem::query(
+                        "cursor",
+                        "`cursor` must be the `next_cursor` of an earlier page",
+                    )
                 })?,
         };
         let limit = limit.map(|text| query::number("limit", text, 1..=MAX_LIMIT));

@@ -47,7 +47,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post(path, move |app, query| resolve_all(app, query, resolution))
             .access(Permission::Operate, NodeRole::Any)
             .describe(id, Tag::OPERATION, summary)
-            .details("That includes those which are parked behind another.")
+            .details("Includes effects that are blocked by an earlier parked one.")
             .reply_schema(
                 200,
                 "Their number and new state.",
@@ -174,7 +174,7 @@ async fn all(State(app): AppState, uri: Uri) -> Answered {
     let listing = match state.as_deref() {
         None | Some("pending") => Listing::Pending,
         Some("parked") => Listing::Parked,
-        Some(_) => return Err(Problem::query("state", "`state` is pending or parked").into()),
+        Some(_) => return Err(Problem::query("state", "`state` must be pending or parked").into()),
     };
     let listed = list(&app, &listing, cursor.as_deref(), limit.as_deref()).await?;
     let counts = client(&app).counts().await.map_err(Problem::from)?;
@@ -221,7 +221,7 @@ async fn resolve(
 /// `POST /v1/effects/{retry|discard}`.
 async fn resolve_all(State(app): AppState, _: NoQuery, resolution: Resolution) -> Answered {
     let count = client(&app).resolve_all(resolution).await;
-    let partly = "other effects may have changed: list the parked ones, and ask again";
+    let partly = "other effects may have changed: list the parked ones, and repeat the request";
     let count = count.map_err(|failure| Problem::from(failure).and(partly))?;
     let state = match resolution {
         Resolution::Retry => "pending",
@@ -263,7 +263,9 @@ fn not_parked(action: &str) -> Problem {
 /// `POST /v1/effects/{pause|resume}`.
 async fn set_paused(State(app): AppState, _: NoQuery, paused: bool) -> Answered {
     let set = client(&app).set_paused(paused).await;
-    set.map_err(|failure| Problem::from(failure).and("other shards may have changed: ask again"))?;
+    set.map_err(|failure| {
+        Problem::from(failure).and("other shards may have changed: repeat the request")
+    })?;
     rendered(&json!({ "paused": paused }))
 }
 

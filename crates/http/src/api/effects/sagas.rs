@@ -70,13 +70,13 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .parameters([query("status", "Only sagas with this status.", status)])
             .parameters(scan::parameters())
-            .reply_schema(200, "A page of sagas, the last to begin first.", page)
+            .reply_schema(200, "A page of sagas, most recently started first.", page)
             .problems(&[400, 409, 503, 504]),
         Endpoint::get("/v1/aggregates/{type}/{id}/saga", show)
             .access(Permission::History, NodeRole::Gateway)
             .describe("readSaga", Tag::AGGREGATES, "List the steps of a saga")
             .details(
-                "The commands that followed from one, with those that were rejected. A caller without \
+                "The commands that one command caused, including rejected ones. A caller without \
                  `operate` sees the steps of the aggregates whose history it may read.",
             )
             .parameters([query("from_sequence", from, at_least(1))])
@@ -173,7 +173,7 @@ async fn search(State(app): AppState, head: request::Parts) -> Answered {
         scan::limit(limit.as_deref())?,
     );
     if status.is_some_and(|status| !Saga::STATUSES.contains(&status)) {
-        let detail = format!("`status` is one of {}", Saga::STATUSES.join(", "));
+        let detail = format!("`status` must be one of {}", Saga::STATUSES.join(", "));
         return Err(Problem::query("status", detail).into());
     }
     let wanted = |_: ShardId, record: &Record| scope.contains(record) && steps::begins_saga(record);

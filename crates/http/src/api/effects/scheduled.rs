@@ -79,7 +79,7 @@ pub(crate) fn when(at: Option<&str>, delay: Option<&str>) -> Result<Option<When>
         (Some(at), None) => {
             let at = time::rfc3339(at).filter(|at| at.as_second() < MAX_TIME_S);
             let detail =
-                "`at` is a time of RFC 3339 before the year 2200, such as 2030-01-01T08:30:00Z";
+                "`at` must be an RFC 3339 time before the year 2200, such as 2030-01-01T08:30:00Z";
             let at = at.ok_or_else(|| Problem::query("at", detail))?;
             // Rounded up: a command is never sent early.
             let rest = i64::from(at.subsec_nanosecond() % 1000 > 0);
@@ -88,7 +88,8 @@ pub(crate) fn when(at: Option<&str>, delay: Option<&str>) -> Result<Option<When>
         (None, Some(delay)) => {
             let delay = duration::parse(delay).filter(|delay| *delay <= MAX_DELAY);
             let delay_us = delay.and_then(|delay| i64::try_from(delay.as_micros()).ok());
-            let detail = "`delay` is a time of at most 36500d, such as 250ms, 10s, 5m, 2h or 30d";
+            let detail =
+                "`delay` must be a duration of at most 36500d, such as 250ms, 10s, 5m, 2h or 30d";
             let delay_us = delay_us.ok_or_else(|| Problem::query("delay", detail))?;
             Ok(Some(When::After(delay_us)))
         }
@@ -299,7 +300,8 @@ async fn permitted(
             return Err(not_found().into());
         }
         // Not by `require`, whose problem would name the target.
-        let detail = "the command under this id is somebody else's, or the caller may not send it";
+        let detail =
+            "the command with this id belongs to another principal, or the caller may not send it";
         return Err(access::refuse(app, parts, detail));
     }
     if command != ERASE_COMMAND {

@@ -105,7 +105,7 @@ pub(super) fn read(
     let data = match body.trim_ascii() {
         b"" | b"null" => Ok(NO_DATA),
         _ if is_json => Ok(body.clone()),
-        _ => Err(not_json("an event's data is sent as application/json")),
+        _ => Err(not_json("an event's data must be sent as application/json")),
     };
     Ok(vec![Event {
         form: Form::Binary,
@@ -165,7 +165,7 @@ fn event(form: Form, json: &[u8]) -> Result<Event, Box<Problem>> {
         (None, None) => Ok(NO_DATA),
         (Some(data), None) => Ok(Bytes::copy_from_slice(data.get().as_bytes())),
         (None, Some(encoded)) => {
-            base64(encoded).ok_or_else(|| form.invalid("data_base64", "must be a text in base64"))
+            base64(encoded).ok_or_else(|| form.invalid("data_base64", "must be a base64 string"))
         }
         (Some(_), Some(_)) => Err(form.invalid("data_base64", "and `data` exclude each other")),
     };
@@ -208,7 +208,7 @@ fn attributes(
     let mut attributes =
         Attributes::new(&required("source")?, &required("id")?, &required("type")?);
     if let Some(text) = values.remove("time") {
-        let rule = "must be a timestamp of RFC 3339, such as 2026-11-21T08:30:00Z";
+        let rule = "must be an RFC 3339 timestamp, such as 2026-11-21T08:30:00Z";
         attributes.time = Some(time::rfc3339(&text).ok_or_else(|| form.invalid("time", rule))?);
     }
     attributes.subject = values.remove("subject");

@@ -107,7 +107,7 @@ impl Mapper<'_> {
             all.push((index, command));
         }
         if all.len() > MAX_COMMANDS {
-            let detail = format!("the events give more than {MAX_COMMANDS} commands");
+            let detail = format!("the events map to more than {MAX_COMMANDS} commands");
             return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
         }
         Ok(())

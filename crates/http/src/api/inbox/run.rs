@@ -351,7 +351,7 @@ fn failed(event: &Event, sent: &InboxCommand, problem: Problem) -> Box<Problem> 
 
 /// A 503 promises that nothing was applied, so a retryable problem becomes 504.
 fn partly_done(problem: Problem, done: usize, all: usize) -> Problem {
-    let problem = problem.and(&format!("{done} of {all} commands have their outcome"));
+    let problem = problem.and(&format!("{done} of {all} commands have completed"));
     match problem.is_retryable() {
         true => Problem::new(Code::OutcomeUnknown, problem.detail().to_owned()),
         false => problem.outcome_unknown(),

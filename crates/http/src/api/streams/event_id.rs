@@ -26,7 +26,7 @@ const PARTIAL: &str = "only";
 /// Why a stream cannot begin at an id.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum IdError {
-    #[error("positions are `start`, `now` or a list such as 0:17,3:204, each shard once")]
+    #[error("positions must be `start`, `now` or a list such as 0:17,3:204, each shard once")]
     Malformed,
     #[error("it names shard {0} twice: join only ids of consumers that have no shard in common")]
     Repeated(ShardId),

@@ -117,7 +117,7 @@ fn moment_us(name: &str, value: Option<&str>) -> Result<Option<i64>, Problem> {
         return Ok(None);
     };
     let moment = time::rfc3339(text).ok_or_else(|| {
-        let detail = format!("`{name}` is a time of RFC 3339, such as 2030-01-01T08:30:00Z");
+        let detail = format!("`{name}` must be an RFC 3339 time, such as 2030-01-01T08:30:00Z");
         Problem::query(name, detail)
     })?;
     Ok(Some(moment.as_microsecond()))
@@ -257,7 +257,12 @@ fn newest(tails: &mut [Tail]) -> Option<&mut Tail> {
 
 /// The positions of a cursor in the selected shards.
 fn read_cursor(text: &str, selection: &Selection) -> Result<Vec<Position>, Problem> {
-    let malformed = || Problem::query("cursor", "`cursor` is the `next_cursor` of a page");
+    let malformed = || {
+        Problem::query(
+            "cursor",
+            "`cursor` must be the `next_cursor` of an earlier page",
+        )
+    };
     let numbers: Vec<&str> = text.split('.').collect();
     if numbers.len() != selection.shard_count() as usize {
         return Err(malformed());

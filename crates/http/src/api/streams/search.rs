@@ -150,7 +150,7 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
 fn read_near(text: &str, selection: &Selection) -> Result<Position, Problem> {
     let position = text.parse::<Position>().ok();
     let position = position.filter(|it| selection.shards().contains(&it.shard));
-    let detail = "`near` is a position in a shard that is searched, such as 0:17";
+    let detail = "`near` must be a position in a searched shard, such as 0:17";
     position.ok_or_else(|| Problem::query("near", detail))
 }
 

@@ -146,7 +146,7 @@ async fn is_unreadable(app: &App, shard: ShardId) -> bool {
 
 /// Reads `sequence` or `sequence.checksum`.
 fn parse_id(id: &LastEventId) -> Result<(u64, Option<Checksum>), Problem> {
-    let malformed = || id.malformed("the id of a watch is a sequence number of the aggregate");
+    let malformed = || id.malformed("the id of a watch must be a sequence number of the aggregate");
     let (digits, checksum) = match id.text.split_once('.') {
         Some((digits, suffix)) => (digits, Some(Checksum::parse(suffix).ok_or_else(malformed)?)),
         None => (id.text.as_str(), None),

@@ -98,7 +98,7 @@ pub(crate) async fn respond(
     if listed(&pairs, "page[count]") == ["true"] {
         return Err(Box::new(Problem::query(
             "page[count]",
-            "CSV has no place for `page[count]`",
+            "CSV does not support `page[count]`",
         )));
     }
     let mut parts = asked.clone();

@@ -39,7 +39,7 @@ impl MaxLag {
             (Some(max), None) => Ok(Some(Self(max))),
             _ => Err(Problem::header(
                 HEADER,
-                "`Phalanx-Max-Lag` is one time such as 5s or 250ms",
+                "`Phalanx-Max-Lag` must be a single duration such as 5s or 250ms",
             )),
         }
     }

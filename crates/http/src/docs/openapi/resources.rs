@@ -47,7 +47,7 @@ fn add_projections(components: &mut Components) {
     let about =
         "The values that some rows share, and what `group[select]` computes of them, by column.";
     components.add("Group", described(object(&["by"], group), about));
-    let age = "The age of the oldest of them. A node that is cut off reports at least how long it has been.";
+    let age = "The age of the oldest unprocessed event. A disconnected node reports at least the time since it lost contact.";
     let lag = json!({
         "events": described(integer(), "Committed events that are not in the rows yet."),
         "seconds": described(number.clone(), age),
@@ -143,7 +143,7 @@ fn add_projections(components: &mut Components) {
         "cluster_wide": cluster_wide,
         "node": node,
         "attempted": described(count.clone(), "Dead letters that this request attempted."),
-        "failed": described(count.clone(), "Those of them that are still there."),
+        "failed": described(count.clone(), "Attempted dead letters that remain."),
         "handled": described(count, "Events that were applied."),
         "reason": described(nullable_string(), "Of the first failure."),
         "next_cursor": described(nullable_string(), "Unless null, some are left: send it as `cursor` to the same node."),
@@ -276,7 +276,7 @@ fn add_subscriptions(components: &mut Components) {
     let letter = json!({
         "id": string(),
         "state": one_of(&["parked", "retrying"]),
-        "provisional": described(json!({"type": "boolean"}), "Whether the sink may be at fault, so that it is retried by itself."),
+        "provisional": described(json!({"type": "boolean"}), "Whether the sink may be at fault, in which case delivery is retried automatically."),
         "aggregate_type": string(),
         "aggregate_id": string(),
         "sequence_number": integer(),

@@ -142,11 +142,11 @@ fn saga_outcome() -> Value {
     let text = json!({"type": "string"});
     json!({
         "type": "object",
-        "description": "What the effects of a settled command have led to. A dry run has none, nor has a \
-            command with a step whose shard is led by an older build.",
+        "description": "What the effects of a settled command have led to. Absent for a dry run, or if an \
+            older build leads the shard of a step.",
         "required": ["sequence_number", "events", "rejections", "after"],
         "properties": {
-            "sequence_number": {"type": "integer", "description": "The aggregate's, after the last of `events`."},
+            "sequence_number": {"type": "integer", "description": "The aggregate's sequence number after the last of `events`."},
             "events": {
                 "type": "array",
                 "description": "What the effects have stored in this aggregate.",

@@ -53,7 +53,7 @@ export class Agenda {
         continue;
       }
       if (timer.name === "" || Buffer.byteLength(timer.name ?? "") > MAX_TIMER_NAME_BYTES) {
-        throw new ContractError(`an effect is invalid: the name of a timer has 1 to ${MAX_TIMER_NAME_BYTES} bytes`);
+        throw new ContractError(`an effect is invalid: the name of a timer must have 1 to ${MAX_TIMER_NAME_BYTES} bytes`);
       }
       const continued = timer.cron && this.#timers.find((it) => isSameSchedule(it, pending));
       if (continued) {

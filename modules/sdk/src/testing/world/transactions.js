@@ -8,7 +8,7 @@ import { ERASED, nameOf } from "./journal.js";
 
 export const CROSS_PARTITION = "cross-partition";
 const MAX_ITEMS = 100;
-const TOO_LARGE = { invalid: { pointer: "", detail: `a transaction has 1 to ${MAX_ITEMS} participants, and at most as many commands` } };
+const TOO_LARGE = { invalid: { pointer: "", detail: `a transaction must have 1 to ${MAX_ITEMS} participants, and at most as many commands` } };
 
 export class Transactions {
   hasOneShard = false;

@@ -101,7 +101,7 @@ pub(super) const POLICY_WARNING: Kind = Kind(
 );
 pub(super) const PATTERNS_OVERLAP: Kind = Kind(
     "patterns-overlap",
-    "Use one form in all roles, or begin each form with a text of its own, as in `u-{subject}` and \
+    "Use one form in all roles, or give each form its own prefix, as in `u-{subject}` and \
      `t-{claim:tenant}!*`.",
 );
 pub(super) const SETTINGS_WARNING: Kind = Kind(
@@ -139,7 +139,7 @@ pub(super) const UNIQUE_DUPLICATES: Kind = Kind(
 );
 pub(super) const UNIQUE_UNREADABLE: Kind = Kind(
     "unique-unreadable",
-    "They are quarantined, or a `unique` function fails on their states. Correct the code, or mend or erase \
+    "They are quarantined, or a `unique` function fails on their states. Correct the code, or repair or erase \
      them.",
 );
 pub(super) const UNIQUE_UNFINISHED: Kind = Kind(
@@ -234,7 +234,7 @@ pub(super) const CALL_FAILING: Kind = Kind(
 );
 pub(super) const WEBHOOKS_REFUSED: Kind = Kind(
     "webhooks-refused",
-    "Remove the cause, and have them sent again: GitHub repeats none by itself. This clears within 15 minutes \
+    "Remove the cause, and have them sent again: GitHub does not redeliver automatically. This clears within 15 minutes \
      of the last one. See \"Inboxes\" in docs/runbook.md.",
 );
 pub(super) const PURGE_WAITS_FOR_TIMELINE: Kind = Kind(

@@ -158,7 +158,7 @@ async fn of_replicas(app: &App) -> Vec<Finding> {
     };
     if let Some(shards) = numbers(&|it| 2 * reached(it) <= it.voters.len()) {
         let detail =
-            format!("node {me} reaches no majority of the voters of the shards {shards:?}");
+            format!("node {me} cannot reach a majority of the voters of the shards {shards:?}");
         findings.push(finding::QUORUM_LOST.found(detail));
     }
     let factor = app.manager.replication_factor();
@@ -180,7 +180,7 @@ async fn of_sinks(app: &App) -> Vec<Finding> {
     failing.retain(|it| it.blocked_seconds() > MAX_OUTAGE_S);
     let details = failing.iter().map(|it| {
         format!(
-            "the sink of the subscription `{}` fails, and a message has waited for over a minute",
+            "the sink of the subscription `{}` is failing, and a message has waited for over a minute",
             it.name
         )
     });

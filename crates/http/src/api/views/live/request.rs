@@ -56,7 +56,7 @@ impl LiveRequest {
         let detail = if !(1..=MAX_QUERIES).contains(&self.queries.len()) {
             format!("a stream takes 1 to {MAX_QUERIES} queries")
         } else if !self.queries.keys().all(is_name) {
-            format!("the name of a query has 1 to {MAX_NAME_BYTES} bytes")
+            format!("the name of a query must have 1 to {MAX_NAME_BYTES} bytes")
         } else {
             return Ok(());
         };
@@ -136,7 +136,7 @@ impl Target {
     /// Also gives the positions in `after`.
     fn parse(app: &App, path: &str) -> Result<(Self, Vec<Position>), Problem> {
         let invalid = || {
-            let detail = "a query is /v1/views/VIEW or /v1/views/VIEW/KEY with its parameters, percent-encoded, in at most 8 KiB";
+            let detail = "a query must be /v1/views/VIEW or /v1/views/VIEW/KEY with its parameters, percent-encoded, in at most 8 KiB";
             Problem::query("queries", detail)
         };
         if !path.starts_with("/v1/views/") || path.len() > MAX_TARGET_BYTES || path.contains('#') {

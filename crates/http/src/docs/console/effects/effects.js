@@ -110,7 +110,7 @@ export function effectsView({ query, signal }) {
     /** @type {Effects} */
     const page = await call(listsEffects ? `/v1/effects?state=${state}&${paging}` : "/v1/effects?limit=1");
     const { totals, paused } = page;
-    const ask = { title: "Pause all effects?", text: "Sagas and timers stand still in the whole cluster until you resume them. Nothing is lost.", verb: "Pause" };
+    const ask = { title: "Pause all effects?", text: "Sagas and timers are paused in the whole cluster until you resume them. Nothing is lost.", verb: "Pause" };
     return [
       card("Delivery",
         paused

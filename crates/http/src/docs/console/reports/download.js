@@ -13,7 +13,7 @@ export function downloadButton(view, query, signal) {
     const response = await send(`${path`/v1/views/${view}`}?${whole}`, { headers, signal });
     if (!response.headers.get("Content-Type")?.startsWith("text/csv")) throw new Error("The node did not answer with CSV.");
     const file = await response.blob().catch(() => {
-      throw new Error("The download broke off, so nothing was saved.");
+      throw new Error("The download was interrupted, so nothing was saved.");
     });
     saveFile(`${view}.csv`, file);
     if (/dead_letters=[1-9]/.test(response.headers.get("Phalanx-Lag") ?? "")) {

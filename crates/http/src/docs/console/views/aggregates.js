@@ -30,7 +30,7 @@ export function aggregatesView(page) {
   const list = (prefix, limit, after) => call(path`/v1/aggregates/${type.name}?prefix=${prefix}&limit=${limit}&cursor=${after}`);
   const results = live(page.signal, async () => {
     const prefix = input.value.trim();
-    if (prefix && !PREFIX.test(prefix)) return empty("No id looks like that", "Ids have up to 200 letters, digits and . _ ~ : @ + | = -, and one ! after a partition");
+    if (prefix && !PREFIX.test(prefix)) return empty("This is not a valid id", "Ids have up to 200 letters, digits and . _ ~ : @ + | = -, and one ! after a partition");
     if (!mayList(type.name)) return empty("Enter a whole id", `Listing needs the permission history:${type.name}/*.`);
     const found = await list(prefix, PAGE_SIZE, cursor);
     const isNew = prefix && !prefix.endsWith("!") && !cursor && found.aggregates[0]?.aggregate_id !== prefix && may("command", type.name, prefix, null);
@@ -63,6 +63,6 @@ export function aggregatesView(page) {
   return [
     heading("Aggregates", type.description),
     tabs(types.map((one) => [one.name, href(["aggregates", one.name]), one === type])),
-    card(`Find ${type.name}`, hint, form("toolbar", open, field("Id or its beginning", input), h("button", {}, "Open")), results.element),
+    card(`Find ${type.name}`, hint, form("toolbar", open, field("Id or prefix", input), h("button", {}, "Open")), results.element),
   ];
 }
