@@ -11,7 +11,7 @@ pub const VALUE_TAKEN: &str = "value-taken";
 /// The most values that one function may give for a state.
 pub const MAX_VALUES: usize = 16;
 
-/// A state's unique values, each after the name of its function.
+/// A state's unique values, each paired with its function's name.
 pub(crate) type Values = Vec<(Cow<'static, str>, String)>;
 
 /// A pure function from a state and its aggregate's id to unique values. See

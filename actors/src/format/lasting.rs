@@ -170,7 +170,7 @@ impl Refusal {
 }
 
 impl Receipt {
-    /// That of a transaction which has stored events.
+    /// The receipt of a transaction that stored events.
     pub(crate) fn of_group(home: &StreamName) -> Self {
         Self {
             target: home.clone(),

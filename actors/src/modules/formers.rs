@@ -1,7 +1,7 @@
-//! The earlier revisions whose code has made rows that a node may still serve.
+//! The earlier revisions whose code built rows that a node may still serve.
 //!
-//! Rows of a replaced version follow under that code. Rows of the current version are *cross-checked* until the
-//! background check has ended: an event is applied only if both codes agree on it.
+//! That code keeps updating a replaced version's rows. Rows of the current version are *cross-checked* until the
+//! background check has ended: an event is applied only if both versions agree on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ type Load = Box<dyn FnOnce() -> Option<Arc<Revision>> + Send>;
 
 #[derive(Debug)]
 struct Former {
-    /// The version of each view that it has made.
+    /// The version of each view that it built.
     views: BTreeMap<String, u32>,
     /// Most are never needed. `None` if its code is lost, or no longer fits the program.
     revision: LazyLock<Option<Arc<Revision>>, Load>,
@@ -31,7 +31,7 @@ pub struct Formers {
 }
 
 impl Formers {
-    /// Adds the revision that has made these versions of views.
+    /// Adds the revision that built these view versions.
     pub fn add(
         &mut self,
         views: BTreeMap<String, u32>,
@@ -46,7 +46,7 @@ impl Formers {
         self.is_checked.store(true, Ordering::Relaxed);
     }
 
-    /// The views that have failed the cross-check. They stand still until they get a new version.
+    /// The views that have failed the cross-check. They stop updating until they get a new version.
     #[must_use]
     pub fn differing(&self) -> watch::Receiver<BTreeSet<String>> {
         self.differing.subscribe()

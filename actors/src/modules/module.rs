@@ -46,7 +46,7 @@ pub struct Activation {
     pub refolded: u64,
     /// Whether no state of another version is trusted, and each command may be repeated.
     pub is_development: bool,
-    /// Whether it only continues outdated rows, and so reads the events of later revisions that it knows.
+    /// Whether it only updates outdated rows, and so reads the events of later revisions that it knows.
     pub is_former: bool,
 }
 

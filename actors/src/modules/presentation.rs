@@ -48,7 +48,7 @@ impl Scripted {
         Ok(presented)
     }
 
-    /// What the caller learns of a failure. The module's own text may quote what `present` hides, so only its log
+    /// The failure as reported to the caller. The module's own text may quote what `present` hides, so only its log
     /// has that.
     pub(super) fn masked(&self, subject: &str, failure: Failure) -> Failure {
         if self.manifest().presented.is_none() || !failure.is_of_module() {

@@ -79,7 +79,7 @@ impl Replay {
         }
     }
 
-    /// The names and data of the events that a module reads made-up data of an earlier `event` as. It blocks.
+    /// Upcasts synthetic data of an earlier `event`, and returns the resulting events' names and data. It blocks.
     ///
     /// # Errors
     /// See [`ScriptError`].

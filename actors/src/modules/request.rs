@@ -384,7 +384,7 @@ pub(super) struct ScriptMeta<'a> {
 }
 
 impl<'a> ScriptMeta<'a> {
-    /// For a made-up event.
+    /// For a synthetic event.
     pub(super) fn example() -> Self {
         Self {
             id: "example",

@@ -25,7 +25,7 @@ const CROWDED_SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 /// Passivation is late by at most the idle timeout divided by this.
 const IDLE_SHARE: u64 = 8;
 
-/// A deployment passivates so many aggregates between two pauses, so that commands do not queue up after them.
+/// A deployment passivates this many aggregates between two pauses, so that commands do not queue up after them.
 const RELEASE_BATCH: usize = 128;
 const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 

@@ -34,7 +34,7 @@ pub struct UniqueCode {
     pub aggregate_type: &'static str,
     /// A hash of the functions' names and, in a module, of their texts.
     pub signature: u64,
-    /// The revision that activated the module, or the id of the Rust build. Any other may give other values.
+    /// The revision that activated the module, or the id of the Rust build. Values may differ between versions.
     pub version: u64,
     /// Whether all leaders move to a new version at once, and versions only grow.
     pub is_module: bool,
@@ -52,7 +52,7 @@ impl UniqueCode {
     }
 }
 
-/// A unique value, known by its claim.
+/// A unique value, identified by its claim.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UniqueValue {
     /// The name of its function.
@@ -120,7 +120,7 @@ pub(crate) async fn take(
         .await
 }
 
-/// Makes a restore keep the record only with those at these positions.
+/// A restore keeps the record only if it keeps these positions too.
 pub(crate) fn depend_on(
     mut record: NewRecord,
     positions: Vec<Position>,
@@ -188,7 +188,7 @@ pub(crate) fn apply(
     ))
 }
 
-/// An aggregate as the journal has it.
+/// An aggregate's unique values, from the journal.
 #[derive(Debug, Default)]
 pub struct StoredValues {
     /// The position number of its last record, which may be a tombstone; 0 if it has none.
@@ -205,7 +205,7 @@ impl ShardValues {
     /// The types that have unique values.
     ///
     /// # Errors
-    /// While this node lacks the modules with which the shard must be served.
+    /// While this node lacks the module revision that the shard requires.
     pub fn codes(&self) -> Result<Vec<UniqueCode>, Failure> {
         self.0.check_revision()?;
         let types = self.0.services().types().unwrap_or_default();

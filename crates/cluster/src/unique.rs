@@ -33,7 +33,7 @@ use crate::routing::{LeaderService, Router};
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(4);
 /// Claims that one decision takes concurrently.
 const CONCURRENT_CLAIMS: usize = 32;
-/// How often a waiting decision looks whether a pass has begun.
+/// How often a waiting decision checks whether a pass has begun.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sent in bincode, from protocol 10 on: append only.
@@ -43,7 +43,7 @@ enum Call {
     Holds {
         aggregate: StreamName,
         claim: StreamName,
-        /// Of the functions that the asking leader runs.
+        /// The signature of the requesting leader's functions.
         signature: u64,
         reply: Reply<Holding>,
     },
@@ -114,7 +114,7 @@ impl Service {
         participants: &[StreamName],
         is_dry_run: bool,
     ) -> Result<Verdict, Failure> {
-        // The lowest goes first and alone, so that two decisions with the same values do not get one each.
+        // Take the lowest claim before the others, so that two decisions with the same values cannot each win one.
         let mut order = Vec::from_iter(0..gains.len());
         order.sort_by_key(|index| &gains[*index].value);
         let mut positions: Vec<Option<Position>> = vec![None; gains.len()];

@@ -91,7 +91,7 @@ function aggregate(value, path) {
     events: each(it.events, `${path}.events`, VARIANT, event),
     isErasable: it.erase !== undefined,
     ...(unique.length > 0 && { unique }),
-    // By the key, so that a mistyped function's name does not expose the state.
+    // Test for the key, so that a mistyped function name cannot expose the state.
     ...(("present" in it || it.presented !== undefined) && { presented: presented(it, path) }),
   };
 }

@@ -50,7 +50,7 @@ export function uniqueChange(runner, type, earlier, resulting, { id, sequence })
   try {
     if (sequence > 0) before = withClock(null, () => uniqueValues(runner, type, earlier, id));
   } catch {
-    // The command mends this state, and gains all of its values.
+    // The command repairs this state, and gains all of its values.
   }
   let isSame = before.length === after.length;
   for (let at = 0; isSame && at < after.length; at++) isSame = before[at]?.[0] === after[at]?.[0] && before[at]?.[1] === after[at]?.[1];

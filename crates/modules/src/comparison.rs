@@ -77,7 +77,7 @@ pub(super) struct Verdict {
     pub(super) failure: Option<(u64, String)>,
     /// Why the later code fails, where the earlier code fails too.
     pub(super) shared_failure: Option<String>,
-    /// Why only the later code has a `unique` function that fails. The reason may quote the state.
+    /// Why a `unique` function fails under the later code only. The reason may quote the state.
     pub(super) unique_failure: Option<String>,
     /// The distinct values of the newest state, under the later code.
     pub(super) unique_values: Vec<UniqueValue>,

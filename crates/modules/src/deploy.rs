@@ -97,7 +97,7 @@ pub struct Deployed {
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     rebuilds: Vec<String>,
     warnings: Vec<String>,
-    /// Absent if the version was active already. Modules that are deployed together have the same.
+    /// Absent if the version was active already. Modules that are deployed together share one plan.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<Box<DeploymentPlan>>,
     /// Whether this request has stored it.
@@ -175,7 +175,7 @@ impl Modules {
                 answer.warnings.extend_from_slice(&proposal.warnings);
                 answer.plan = Some(proposal.plan.clone());
             }
-            // A leader that has a later revision tries nothing, which would pass for an empty plan.
+            // A leader with a later revision skips the trial, which would look like an empty plan.
             if options.dry_run
                 && Box::pin(log::read_head(&self.router, REQUEST_TIMEOUT))
                     .await?

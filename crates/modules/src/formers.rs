@@ -17,7 +17,7 @@ use super::index::{Former, Index};
 use super::loader::{Installed, Loader};
 use super::log::{self, REQUEST_TIMEOUT};
 
-/// Rows from before so many revisions that changed views stand still.
+/// Rows older than this many view-changing revisions stop updating.
 const MAX_FORMERS: usize = 10;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
@@ -42,7 +42,7 @@ impl Loader {
 }
 
 impl Modules {
-    /// Notes in a candidate's index which rows the active code has made.
+    /// Records in a candidate's index which rows the active code built.
     pub(super) async fn record_formers(
         &self,
         index: &mut Index,
@@ -79,7 +79,7 @@ impl Modules {
         Ok(())
     }
 
-    /// Has the views rebuilt that fail this node's cross-check, and ends that with the background check. Runs until it
+    /// Requests rebuilds of views that fail this node's cross-check, which ends with the background check. Runs until it
     /// is dropped.
     pub(super) async fn run_cross_checks(&self) {
         let mut installed = self.installed.subscribe();

@@ -50,12 +50,12 @@ pub struct Index {
     /// The events whose stored data may hold more than their schemas describe, as after a rollback, by type and name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) narrowed: BTreeSet<(String, String)>,
-    /// Oldest first. Release 0.4.0 drops them, so rows stand still after a deployment that it has taken.
+    /// Oldest first. Release 0.4.0 drops them, so old rows stop updating after it handles a deployment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) formers: Vec<Former>,
 }
 
-/// An earlier revision whose code has made rows that a node may still serve.
+/// An earlier revision whose code built rows that a node may still serve.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Former {
     /// The hash of its index.

@@ -265,7 +265,7 @@ impl Loader {
         self.quiet().load(sha256, texts, &unshared)
     }
 
-    /// The modules of the index with this hash. Those that `before` has too are shared with it, so that their
+    /// The modules of the index with this hash. Modules already in `before` are reused, so that their
     /// aggregates stay loaded.
     pub(super) fn load(
         &self,

@@ -22,14 +22,14 @@ pub struct DeploymentPlan {
     pub pending: Vec<PendingCommands>,
 }
 
-/// How the same events give other states.
+/// How states differ after the same events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct StateChanges {
     pub aggregate_type: String,
     /// Aggregates that were replayed.
     pub compared: u64,
-    /// Those with another state, now or after an earlier event.
+    /// Aggregates whose state differs, now or after an earlier event.
     pub changed: u64,
     pub fields: Vec<StateFieldChange>,
 }
@@ -84,7 +84,7 @@ pub struct PlannedRebuild {
     pub events: u64,
     /// Whether `events` is an estimate.
     pub estimated: bool,
-    /// The events that the former code cannot read, as `type/Event`. Once one is stored, the old rows stand still
+    /// The events that the former code cannot read, as `type/Event`. Once one is stored, the old rows stop updating
     /// until the rebuild ends.
     pub stops_at: Vec<String>,
 }

@@ -37,7 +37,7 @@ use super::service::INSTALL_TIMEOUT;
 
 /// How many streams per type are also compared after each of their first records.
 const DETAILED_STREAMS: usize = 16;
-/// How many records that is. As many have their upcast events checked.
+/// How many initial records are compared, and have their upcast events checked.
 const DETAILED_RECORDS: usize = 256;
 /// How long that comparison may exceed the trial's time. It passes the whole state to an engine for each record.
 const MAX_OVERRUN: Duration = Duration::from_secs(1);
@@ -159,13 +159,13 @@ impl Modules {
     }
 }
 
-/// The types that a rebuild may have to read. That of an unchanged view may be left over from earlier deployments.
+/// The types that a rebuild may have to read. An unchanged view may still need a rebuild from an earlier deployment.
 fn sources_of_views(next: &Installed) -> BTreeSet<&str> {
     let sources = next.views().flat_map(|(_, it)| &it.reader.sources);
     sources.map(|it| it.name.as_str()).collect()
 }
 
-/// What a default such as `?? ""` leaves of a field.
+/// Whether a value looks like a default, as from `?? ""`.
 fn is_blank(value: &Value) -> bool {
     value.is_null() || value == "" || value == 0 || value.as_array().is_some_and(Vec::is_empty)
 }
@@ -496,7 +496,7 @@ impl Sampler<'_> {
         Ok(check.transpose().map_err(not_ready)?.unwrap_or_default())
     }
 
-    /// Whether a state differs at `sequence` only because the active version has left the recorded states.
+    /// Whether a state differs at `sequence` only because the active version diverged from the recorded states.
     fn restores_recorded(
         &self,
         stream: &StreamName,

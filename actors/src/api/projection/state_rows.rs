@@ -200,7 +200,7 @@ impl Body for StateEvent {
     }
 }
 
-/// What one version of the code makes of an aggregate's records.
+/// What one code version derives from an aggregate's records.
 struct Derived {
     state: DynState,
     snapshot: String,

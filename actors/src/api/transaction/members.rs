@@ -106,7 +106,7 @@ pub enum InvalidTransaction {
 }
 
 impl InvalidTransaction {
-    /// What a command with the same fault would get.
+    /// The failure that an equally invalid command would get.
     pub(crate) fn into_failure(self) -> Failure {
         match self {
             Self::Unknown(detail) => Failure::new(FailureKind::UnknownCommand, detail),

@@ -3,7 +3,7 @@
 //! It is the command `transaction:NAME` for its *home*, the aggregate that keeps its lasting key. The home is chosen
 //! once, so every attempt finds the key whichever participants the code names by then.
 //!
-//! Its outcome is a receipt at the home. A purge of another participant passes that receipt by, so it holds nothing
+//! Its outcome is a receipt at the home. A purge of another participant skips that receipt, so it holds nothing
 //! of the body, and only the code of a rejection.
 
 use super::{Action, JsonCommand, StoredEffect};

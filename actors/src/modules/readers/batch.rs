@@ -64,7 +64,7 @@ pub(super) struct CrossCheck {
 type Replied = Result<(String, usize), ScriptError>;
 
 impl CrossCheck {
-    /// For how many of the request's events both codes make the same changes. `None` if they differ on the first.
+    /// How many of the request's events produce identical changes under both versions. `None` if they differ on the first.
     fn agreed(
         &self,
         request: &Request<'_>,

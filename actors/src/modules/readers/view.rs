@@ -238,7 +238,7 @@ impl ViewHandler {
             return Ok(());
         }
         let events = code.events(types, shard, record);
-        // Later events pass through no upcaster, and those of a type in Rust through the same.
+        // Later events are not upcast, and both revisions share a Rust type's upcasters.
         if let Some((former, check)) = &cross_check
             && written_by.is_some_and(|it| it <= former.number)
             && contents(&check.view.events(&former.types, shard, record))? != contents(&events)?

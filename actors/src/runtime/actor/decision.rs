@@ -159,7 +159,7 @@ impl<'a> Decision<'a> {
             return Ok(());
         }
         let mut participants = Vec::new();
-        // Participants are judged here, so a value can move between them.
+        // Participants are compared locally, so a value can move between them.
         for loan in self.loans.iter() {
             let stream = loan.stream();
             let is_rival = |it: &&Gain| {
@@ -347,7 +347,7 @@ impl Members for Decision<'_> {
         let request = Request {
             name,
             key: &self.member_key,
-            // No retry is compared with a member, but each of an effect needs a step id of its own.
+            // Retries never check a member's fingerprint, but an effect's members need distinct step ids.
             fingerprint: match self.member_key.is_of_effect() {
                 true => Fingerprint::of_bytes(
                     &self.items.len().to_string(),

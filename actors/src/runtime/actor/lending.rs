@@ -87,7 +87,7 @@ enum Arrival {
 }
 
 impl Lend {
-    /// One message for each participant, in their order, and then for a home that is none.
+    /// One message per participant, in order, then one for the home unless it is a participant.
     pub(crate) fn for_all(
         term: Arc<ShardTerm>,
         request: TransactionRequest,

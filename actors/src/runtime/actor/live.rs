@@ -63,7 +63,7 @@ pub(crate) struct Live {
     pub(super) timers_position: u64,
     /// The state includes events that were refused afterwards, so the aggregate must be loaded again.
     pub(crate) is_stale: bool,
-    /// What the current command or transaction has done to the unique values.
+    /// How the current command or transaction changed the unique values.
     unique_change: Option<Box<Change>>,
     /// The actor must finish this command before it takes another message.
     pub(super) held: Option<Box<Held>>,

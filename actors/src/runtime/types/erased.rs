@@ -143,7 +143,7 @@ impl ErasedType {
         }
     }
 
-    /// Sends the aggregate what a request has led to.
+    /// Sends a request's instruction to the aggregate.
     pub(crate) fn instruct(
         &self,
         shard_term: &Arc<ShardTerm>,

@@ -62,7 +62,7 @@ impl<A: Aggregate> Instances<A> {
         copy
     }
 
-    /// Replaces the original of a copy.
+    /// Stores a copy over its original.
     pub(super) fn keep(&mut self, given: Given<A>, new_events: Vec<A::Event>) {
         let original = self.by_id.remove(&given.aggregate_id);
         let mut events = original.map_or_else(Vec::new, |original| original.events);

@@ -47,7 +47,7 @@ impl Router {
         }
     }
 
-    /// Keeps the real state of a type with `present` from an older release, which does not say whom it reads for.
+    /// Withholds the real state of a type with `present` from older releases, whose reads do not identify the client.
     pub(super) fn check_reader(
         &self,
         cluster: &Cluster,

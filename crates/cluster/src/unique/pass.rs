@@ -1,4 +1,4 @@
-//! A leader's pass over the aggregates of a type, which gives each value of their states its claim.
+//! A leader's pass over the aggregates of a type, which claims each unique value in their states.
 //!
 //! Every step starts from the stored progress, so a new leader continues it, and a deposed leader's late report
 //! only makes some work repeat.
@@ -19,14 +19,14 @@ use crate::routing::calls::internal;
 
 /// The work between two reports. After any change of the code, new values wait for the first one.
 const STEP_DURATION: Duration = Duration::from_secs(1);
-/// How often a leader looks at the stored progress while it has nothing to do.
+/// How often a leader polls the stored progress while idle.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between steps that no command waits for.
 const BACKGROUND_PAUSE: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Failed steps in a row after which the cause is logged. A few are normal in an election.
 const QUIET_FAILURES: u32 = 20;
-/// Aggregates that all shards together check concurrently, and the least for one shard.
+/// Aggregates that all shards together check concurrently, and the minimum per shard.
 const CONCURRENT_AGGREGATES: usize = 256;
 const MIN_PAGE: usize = 8;
 /// For one shard and type.
@@ -199,7 +199,7 @@ impl Runner<'_> {
         Ok(lacked_claim)
     }
 
-    /// Drops the findings that have been mended.
+    /// Drops the findings that have been resolved.
     async fn check_findings_again(&self, pass: &mut Pass) -> Result<(), Failure> {
         let mut streams = BTreeSet::new();
         for finding in pass.findings.drain(..) {

@@ -1,4 +1,4 @@
-//! Records each shard's pass in one hidden aggregate, and tells from it whether states may gain values. Format 5.
+//! Records each shard's pass in one hidden aggregate, which determines whether states may gain values. Format 5.
 //!
 //! These types are stored: never reorder their fields or variants.
 
@@ -25,7 +25,7 @@ use crate::routing::calls::internal;
 /// One shard's pass over one type.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pass {
-    /// A restore or a recovery may have lost claims, so no pass counts beyond its timeline.
+    /// A restore or a recovery may have lost claims, so a new timeline invalidates every pass.
     pub(super) timeline: u64,
     pub(super) signature: u64,
     pub(super) version: u64,
@@ -51,7 +51,7 @@ pub(super) struct Finding {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TypePasses {
     pub(super) shards: BTreeMap<ShardId, Pass>,
-    /// A version gives other values under the same signature. Set until all shards are done with one version.
+    /// A version computes different values under the same signature. Set until all shards are done with one version.
     has_changed: bool,
 }
 
@@ -120,7 +120,7 @@ impl Aggregate for PassLog {
                 let all = state.entry(aggregate_type.clone()).or_default();
                 all.shards.retain(|other, _| other < shards);
                 let former = all.shards.insert(*shard, pass.clone());
-                // A new signature keeps the type closed by itself.
+                // A new signature already blocks new values.
                 let is_new = former.is_some_and(|it| it.signature != pass.signature);
                 let is_settled = all
                     .shards

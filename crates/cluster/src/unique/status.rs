@@ -29,7 +29,7 @@ pub struct UniqueStatus {
     pub duplicates: BTreeSet<Duplicate>,
     /// The ids of the aggregates that are quarantined, or on whose state a function fails.
     pub unreadable: BTreeSet<String>,
-    /// Whether the lists are incomplete. Further entries appear as these are mended.
+    /// Whether the lists are incomplete. Further entries appear as these are fixed.
     pub has_more: bool,
 }
 
@@ -57,7 +57,7 @@ pub async fn status(router: &Router, within: Duration) -> Result<Vec<UniqueStatu
         .await
 }
 
-/// Answers [`Call::Status`], by this leader's code.
+/// Answers [`Call::Status`], using this leader's code.
 pub(super) async fn collect(
     progress: &Progress,
     leadership: &Leadership,

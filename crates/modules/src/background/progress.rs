@@ -43,11 +43,11 @@ pub(super) enum CheckState {
 // Reports are stored and never purged, so they must not quote events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Report {
-    /// Those replayed so far.
+    /// Aggregates replayed so far.
     pub(super) aggregates: u64,
-    /// Those that no longer replay, or have another state.
+    /// Aggregates that no longer replay, or whose state differs.
     pub(super) differing: u64,
-    /// Names some of those that the deployment did not announce.
+    /// Examples of differences that the deployment did not declare.
     pub(super) findings: Vec<String>,
     /// The changes by type and field, without examples.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,6 +1,6 @@
 //! The fields in which one aggregate's states differ under two versions.
 //!
-//! Invariant: a path holds only words of the sources. Any other key may be a user's data, and becomes `*`.
+//! Invariant: paths hold only identifiers from the modules' sources. Any other key may be a user's data, and becomes `*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;

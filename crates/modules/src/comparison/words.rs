@@ -27,7 +27,7 @@ impl Words {
         }
     }
 
-    /// Whether the sources have this name, or each part of a hyphenated one. A number is no name.
+    /// Whether the sources have this name, or each part of a hyphenated one. Numbers never match.
     pub(crate) fn has(&self, name: &str) -> bool {
         let all = self.all.get_or_init(|| {
             let lines = self.sources.iter().flat_map(|it| it.lines());

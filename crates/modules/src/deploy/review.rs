@@ -19,7 +19,7 @@ pub(super) struct Reviewer<'a> {
     pub(super) before: &'a Installed,
     pub(super) next: &'a Installed,
     pub(super) accepts_loss: bool,
-    /// Whether every member knows refolds.
+    /// Whether every member supports refolds.
     pub(super) can_refold: bool,
 }
 
@@ -219,7 +219,7 @@ fn gets_state(manifest: &Manifest, kind: &str, words: &Words) -> bool {
         || (!manifest.transactions.is_empty() && words.has(kind))
 }
 
-/// Snapshots lack the new fields, so they must go. The background check still reports any other change.
+/// Invalidates snapshots, which lack the new fields. The background check still reports any other change.
 fn refold_for_additions(index: &mut Index, module: &str) {
     if let Some(entry) = index.modules.get_mut(module) {
         entry.declared_refold = entry.declared_refold.or(entry.refolded).or(Some(0));

@@ -1,6 +1,6 @@
 //! Finds the fields that a new upcaster or `replace` loses: its result is the same whatever they hold.
 //!
-//! It runs on made-up data, so that the log is searched only for a field that would be lost.
+//! It runs on synthetic data, so that the log is searched only for a field that would be lost.
 
 use std::time::{Duration, Instant};
 

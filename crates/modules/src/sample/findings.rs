@@ -34,7 +34,7 @@ pub(crate) struct Survey {
     pub(crate) events: BTreeMap<String, EventCount>,
     pub(crate) pending: Vec<PendingCommands>,
     pub(crate) unique: SampledValues,
-    /// By subject, so that each is told once.
+    /// By subject, so that each is reported once.
     pub(crate) refusals: BTreeMap<String, Reason>,
     /// Like `refusals`, but `--accept-loss` makes them warnings.
     pub(crate) losses: BTreeMap<String, Reason>,

@@ -160,7 +160,7 @@ impl Sampler<'_> {
             let lost = both
                 .filter(|(_, (_, new))| !fields::is_open(&new.schema))
                 .and_then(|((_, old), (module, new))| {
-                    // The field that is yet to get the outcome counts too.
+                    // Include the field that will receive the outcome.
                     let sent = reply.map_or_else(|| body.clone(), |it| it.filled("").body);
                     let sent: Value = serde_json::from_str(&sent).ok()?;
                     Some((

@@ -88,7 +88,7 @@ impl SampledValues {
     }
 }
 
-/// The functions that are new, or have another text.
+/// The functions that are new, or whose source changed.
 fn changed<'a>(
     old: &'a AggregateManifest,
     new: &'a AggregateManifest,

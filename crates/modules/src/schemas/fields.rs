@@ -1,4 +1,4 @@
-//! Lists the fields of a schema by path, and makes up data that has them all. In a path, `*` stands for any index of
+//! Lists the fields of a schema by path, and generates data that has them all. In a path, `*` stands for any index of
 //! an array or key of a map.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,7 +104,7 @@ pub(crate) fn with_and_without(path: &str) -> [Value; 2] {
     })
 }
 
-/// Made-up data with every field of a schema, for the first member of each union. Its arrays and maps have one
+/// Synthetic data with every field of a schema, for the first member of each union. Its arrays and maps have one
 /// entry, at `0`.
 #[derive(Debug, Default)]
 pub(crate) struct Example {

@@ -82,7 +82,7 @@ fn deliverable(
     Ok(effects)
 }
 
-/// A transaction is declared with its source as the target. A timer stays there, to be ordered with its cancellation.
+/// A transaction is declared with its source as the target. Timers keep that target, to stay ordered with their cancellation.
 fn choose_home(term: &ShardTerm, delivery: &mut Delivery) -> Result<(), EffectError> {
     if let Some(name) = delivery.command.transaction()
         && let Some(types) = term.services().types()

@@ -1,4 +1,4 @@
-//! Says whom a state is read for. Every state that the permission `read:` gives is read with an [`Audience`].
+//! Identifies the client that reads a state. Every state that the permission `read:` gives is read with an [`Audience`].
 
 use std::sync::Arc;
 

@@ -187,7 +187,7 @@ async fn begin(
         }
         let missed = |limit| read(app, stream, audience, known.saturating_add(1), limit);
         if audience.must_present && missed(1).await?.events.is_empty() {
-            // The client's form may be that of other roles or of other code.
+            // The client's state may have been presented under different roles or code.
             sequence = known;
         } else if may_see_past || missed(MAX_EVENTS).await?.next_sequence.is_none() {
             // Catching up over several pages shows the state after each, which would let a caller without

@@ -18,7 +18,7 @@ export class UniqueValues {
     const changes = decisions.filter(({ reply }) => reply.unique);
     if (changes.length === 0) return undefined;
     const holders = new Map(this.#holders);
-    // All values are given up first, so that one can move between the participants of a transaction.
+    // All values are released first, so that one can move between the participants of a transaction.
     for (const { after, reply } of changes) {
       for (const pair of reply.unique.before) {
         if (holders.get(keyOf(after, pair)) === after.id) holders.delete(keyOf(after, pair));
