@@ -1,5 +1,7 @@
 //! `Aggregate::present` in the test kit, on one node, and beside a build without it.
 
+mod failures;
+
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::{client, temp_dir, wait};

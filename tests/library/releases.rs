@@ -9,6 +9,8 @@ mod running;
 use harness::http::{Request, Response};
 use harness::sse::Stream;
 use harness::temp_dir;
+use phalanx::node::Node;
+use phalanx_actors::evolution::needs_newer_build;
 use serde_json::{Value, json};
 
 use running::{Running, to};
@@ -232,5 +234,27 @@ fn an_event_of_a_newer_build_stops_its_aggregate_and_nothing_else() {
     );
     let kept = node.read("/v1/views/old_ledger/a");
     assert_eq!(kept["total"], 147);
+    node.stop();
+}
+
+/// Parked effects resume by this text.
+#[test]
+fn a_presented_type_still_says_that_it_needs_a_newer_build() {
+    let directory = temp_dir();
+    let data_dir = directory.path().join("data");
+    let before = Running::old(&data_dir);
+    fill(&before);
+    before.stop();
+    let newer = Running::new(&data_dir);
+    newer.done("a", "Pay", &json!({"amount": 9, "fee": 1}));
+    newer.stop();
+
+    let presenting = Node::builder().aggregate::<builds::old::Release<true>>();
+    let node = Running::start(&data_dir, presenting);
+    let problem = node.send(&to("a", "Note", &json!({"text": "late"}))).json();
+    assert!(
+        needs_newer_build(problem["detail"].as_str().unwrap()),
+        "{problem}"
+    );
     node.stop();
 }

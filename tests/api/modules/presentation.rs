@@ -152,6 +152,33 @@ fn a_failed_command_shows_nothing_of_the_state() {
 }
 
 #[test]
+fn only_the_log_says_why_a_transaction_an_effect_or_an_erasure_has_failed() {
+    let site = serving(&[]);
+    let statements = "const fail = (text) => { throw new Error(text); };
+        m.transactions = {Peek: {participants: () => [{type: 'tally', id: 'a'}],
+            decide: ([state]) => fail(`Peeked${state.total}`)}};
+        t.events.ReminderSet.effects = (state) => [{send: 'tally', id: 'b', command: `Sent${state.total}`}];
+        t.erase = (state) => state.total === 5 ? fail(`Erased${state.total}`)
+            : [{timer: 'ring', at: 1, command: 'Remind'}];";
+    site.deploy("tally", &tally("tally", &format!("{SUM} {statements}")));
+    site.add("tally/a", 5);
+    site.add("tally/b", 6);
+    let erase = |id: &str| Request::post(&format!("/v1/aggregates/tally/{id}/erase"), "");
+    for (request, cause) in [
+        (post("/v1/transactions/Peek", json!({})), "Peeked5"),
+        (command("tally/a", "Remind", json!({})), "Sent5"),
+        (erase("a"), "Erased5"),
+        (erase("b"), "sets a timer"),
+    ] {
+        let failed = site.answer(&request);
+        assert_refused(&failed, 500, "module-failed", "phalanx modules logs");
+        assert!(!failed.text().contains(cause), "{}", failed.text());
+        let log = site.get("/v1/modules/tally/logs").to_string();
+        assert!(log.contains(cause), "{log}");
+    }
+}
+
+#[test]
 fn the_example_of_the_manual_is_served_and_described() {
     let site = serving(&[]);
     let opens = "const {wallet} = m.aggregates;

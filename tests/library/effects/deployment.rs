@@ -108,7 +108,7 @@ fn deployed() -> NodeBuilder {
     without_type().aggregate::<Inbox<NewCommands>>()
 }
 
-fn client(node: &TestNode) -> Client {
+pub(super) fn client(node: &TestNode) -> Client {
     Client::new(node.url().trim_start_matches("http://").parse().unwrap())
 }
 
@@ -116,14 +116,14 @@ fn send(from: &str, to: &str, number: u32) -> Request {
     command("sender", from, "Send", &json!({"to": to, "number": number})).key(&number.to_string())
 }
 
-fn post(http: &mut Client, path: &str) -> Value {
+pub(super) fn post(http: &mut Client, path: &str) -> Value {
     let answer = http.send(&Request::post(path, ""));
     assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     answer.json()
 }
 
 /// Waits until nothing is pending, and so many effects are parked.
-fn rest(http: &mut Client, parked: impl Fn(u64) -> bool) {
+pub(super) fn rest(http: &mut Client, parked: impl Fn(u64) -> bool) {
     wait::until("the effects come to rest", SETTLED_WITHIN, || {
         let totals = get(http, "/v1/effects?limit=1")["totals"].take();
         let is_idle = totals["commands"] == 0 && totals["timers"] == 0;
@@ -132,7 +132,7 @@ fn rest(http: &mut Client, parked: impl Fn(u64) -> bool) {
 }
 
 /// One field of each of an aggregate's events that has it.
-fn fields(http: &mut Client, name: &str, field: &str) -> Vec<Value> {
+pub(super) fn fields(http: &mut Client, name: &str, field: &str) -> Vec<Value> {
     let events = get(http, &format!("/v1/aggregates/{name}/events?limit=1000"));
     let events = events.as_array().into_iter().flatten();
     events

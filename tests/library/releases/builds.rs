@@ -6,6 +6,7 @@
 use std::marker::PhantomData;
 
 use phalanx_actors::evolution::{Retired, Upcast, Upcasters, first};
+use phalanx_actors::presentation::Presenter;
 use phalanx_actors::projection::{Projection, Row, Subscriptions, Table};
 use phalanx_actors::{Aggregate, Context, Justification};
 use schemars::JsonSchema;
@@ -55,7 +56,7 @@ pub(crate) mod old {
     use super::*;
 
     #[derive(Debug)]
-    pub(crate) struct Release;
+    pub(crate) struct Release<const PRESENTS: bool = false>;
 
     #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
     pub(crate) enum Event {
@@ -64,7 +65,7 @@ pub(crate) mod old {
         NoteAdded { text: String },
     }
 
-    impl Aggregate for Release {
+    impl<const PRESENTS: bool> Aggregate for Release<PRESENTS> {
         const TYPE: &'static str = "books";
         const DESCRIPTION: &'static str = "Books, first release.";
         type State = Books;
@@ -86,6 +87,10 @@ pub(crate) mod old {
                 Event::Paid { amount, fee } => state.total += amount - fee,
                 Event::NoteAdded { .. } => {}
             }
+        }
+
+        fn present() -> Option<Presenter<Books>> {
+            PRESENTS.then(|| Presenter::new(|books: &Books, _| books.total))
         }
 
         fn justifications() -> Vec<Justification> {
