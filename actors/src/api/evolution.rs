@@ -582,7 +582,7 @@ pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
 }
 
 /// Marks the text of [`RuleError::TooNew`]. It is stored, and sent between nodes: never change it.
-const NEWER_BUILD: &str = "a newer build wrote it";
+pub(crate) const NEWER_BUILD: &str = "a newer build wrote it";
 
 /// Whether an error text says that an event needs a newer build. Stored reasons and `Failure` keep only text.
 #[doc(hidden)]

@@ -12,6 +12,7 @@ use super::erased::malformed;
 use super::{CommandSchemas, SchemaError, TypeRegistry};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{EffectError, Effects, Guard, GuardError};
+use crate::api::evolution::{NEWER_BUILD, needs_newer_build};
 use crate::api::names::hash_name;
 use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
@@ -73,6 +74,8 @@ pub(crate) trait Decider: Rules {
     /// The error text for a client. The code's own text may quote what `present` hides.
     fn disclosable<'a>(&self, reason: &'a str) -> &'a str {
         match self.presents() {
+            // Parked effects resume by this text.
+            true if needs_newer_build(reason) => NEWER_BUILD,
             true => "its code has failed; the leader's or the module's log says why",
             false => reason,
         }
