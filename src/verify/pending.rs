@@ -34,7 +34,8 @@ pub(super) fn check(
     };
     let parse = |target: &StreamName, command: &JsonCommand| {
         if let Some(name) = command.transaction() {
-            return types.check_transaction(name, &command.body);
+            types.check_transaction(name, &command.body)?;
+            return renamed(target, command);
         }
         let (name, body) = (&command.name, command.body.as_bytes());
         match target.aggregate_type() {

@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 pub(crate) use self::aliases::names_by_variant;
-pub(crate) use self::renamed::renamed_field;
+pub(crate) use self::renamed::{renamed_field, renamed_struct_field};
 
 /// The variant's name as serde writes it; `None` when the value is not an enum.
 pub fn variant_name<T: Serialize + ?Sized>(value: &T) -> Option<&'static str> {

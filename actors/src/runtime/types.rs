@@ -33,6 +33,7 @@ use crate::api::evolution::UpcasterError;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
 pub use crate::api::transaction::members::InvalidTransaction;
+use crate::format::effects::transactions::name_in;
 use crate::format::record::Record;
 use crate::modules::Scripted;
 use crate::replay::fold::guarded;
@@ -221,8 +222,8 @@ impl TypeRegistry {
         known.check_command(command, body, true, true)
     }
 
-    /// Refuses an effect's command whose field has been renamed since a Rust aggregate of the type `source` wrote
-    /// it. Clients and modules may always have sent fields that are ignored.
+    /// Refuses an effect's command or transaction whose field has been renamed since a Rust aggregate of the type
+    /// `source` wrote it. Clients and modules may always have sent fields that are ignored.
     ///
     /// # Errors
     /// As for a body that does not parse.
@@ -238,8 +239,11 @@ impl TypeRegistry {
             .types
             .get(source)
             .is_some_and(|(_, it)| !it.rules.is_module());
-        let target = self.types.get(kind).filter(|_| is_typed);
-        let Some(field) = target.and_then(|(_, it)| it.rules.renamed_field(command, body)) else {
+        let renamed = || match name_in(command) {
+            Some(name) => self.transactions.get(name)?.renamed_field(body),
+            None => self.types.get(kind)?.1.rules.renamed_field(command, body),
+        };
+        let Some(field) = is_typed.then(renamed).flatten() else {
             return Ok(());
         };
         let detail = format!(

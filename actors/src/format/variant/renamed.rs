@@ -2,7 +2,7 @@
 
 use serde::de::value::{Error, StrDeserializer};
 use serde::de::{
-    DeserializeOwned, DeserializeSeed, EnumAccess, Error as _, VariantAccess, Visitor,
+    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, VariantAccess, Visitor,
 };
 
 use super::Members;
@@ -16,6 +16,17 @@ pub(crate) fn renamed_field<T: DeserializeOwned>(name: &str, body: &[u8]) -> Opt
         name,
         &mut declared,
     )));
+    lost_field(declared, body)
+}
+
+/// Like [`renamed_field`], for a struct.
+pub(crate) fn renamed_struct_field<T: DeserializeOwned>(body: &[u8]) -> Option<String> {
+    let mut declared = None;
+    let _failed = T::deserialize(FieldsFinder("", &mut declared));
+    lost_field(declared, body)
+}
+
+fn lost_field(declared: Option<&[&str]>, body: &[u8]) -> Option<String> {
     let declared = declared.filter(|it| !it.is_empty())?;
     let Members(sent) = serde_json::from_slice(body).ok()?;
     declared
@@ -27,11 +38,33 @@ pub(crate) fn renamed_field<T: DeserializeOwned>(name: &str, body: &[u8]) -> Opt
     lost.map(|(name, _)| name)
 }
 
-/// Captures the field names, with their aliases, of the variant with this name.
+/// Captures the field names, with their aliases, of a struct or of the variant with this name.
 struct FieldsFinder<'a>(&'a str, &'a mut Option<&'static [&'static str]>);
 
 fn stop<T>() -> Result<T, Error> {
     Err(Error::custom("only the names were wanted"))
+}
+
+impl<'de> Deserializer<'de> for FieldsFinder<'_> {
+    type Error = Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
+        stop()
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.struct_variant(fields, visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
 }
 
 impl<'de> EnumAccess<'de> for FieldsFinder<'_> {

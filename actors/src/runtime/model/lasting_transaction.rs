@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::{CommandModel, unanswered, weight};
 use crate::api::names::StreamName;
-use crate::api::request::{Answer, CommandRequest, FailureKind};
+use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
 use crate::api::transaction::members::{InvalidTransaction, internal};
 use crate::format::effects::transactions;
 use crate::format::erasure::ERASED_CODE;
@@ -34,7 +34,11 @@ impl CommandModel {
             stream: home.clone(),
             lasting: Arc::clone(lasting),
         }));
-        let answer = match Box::pin(self.transact(term, transaction)).await {
+        let decided = match self.check_renamed(home, request, lasting) {
+            Ok(()) => Box::pin(self.transact(term, transaction)).await,
+            Err(failure) => TransactionAnswer::Failed(failure),
+        };
+        let answer = match decided {
             TransactionAnswer::Accepted {
                 position, results, ..
             } if results.iter().any(|it| !it.events.is_empty()) => {
@@ -60,6 +64,23 @@ impl CommandModel {
         receiver
             .await
             .unwrap_or_else(|_| Answer::Failed(unanswered()))
+    }
+
+    fn check_renamed(
+        &self,
+        home: &StreamName,
+        request: &CommandRequest,
+        lasting: &Lasting,
+    ) -> Result<(), Failure> {
+        // An effect's key begins with its source's type.
+        if lasting.cause.is_some()
+            && let Some(key) = &request.idempotency_key
+            && let Some((source, _)) = key.split_once('/')
+        {
+            let (types, kind) = (self.compiled_types(), home.aggregate_type());
+            types.check_renamed(source, kind, &request.command, &request.body)?;
+        }
+        Ok(())
     }
 }
 

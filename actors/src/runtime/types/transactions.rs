@@ -79,6 +79,9 @@ pub(crate) type Decide = Box<dyn FnOnce(&mut Tx<'_>) -> Result<(), Abort<Box<Ans
 /// Parses a body and names its participants.
 type Parse = fn(&[u8], &mut Participants) -> Result<Decide, Mismatch>;
 
+/// See [`variant::renamed_struct_field`].
+type RenamedField = fn(&[u8]) -> Option<String>;
+
 /// A transaction with a name.
 #[derive(Debug, Clone)]
 pub(super) enum Named {
@@ -91,6 +94,14 @@ impl Named {
         match self {
             Self::Rust(known) => &known.description,
             Self::Module(code) => &code.description,
+        }
+    }
+
+    /// A module's pending transactions are checked at its deployment instead.
+    pub(super) fn renamed_field(&self, body: &[u8]) -> Option<String> {
+        match self {
+            Self::Rust(known) => guarded(|| Ok((known.renamed_field)(body))).ok()?,
+            Self::Module(_) => None,
         }
     }
 
@@ -109,6 +120,7 @@ impl Named {
 pub(super) struct Registered {
     description: TransactionDescription,
     parse: Parse,
+    renamed_field: RenamedField,
     /// Set if the schema is enforced.
     schema: OnceLock<CommandSchemas>,
 }
@@ -186,13 +198,18 @@ impl TypeRegistry {
         // No value fits the schema of an enum without variants.
         let is_empty = schemars::schema_for!(T::Rejection).get("not") == Some(&json!({}));
         let rejections = variants::<T::Rejection>().or(is_empty.then(Vec::new));
-        self.add_transaction(describe(T::NAME, schema, rejections)?, parse::<T>)
+        self.add_transaction(
+            describe(T::NAME, schema, rejections)?,
+            parse::<T>,
+            variant::renamed_struct_field::<T>,
+        )
     }
 
     fn add_transaction(
         &mut self,
         description: TransactionDescription,
         parse: Parse,
+        renamed_field: RenamedField,
     ) -> Result<(), TransactionSetupError> {
         let name = description.name;
         if self.transactions.contains_key(name) {
@@ -201,6 +218,7 @@ impl TypeRegistry {
         let registered = Registered {
             description,
             parse,
+            renamed_field,
             schema: OnceLock::new(),
         };
         self.transactions
