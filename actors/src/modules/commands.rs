@@ -16,7 +16,7 @@ use super::rules::{Scripted, read_object};
 use super::state::{Cached, Event, Source, State, next_token, present};
 use crate::api::aggregate::Context;
 use crate::api::effects::{EffectError, Guard, GuardError};
-use crate::api::names::hash_name;
+use crate::api::names::{StreamName, hash_name};
 use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::AnyCommand;
@@ -308,6 +308,10 @@ impl Decider for Scripted {
         }
     }
 
+    fn disclosable_failure(&self, _: &StreamName, failure: Failure) -> Failure {
+        self.masked("the command", failure)
+    }
+
     fn has_command(&self, name: &str) -> bool {
         self.manifest().command(name).is_some()
     }
@@ -382,8 +386,7 @@ impl Decider for Scripted {
         context: &Context<'_>,
     ) -> Result<Decision, Refused> {
         let decided = self.try_decide(state.get(), typed_command(command)?, context);
-        let decided = decided
-            .unwrap_or_else(|failure| Err(Answer::Failed(self.masked("the command", failure))));
+        let decided = decided.unwrap_or_else(|failure| Err(Answer::Failed(failure)));
         decided.map_err(|answer| Refused::Answer(Box::new(answer)))
     }
 
@@ -411,10 +414,13 @@ impl Decider for Scripted {
                 refusal: Some(refusal),
                 ..
             }) => Err(refusal.into()),
-            Ok(Erasure { effects, .. }) if effects.iter().any(Effect::is_timer) => {
-                Ok(Err((0, EffectError::TimerAfterErasure)))
+            Ok(Erasure { effects, .. }) => {
+                let declared: Declared = match effects.iter().any(Effect::is_timer) {
+                    true => Err((0, EffectError::TimerAfterErasure)),
+                    false => effects::stored(self.name(), context, effects),
+                };
+                Ok(declared.inspect_err(|(_, error)| self.log_refusal(&effects::failure(error))))
             }
-            Ok(Erasure { effects, .. }) => Ok(effects::stored(self.name(), context, effects)),
             Err(ScriptError::Unavailable(reason)) => Ok(Err((0, EffectError::Unavailable(reason)))),
             Err(error) => Ok(Err((0, EffectError::Module(error.to_string())))),
         }

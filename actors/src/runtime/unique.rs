@@ -178,9 +178,7 @@ pub(crate) fn apply(
     let declared = rules.apply(state, decision, context);
     let after = rules.unique_values(state, id).map_err(|error| Failure {
         pointer: Some("/events".to_owned()),
-        ..internal(format!(
-            "nothing was stored: failed to compute the unique values: {error}"
-        ))
+        ..internal(format!("failed to compute the unique values: {error}"))
     })?;
     Ok((
         declared,

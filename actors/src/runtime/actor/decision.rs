@@ -27,6 +27,7 @@ use crate::runtime::sequencer::NewRecord;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{TransactionAnswer, TransactionReply, summary, without_events};
 use crate::runtime::types::Prepared;
+use crate::runtime::types::decider::mask;
 use crate::runtime::unique::{self, Gain, Verdict};
 
 /// A transaction that is being decided.
@@ -205,7 +206,13 @@ impl<'a> Decision<'a> {
     }
 
     fn abort(&self, aborted: Aborted) -> Box<TransactionAnswer> {
-        let Aborted { item, answer } = aborted;
+        let Aborted { item, mut answer } = aborted;
+        // One participant's state may have reached another's command.
+        if let Answer::Failed(failure) = &mut answer
+            && self.loans.iter().any(|it| it.presents())
+        {
+            mask(&self.home, failure);
+        }
         if matches!(answer, Answer::Rejected { .. }) {
             let metrics = &self.term.services().transaction_metrics;
             metrics.rejected.increment(1);

@@ -187,6 +187,7 @@ impl Live {
         };
         let request = owned.borrowed();
         let is_erasure = matches!(command, Instruction::Erase);
+        let runs_code = !matches!(command, Instruction::Answer(_));
         let plan = match command {
             Instruction::Answer(answer) => Ok(Plan::Answer(*answer)),
             Instruction::Erase if !self.has_events() && !stored.has_requests => {
@@ -230,6 +231,10 @@ impl Live {
                     position,
                     request_id: request.key.request_id,
                 }));
+            }
+            Ok(Plan::Answer(Answer::Failed(failure))) if runs_code => {
+                let answer = Answer::Failed(self.rules.disclosable_failure(stream, failure));
+                self.answer(stream, shard_term, answer, &request, reply);
             }
             Ok(plan) => self.carry_out(stream, shard_term, plan, &request, reply),
             Err(reason) => {

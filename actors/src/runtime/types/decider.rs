@@ -13,7 +13,7 @@ use super::{CommandSchemas, SchemaError, TypeRegistry};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{EffectError, Effects, Guard, GuardError};
 use crate::api::evolution::{NEWER_BUILD, needs_newer_build};
-use crate::api::names::hash_name;
+use crate::api::names::{StreamName, hash_name};
 use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::{AnyCommand, rejected};
@@ -53,6 +53,22 @@ pub(crate) fn typed_command<C: Any>(command: AnyCommand) -> Result<C, Refused> {
     Ok(*command.downcast().map_err(other_type)?)
 }
 
+/// Replaces the text of an internal failure, which may quote what `present` hides, and leaves it in a log.
+pub(crate) fn mask(stream: &StreamName, failure: &mut Failure) {
+    if failure.kind != FailureKind::Internal {
+        return;
+    }
+    // A module's failure is in its own log already.
+    let log = if failure.is_of_module() {
+        "`phalanx modules logs`"
+    } else {
+        tracing::error!(%stream, reason = %failure.detail, "a decision on a presented state failed");
+        "the log of the shard's leader"
+    };
+    failure.detail =
+        format!("nothing was stored: the application's code has failed; {log} says why");
+}
+
 /// The commands of one aggregate type.
 pub(crate) trait Decider: Rules {
     /// Whether its code can change while the node runs, and its calls wait for an engine.
@@ -79,6 +95,14 @@ pub(crate) trait Decider: Rules {
             true => "its code has failed; the leader's or the module's log says why",
             false => reason,
         }
+    }
+
+    /// Like [`Self::disclosable`], for a command or an erasure that has failed without a quarantine.
+    fn disclosable_failure(&self, stream: &StreamName, mut failure: Failure) -> Failure {
+        if self.presents() {
+            mask(stream, &mut failure);
+        }
+        failure
     }
 
     /// The same code with the type's reactors, if it has any.

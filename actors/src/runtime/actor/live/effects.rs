@@ -22,7 +22,7 @@ pub(super) fn checked_effects(
     let types = rules.is_module().then(|| term.services().types()).flatten();
     let effects = match effects {
         effects if let Some(types) = &types => {
-            // A hook that has thrown is logged already.
+            // A hook that has failed is logged already.
             let has_returned = effects.is_ok();
             let list = effects.and_then(|list| deliverable(term, list, limit));
             let checked = check_targets(types, source, list);

@@ -25,7 +25,6 @@ use crate::runtime::actor::size::StateSize;
 use crate::runtime::admission::Occupancy;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
-use crate::runtime::types::decider::Decider;
 use crate::runtime::unique::{self, Gain, UniqueValue};
 
 /// How far a state has been folded.
@@ -149,7 +148,11 @@ impl Loan {
                 .unwrap_or_else(|| self.live.now_us(term));
             self.live.plan(&self.stream, term, command, request, now_us)
         });
-        plan.unwrap_or_else(|reason| failed(&*self.live.rules, &self.stream, &reason))
+        plan.unwrap_or_else(|reason| failed(&self.stream, &reason))
+    }
+
+    pub(in crate::runtime::actor) fn presents(&self) -> bool {
+        self.live.rules.presents()
     }
 
     pub(in crate::runtime::actor) fn has_unique(&self) -> bool {
@@ -208,8 +211,7 @@ impl Loan {
     }
 }
 
-fn failed(rules: &dyn Decider, stream: &StreamName, reason: &str) -> Plan {
+fn failed(stream: &StreamName, reason: &str) -> Plan {
     tracing::error!(%stream, %reason, "a command of a transaction failed");
-    let reason = rules.disclosable(reason);
     Plan::Answer(Answer::Failed(internal(format!("{stream}: {reason}"))))
 }
