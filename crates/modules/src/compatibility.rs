@@ -306,8 +306,8 @@ pub(super) fn changed_upcasters<'a>(
     })
 }
 
-/// The active commands that `next` lacks or describes differently, by type and name; and the calls of the
-/// modules that it replaces.
+/// The active commands and transactions that `next` lacks or describes differently, by type and name; and the calls
+/// of the modules that it replaces.
 pub(super) fn changed_commands<'a>(
     active: &'a Installed,
     next: &Installed,
@@ -331,20 +331,11 @@ pub(super) fn changed_commands<'a>(
             );
         }
     }
-    changed
-}
-
-/// Like [`changed_commands`], for transactions.
-pub(super) fn changed_transactions<'a>(
-    active: &'a Installed,
-    next: &Installed,
-) -> Vec<(&'a str, &'a str)> {
-    let mut changed = Vec::new();
     for old in active.manifests().flat_map(|(_, it)| &it.transactions) {
         let name = old.body.name.as_str();
         if input(next, TRANSACTION_TYPE, name).is_none_or(|(_, new)| new.schema != old.body.schema)
         {
-            changed.push((TRANSACTION_TYPE, name));
+            changed.insert((TRANSACTION_TYPE, name));
         }
     }
     changed
@@ -438,11 +429,13 @@ Some(_) => {}
     );
     let changed = changed_commands(active, next).into_iter();
     for (kind, name) in changed.filter(|(kind, _)| *kind != CALL_TYPE) {
-        if command(next, kind, name).is_none() {
+        if kind != TRANSACTION_TYPE && command(next, kind, name).is_none() {
             removed.push(format!("the command `{name}` of `{kind}`"));
         }
+        let sends = seems_to_send(kind, name);
         warnings.extend(senders(next, kind, name).map(|module| format!(
-"the module `{module}` seems to send `{name}` to `{kind}`, which has changed; its commands fail if their effect no longer fits")));
+            "the module `{module}` {sends}, which has changed; its commands fail if their effect no longer fits"
+        )));
     }
     if !removed.is_empty() {
         let removed = removed.join(", ");
@@ -467,7 +460,15 @@ fn moves(active: &Installed, next: &Installed) -> Vec<String> {
     warnings.collect()
 }
 
-/// The modules outside this deployment whose source quotes both names. Effects are not declared, so this is a guess.
+/// What a plan and a warning say of one of the [`senders`].
+pub(super) fn seems_to_send(kind: &str, name: &str) -> String {
+    match kind {
+        TRANSACTION_TYPE => format!("seems to send the transaction `{name}`"),
+        _ => format!("seems to send `{name}` to `{kind}`"),
+    }
+}
+
+/// The modules outside this deployment whose source has both names. Effects are not declared, so this is a guess.
 pub(super) fn senders<'a>(
     next: &'a Installed,
     kind: &str,
@@ -481,7 +482,11 @@ pub(super) fn senders<'a>(
     others.filter_map(move |(name, entry)| {
         let source = next.texts.get(&entry.active()?.sha256)?;
         let quotes = |word| source.split(['"', '\'', '`']).any(|it| it == word);
-        (quotes(kind) && quotes(command)).then_some(name)
+        let has_kind = match kind {
+            TRANSACTION_TYPE => source.contains("transaction"),
+            _ => quotes(kind),
+        };
+        (has_kind && quotes(command)).then_some(name)
     })
 }
 

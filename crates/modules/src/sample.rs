@@ -122,8 +122,7 @@ impl Modules {
                 survey: Survey::default(),
             };
             // The commands come first: they take time only if one has changed.
-            let mut changed = compatibility::changed_commands(&before, &next);
-            changed.extend(compatibility::changed_transactions(&before, &next));
+            let changed = compatibility::changed_commands(&before, &next);
             sampler.check_pending(&changed, began + trial.time / 2)?;
             for (_, new) in next
                 .aggregates()

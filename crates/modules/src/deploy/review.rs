@@ -90,7 +90,7 @@ impl Reviewer<'_> {
                 .modules
                 .extend(senders.map(|name| AffectedModule {
                     name: name.clone(),
-                    detail: format!("seems to send `{command}` to `{kind}`"),
+                    detail: compatibility::seems_to_send(kind, command),
                 }));
         }
         review.plan.views = self.rebuilds(index, &survey.events);
