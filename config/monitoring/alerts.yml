@@ -88,7 +88,7 @@ groups:
         expr: increase(phalanx_state_differences_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "New code on {{ $labels.instance }} gives aggregates other states. `phalanx modules show` or its log names them."
+          summary: "New code on {{ $labels.instance }} computes different states from stored events. `phalanx modules show` or the node's log names the aggregates."
           runbook: docs/runbook.md#a-deployment-has-changed-states
 
       - alert: PhalanxStatesUnverified
@@ -226,7 +226,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Sagas and timers of {{ $labels.job }} stand still: effects are paused, as they are after a restore."
+          summary: "Effects of {{ $labels.job }} are paused, for example after a restore, so no sagas or timers run."
           runbook: docs/runbook.md#effects
 
       - alert: PhalanxCallFailing
