@@ -41,9 +41,9 @@ use world::Report;
 const SEEDS: u64 = 240;
 /// Seeds that failed once and showed a mistake in the product. A change of the code gives them other
 /// runs, so each has a test of its own besides; `tests/README.md` says what they found.
-const FAILED_ONCE: [u64; 12] = [
+const FAILED_ONCE: [u64; 13] = [
     11, 50, 86, 141, 2_612, 3_063, 2_000_021, 8_100_177, 8_200_385, 9_200_659, 10_011_115,
-    10_013_695,
+    10_013_695, 53,
 ];
 /// Commands acknowledged in a run, on average; about 300 are.
 const FLOOR_ON_AVERAGE: u64 = 100;
