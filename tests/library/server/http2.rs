@@ -407,14 +407,15 @@ fn answers_that_nobody_takes_share_a_bounded_memory() {
 fn who_takes_nothing_of_a_large_answer_is_cut_off() {
     let listener = Listener::start(HttpLimits {
         max_buffered_bytes: 100_000,
-        ..strict_limits()
+        ..impatient()
     });
     let path = with_long_history();
     let read = request_block("GET", &format!("{path}/events?limit=150"));
     // Who takes it gets all of it.
     let mut connection = Connection::open(&listener);
     connection.write(HEADERS, END_HEADERS | END_STREAM, 1, &read);
-    let (_, taken) = connection.answer(1);
+    let (status, taken) = connection.answer(1);
+    assert_eq!(status, STATUS_200, "{}", String::from_utf8_lossy(&taken));
     let events: serde_json::Value = serde_json::from_slice(&taken).unwrap();
     assert_eq!(events.as_array().unwrap().len(), 150);
     let mut connection = Connection::open(&listener);
