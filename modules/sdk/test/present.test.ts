@@ -72,10 +72,10 @@ test("a plain schema drops the fields that it does not declare", () => {
     [{ if: withRisk(6), then: withRisk(6), else: part }, initial, shown],
     [{ dependentSchemas: { balance: part, pin: withRisk(5) } }, initial, shown],
   ];
-  for (const [presented, result, expected] of cases) {
-    assert.deepEqual(shownBy({ present: () => result, presented }), expected, JSON.stringify(presented));
+  for (const [schema, result, expected] of cases) {
+    assert.deepEqual(shownBy({ present: () => result, presented: schema }), expected, JSON.stringify(schema));
   }
-  for (const presented of [{ $ref: "#anchor" }, { $dynamicRef: "#" }, { items: { $id: "inner", items: { $ref: "#" } } }]) {
-    assert.throws(() => shownBy({ present: () => initial, presented }), /may only have references/);
+  for (const schema of [{ $ref: "#anchor" }, { $dynamicRef: "#" }, { items: { $id: "inner", items: { $ref: "#" } } }]) {
+    assert.throws(() => shownBy({ present: () => initial, presented: schema }), /may only have references/);
   }
 });

@@ -64,14 +64,14 @@ test("a value is taken until its holder loses it or is erased", () => {
 });
 
 test("null and undefined in a list are ignored, and do not count towards the limit", () => {
-  const user = defineAggregate({
+  const sparse = defineAggregate({
     state: names,
     initial: { names: [] },
     unique: { name: (state) => [null, ...state.names, undefined] },
     commands: { Name: { schema: names, decide: (_, data) => [{ type: "Named", data }] } },
     events: { Named: { schema: names, evolve: (_, data) => data } },
   });
-  const site = world(defineModule({ api: 2, aggregates: { user } }));
+  const site = world(defineModule({ api: 2, aggregates: { user: sparse } }));
   site.send("user", "a", "Name", { names: [..."abcdefghijklmnop"] }).thenAccepted();
   site.send("user", "b", "Name", { names: [] }).thenAccepted();
   site.send("user", "b", "Name", { names: ["p"] }).thenRejected("value-taken");
