@@ -16,6 +16,8 @@ use super::{Handled, HandlerError};
 
 /// The row limit of one [`Rows::delete_where`], whose deletions share a transaction.
 const MAX_DELETED_ROWS: usize = 10_000;
+/// The key limit of one [`Rows::get_many`].
+pub(super) const MAX_KEYS: usize = 10_000;
 
 /// A handler's access to the projection's rows during one event.
 #[derive(Debug)]
@@ -42,9 +44,38 @@ impl<'a> Rows<'a> {
         self.get_at(self.table(table)?, key.into())
     }
 
+    /// Returns the row or `None` for each key, in the order of the keys. Rows that are not in memory are loaded
+    /// together, so the handler runs again once for all of them.
+    ///
+    /// # Errors
+    /// Propagate them with `?`, as for [`get`](Self::get). More than 10,000 keys are refused.
+    pub fn get_many(
+        &mut self,
+        table: &'static str,
+        keys: impl IntoIterator<Item = impl Into<Key>>,
+    ) -> Result<Vec<Option<Row>>, HandlerError> {
+        let at = self.table(table)?;
+        let keys = keys.into_iter().take(MAX_KEYS + 1);
+        let keys = keys.map(|key| self.key(at, key.into()));
+        let keys = keys.collect::<Result<Vec<Key>, HandlerError>>()?;
+        if keys.len() > MAX_KEYS {
+            return Err(HandlerError::refused(format!(
+                "`get_many` takes at most {MAX_KEYS} keys"
+            )));
+        }
+        // Look up all keys before failing, so that every miss requests its load.
+        let rows: Vec<_> = keys.iter().map(|key| self.cached(at, key)).collect();
+        rows.into_iter().collect()
+    }
+
     pub(super) fn get_at(&mut self, at: usize, key: Key) -> Result<Option<Row>, HandlerError> {
         let key = self.key(at, key)?;
-        let known = self.workspace.look_up(at, &key);
+        self.cached(at, &key)
+    }
+
+    /// Reads a row by a key in its stored form. A miss requests a load.
+    fn cached(&mut self, at: usize, key: &Key) -> Result<Option<Row>, HandlerError> {
+        let known = self.workspace.look_up(at, key);
         let Some(values) = known.cloned().ok_or_else(HandlerError::missing)? else {
             return Ok(None);
         };

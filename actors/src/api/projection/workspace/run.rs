@@ -12,7 +12,7 @@
 use super::Workspace;
 use crate::api::projection::event::{Batcher, DecodedEvent};
 use crate::api::projection::row::Key;
-use crate::api::projection::rows::Rows;
+use crate::api::projection::rows::{MAX_KEYS, Rows};
 use crate::api::projection::state_rows::StateEvent;
 use crate::api::projection::{Handled, HandlerError, Stop};
 use crate::replay::fold::guarded;
@@ -164,7 +164,8 @@ impl Workspace {
                 self.undo_to(before);
             }
             self.spend(1);
-            if is_late() {
+            // Each event may ask for many rows, and all of them are loaded at once.
+            if is_late() || self.misses() >= MAX_KEYS {
                 break;
             }
         }

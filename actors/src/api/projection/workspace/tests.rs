@@ -1,6 +1,7 @@
 //! Tests of the cache's bound and of change tracking.
 
 use super::*;
+use crate::api::projection::rows::Rows;
 
 fn row(id: &str, n: i64) -> Vec<Value> {
     vec![id.into(), n.into(), "as it was".into()]
@@ -158,4 +159,36 @@ fn a_row_changed_by_two_shards_is_reported_for_each() {
     assert_eq!(workspace.changes().count(), 1);
     workspace.stored();
     assert_eq!(positions(&workspace), []);
+}
+
+#[test]
+fn get_many_asks_for_all_missing_rows_at_once_and_keeps_the_order_of_its_keys() {
+    let mut workspace = workspace();
+    workspace.change(0, "b".into(), Some(row("b", 2).into()));
+    let keys = ["c", "b", "a", "c"];
+    assert!(Rows::new(&mut workspace, None).get_many("t", keys).is_err());
+    let Some(Halt::Wants(wanted)) = workspace.take_wants() else {
+        panic!("two rows are not in memory");
+    };
+    assert_eq!(wanted, [(0, Key::from("a")), (0, Key::from("c"))]);
+    workspace.insert([loaded("a", None), loaded("c", Some(row("c", 3)))]);
+    let found = Rows::new(&mut workspace, None).get_many("t", keys).unwrap();
+    let numbers = found.into_iter().map(|it| it?.integer("n").ok());
+    assert_eq!(Vec::from_iter(numbers), [Some(3), Some(2), None, Some(3)]);
+}
+
+#[test]
+fn get_many_refuses_before_it_asks_for_any_row() {
+    let mut workspace = workspace();
+    let mut rows = Rows::new(&mut workspace, Some("a"));
+    let refusals = [
+        (rows.get_many("t", ["a/1", "b"]), "outside the scope"),
+        (rows.get_many("t", [1_i64]), "is not a key"),
+        (rows.get_many("t", std::iter::repeat("a")), "at most 10000"),
+    ];
+    for (refused, words) in refusals {
+        let reason = refused.unwrap_err().to_string();
+        assert!(reason.contains(words), "{reason}");
+    }
+    assert_eq!(workspace.misses(), 0);
 }
