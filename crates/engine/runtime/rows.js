@@ -9,8 +9,10 @@ import { ContractError, kindOf, native, seal, sealObject } from "./json.js";
 /** @typedef {Record<string, any>} Row */
 /** @typedef {{put?: Row, putIn?: [string, Row], delete?: unknown}} Change It has one of them. `delete` is an address. */
 
-/** Per event. Each row may rerun the handler. */
-export const MAX_ROWS_READ = 250;
+/** The calls of `get` and `getMany` for one event that name a new row. Each may rerun the handler. */
+const MAX_READS = 250;
+/** The rows of those calls together. */
+const MAX_ROWS_READ = 1000;
 /** Aborts a handler that reads a row not yet loaded. */
 const ROW_NEEDED = new Error("the row has yet to be loaded; the handler will run again");
 
@@ -109,8 +111,8 @@ export class Tables {
    */
   changes = [];
   /**
-   * The first unloaded row that the current event read.
-   * @type {{address: unknown} | null}
+   * The addresses of the unloaded rows in the current event's first read that had any.
+   * @type {unknown[] | null}
    */
   lacked = null;
   /**
@@ -118,8 +120,9 @@ export class Tables {
    * @type {[Map<unknown, any>, unknown, unknown][]}
    */
   #before = [];
-  /** @type {unknown[]} */
-  #read = [];
+  /** @type {Set<unknown>} */
+  #rowsRead = new Set();
+  #reads = 0;
   /**
    * Maps each sorted row that the running handler put to its original.
    * @type {Map<Row, Row>}
@@ -171,22 +174,37 @@ export class Tables {
     }
     const { columns, nullable } = layoutOf(table);
     const addressOf = (/** @type {unknown} */ key) => (name === undefined ? key : [name, key]);
+    const identify = (/** @type {unknown} */ key) => (name === undefined ? this.#checked(key) : `${name}\0${this.#checked(key)}`);
+    /** @param {Row | null} row The handler gets a copy, which it may mutate. */
+    const copy = (row) => {
+      if (row === null) return null;
+      const unsorted = this.#sorts && this.#unsorted.get(row);
+      return unsorted ? completeRow(unsorted, nullable, false) : copyRow(row, columns, this.#sorts);
+    };
+    /** @param {unknown} keys */
+    const getMany = (keys) => {
+      if (!Array.isArray(keys)) throw new ContractError(`\`getMany\` takes an array of keys, but got ${kindOf(keys)}`);
+      if (keys.length > MAX_ROWS_READ) throw new ContractError(`\`getMany\` takes at most ${MAX_ROWS_READ} keys, but got ${keys.length}`);
+      const before = this.#rowsRead.size;
+      for (const row of Array.from(keys, identify)) this.#rowsRead.add(row);
+      this.#countRead(before);
+      const lacked = keys.filter((key) => cache.get(key) === undefined);
+      if (lacked.length === 0) return keys.map((key) => copy(cache.get(key)));
+      this.lacked ??= Array.from(new Set(lacked), addressOf);
+      throw ROW_NEEDED;
+    };
     return {
       /** @param {unknown} key */
       get: (key) => {
-        const read = name === undefined ? this.#checked(key) : `${name}\0${this.#checked(key)}`;
-        if (!this.#read.includes(read)) this.#read.push(read);
-        if (this.#read.length > MAX_ROWS_READ) this.endHandler();
+        const before = this.#rowsRead.size;
+        this.#rowsRead.add(identify(key));
+        this.#countRead(before);
         const row = cache.get(key);
-        if (row === null) return null;
-        if (row === undefined) {
-          this.lacked ??= { address: addressOf(key) };
-          throw ROW_NEEDED;
-        }
-        const unsorted = this.#sorts && this.#unsorted.get(row);
-        // Copy: the handler may mutate the row.
-        return unsorted ? completeRow(unsorted, nullable, false) : copyRow(row, columns, this.#sorts);
+        if (row !== undefined) return copy(row);
+        this.lacked ??= [addressOf(key)];
+        throw ROW_NEEDED;
       },
+      getMany,
       /** @param {unknown} given */
       put: (given) => {
         const sealed = sealObject(given, "a row");
@@ -208,18 +226,30 @@ export class Tables {
     this.#id = id;
     this.changes = [];
     this.lacked = null;
-    this.#before.length = this.#read.length = 0;
+    this.#before.length = this.#reads = 0;
+    this.#rowsRead.clear();
   }
 
   /** Rethrows errors that the handler may have caught. */
   endHandler() {
-    if (this.#read.length > MAX_ROWS_READ) {
-      this.lacked = null;
-      throw new ContractError(`it reads more than ${MAX_ROWS_READ} rows for one event`);
-    }
+    this.#checkLimits();
     if (this.lacked) throw ROW_NEEDED;
-    this.#read.length = 0;
+    this.#reads = 0;
+    this.#rowsRead.clear();
     if (this.#sorts) this.#unsorted.clear();
+  }
+
+  /** @param {number} before How many rows the handler had read before. */
+  #countRead(before) {
+    if (this.#rowsRead.size > before) this.#reads++;
+    this.#checkLimits();
+  }
+
+  #checkLimits() {
+    if (this.#reads <= MAX_READS && this.#rowsRead.size <= MAX_ROWS_READ) return;
+    this.lacked = null;
+    if (this.#reads <= MAX_READS) throw new ContractError(`it reads more than ${MAX_ROWS_READ} rows for one event`);
+    throw new ContractError(`it reads more than ${MAX_READS} rows for one event in separate calls; one \`getMany\` can read ${MAX_ROWS_READ}`);
   }
 
   /** Rolls back the running event. */

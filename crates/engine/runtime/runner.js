@@ -311,7 +311,7 @@ export class Runner {
       } catch (error) {
         if (!tables.lacked && events.length === 1) throw error;
         if (!tables.lacked && needs.length === 0) return { done, needs, failed: true };
-        if (tables.lacked) needs.push([index, tables.lacked.address]);
+        for (const address of tables.lacked ?? []) needs.push([index, address]);
         tables.undo();
         continue;
       }

@@ -35,3 +35,5 @@ export const dues: number[] = kitOf(shop).aggregate("cart").when("Order").effect
 export const due = dueOf({ cancel: "order" });
 const rows: Rows<{ id: "text"; item: "text" }> = { get: () => null, put() {}, delete() {} };
 shop.views?.lines.on?.cart?.Added?.({ item: "a" }, { id: "c", sequence: 1, time: 0, principal: null, occurredAt: null }, rows);
+const added = shop.views?.lines.on?.cart?.Added;
+export const parameter: Parameters<NonNullable<typeof added>>[2] = rows;

@@ -3,13 +3,13 @@
 import type { Aggregate, AnyAggregate, Definition, Types } from "./aggregate.js";
 import type { CallDefinition } from "./calls.js";
 import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefinition } from "./senders.js";
-import type { Columns, PrivateTables, Publication, Sources, StateSource, TablesOf, View } from "./readers.js";
+import type { Columns, PrivateTables, Publication, Sources, StateSource, TablesOf, View, ViewDefinition } from "./readers.js";
 import type { Input, Outputs } from "./schema.js";
 
 export type { Aggregate, AnyEffect, Caller, CommandOf, Context, DeclaredEffect, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
 export type { Call, CallRequest, CallResponse, CallResult } from "./calls.js";
 export type { CloudEvent, Transact, Transaction, TransactionContext } from "./senders.js";
-export type { Column, ForeignEvents, Meta, Row, Rows } from "./readers.js";
+export type { Column, ForeignEvents, ManyRows, Meta, Row, Rows } from "./readers.js";
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
 export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}, InboxName extends string = never, Transactions = {}> {
@@ -29,6 +29,15 @@ export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}
   transactions?: Transactions;
   /** The versions of other modules' events that the handlers here are ready for: `{seat: {Held: 2}}`. */
   accepts?: Record<string, Record<string, number>>;
+}
+
+/** Its handlers see `getMany`. Those of a `Module` take plain `Rows`, so that a test's own rows need none. */
+interface ModuleDefinition<Aggregates, Views, Publications, Tables, Calls, InboxName extends string, Transactions>
+  extends Omit<Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>, "views"> {
+  views?: {
+    [Name in keyof Views]: ViewDefinition<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>> &
+      NoInfer<StateSource<Aggregates, Views[Name]>>;
+  } & { [Name in keyof Tables]: PrivateTables<Tables[Name]> };
 }
 
 /** Infers the types of an aggregate's functions from its schemas. It returns its argument. */
@@ -73,5 +82,5 @@ export function defineModule<
   InboxName extends string = never,
   Transactions extends Record<string, AnyTransaction> = {},
 >(
-  module: Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>,
+  module: ModuleDefinition<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>,
 ): Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>;

@@ -61,7 +61,17 @@ export interface Rows<Cs> {
   delete(key: string | number): void;
 }
 
-/** What a view's handlers get. `Tables` has the columns of each private table. */
+/** What a view's handlers get. */
+export interface ManyRows<Cs> extends Rows<Cs> {
+  /** A row or `null` for each key, in their order. One event may read 1,000 rows. */
+  getMany(keys: readonly (string | number)[]): (Row<Cs> | null)[];
+}
+
+type ManyRowsAndTables<Cs, Tables> = [keyof Tables] extends [never]
+  ? ManyRows<Cs>
+  : ManyRows<Cs> & { table<Name extends keyof Tables>(name: Name): ManyRows<Tables[Name]> };
+
+/** What a test that calls a handler must pass. `Tables` has the columns of each private table. */
 type RowsAndTables<Cs, Tables> = [keyof Tables] extends [never]
   ? Rows<Cs>
   : Rows<Cs> & { table<Name extends keyof Tables>(name: Name): Rows<Tables[Name]> };
@@ -73,7 +83,10 @@ export interface PrivateTables<Tables> {
   tables?: { [Name in keyof Tables]: { columns: Tables[Name] & Columns; key: NoInfer<keyof Tables[Name]> } };
 }
 
-export interface View<From, Cs, Tables = {}> {
+export type View<From, Cs, Tables = {}> = ViewWith<From, Cs, RowsAndTables<Cs, Tables>>;
+export type ViewDefinition<From, Cs, Tables> = ViewWith<From, Cs, ManyRowsAndTables<Cs, Tables>>;
+
+interface ViewWith<From, Cs, HandlerRows> {
   description?: string;
   /** Raise it to rebuild the view with changed handlers. */
   version?: number;
@@ -92,10 +105,10 @@ export interface View<From, Cs, Tables = {}> {
   keepsErased?: boolean;
   on?: NoInfer<{
     [Type in keyof From]?: {
-      [Name in keyof From[Type]]?: (data: Frozen<From[Type][Name]>, meta: Meta, rows: RowsAndTables<Cs, Tables>) => void;
+      [Name in keyof From[Type]]?: (data: Frozen<From[Type][Name]>, meta: Meta, rows: HandlerRows) => void;
     };
   }>;
-  onErased?: NoInfer<{ [Type in keyof From]?: (meta: Meta, rows: RowsAndTables<Cs, Tables>) => void }>;
+  onErased?: NoInfer<{ [Type in keyof From]?: (meta: Meta, rows: HandlerRows) => void }>;
 }
 
 /** The key may be left out. */

@@ -7,6 +7,8 @@ use harness::{measured, wait};
 use serde_json::json;
 
 use super::bills::{bills, build_of, charge_many, rows, send_all};
+use super::many_rows::{basket, stocked};
+use super::round_trips::calls_of;
 use super::{Modules as _, item, post};
 use crate::cases::Fixture;
 
@@ -68,6 +70,25 @@ fn the_costs_of_views() {
             let spent = site.node.processor_time().saturating_sub(before) / 200;
             report(&format!("processor time of {query}"), format!("{spent:?}"));
         }
+    }
+}
+
+#[test]
+#[ignore = "a measurement: PHALANX_BINARY=<optimised node>"]
+fn the_cost_of_600_updates_in_short_and_long_orders() {
+    for (lines, read) in [(1, "get"), (200, "get"), (200, "getMany")] {
+        let site = stocked("sqlite", "");
+        let order = |n: usize| item(&format!("basket/b{n}"), "Buy", basket(n..n + lines, read));
+        send_all(&site, &Vec::from_iter((0..600).step_by(lines).map(order)));
+        assert_eq!(rows(&site, "sold").len(), 600);
+        let took = median(|| rebuild(&site, "sold", pause));
+        let calls = calls_of(&site, || {
+            rebuild(&site, "sold", pause);
+        });
+        measured(
+            &format!("a rebuild from {lines}-line orders with {read}"),
+            format!("{took:?}, {calls} calls"),
+        );
     }
 }
 

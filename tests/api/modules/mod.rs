@@ -24,6 +24,7 @@ mod isolation;
 mod large;
 mod live;
 mod logs;
+mod many_rows;
 mod measurements;
 mod outages;
 mod outdated;

@@ -26,7 +26,7 @@ fn serving(statements: &str) -> Fixture {
     site
 }
 
-fn calls_of(site: &Fixture, work: impl FnOnce()) -> f64 {
+pub(super) fn calls_of(site: &Fixture, work: impl FnOnce()) -> f64 {
     // The counter appears with the first call.
     let calls = || {
         site.node

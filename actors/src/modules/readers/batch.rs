@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
-use super::prefetch::Prefetch;
+use super::prefetch::{Prefetch, loop_addresses};
 use super::rows::Fields;
 use super::view::ViewCode;
 use crate::api::projection::{
@@ -23,10 +23,16 @@ use crate::api::projection::{
 use crate::format::erasure::ERASED_EVENT;
 use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewInput, read_reply};
 
-/// Stops a handler that reads different rows on each run. Higher than the limit in `runtime/runner.js`.
+/// Stops a handler that reads different rows on each run. Higher than the limit in `runtime/rows.js`.
 const MAX_RUNS_PER_PART: usize = 300;
 /// A batch closes once its events and rows reach this size.
 const MAX_INPUT_BYTES: usize = 256 << 10;
+/// A batch also closes at this many addresses, because absent and unloaded rows have no size.
+const MAX_INPUT_ADDRESSES: usize = 4096;
+/// An event that has this many keys gains no more from speculative runs.
+const MAX_SPECULATIVE_KEYS: usize = 1000;
+/// An event's data is searched for the keys of a loop only at its first misses.
+const MAX_SEARCHED_MISSES: usize = 12;
 
 /// The answer to [`Request::Project`].
 #[derive(Debug, Default, Deserialize)]
@@ -110,6 +116,8 @@ pub(super) struct ViewEvent {
 #[derive(Debug, Default)]
 struct Learned {
     keys: Vec<Json>,
+    /// The addresses that a loop over the event's data is likely to read.
+    guessed: Vec<Json>,
     /// How many calls stopped at this event on a missing row.
     runs: usize,
     /// It may fail, so it gets a call of its own.
@@ -163,6 +171,7 @@ impl ViewEvent {
     ) -> (Vec<(&'a DecodedEvent, &'a Self)>, KnownRows) {
         let (mut batch, mut known) = (Vec::new(), KnownRows::new());
         let (mut seen, mut bytes) = (HashSet::with_capacity(events.len()), 0);
+        let mut addresses = 0;
         for event in events {
             let fits = |it: &&Self| Arc::ptr_eq(&it.view, &self.view) && it.refusal.is_none();
             let Some(body) = event.body::<Self>().filter(fits) else {
@@ -174,11 +183,16 @@ impl ViewEvent {
             }
             let predicted = body.prefetch(event.stream.aggregate_type());
             let predicted = predicted.map(|it| it.keys(event.stream.id()));
-            for json in predicted
-                .into_iter()
-                .flatten()
-                .chain(learned.keys.iter().cloned())
-            {
+            let mut keys = predicted.unwrap_or_default();
+            keys.extend_from_slice(&learned.keys);
+            let (first_guess, max_bytes) = (keys.len(), bytes + MAX_INPUT_BYTES);
+            keys.extend_from_slice(&learned.guessed);
+            addresses += keys.len();
+            for (at, json) in keys.into_iter().enumerate() {
+                // A wrong guess must not exhaust the engine's heap.
+                if at >= first_guess && bytes >= max_bytes {
+                    break;
+                }
                 // A cache miss requests a load.
                 if let Ok((layout, key)) = self.view.layouts.locate(&json)
                     && seen.insert((layout.table, key.clone()))
@@ -195,30 +209,44 @@ impl ViewEvent {
                 .map(|(_, data)| data.get().len())
                 .sum::<usize>();
             batch.push((*event, body));
-            if learned.runs_alone || bytes >= MAX_INPUT_BYTES {
+            if learned.runs_alone || bytes >= MAX_INPUT_BYTES || addresses >= MAX_INPUT_ADDRESSES {
                 break;
             }
         }
         (batch, known)
     }
 
-    /// Records a key that the handler missed. It is certain only for the event at which the call stopped.
-    fn learn(&self, event: &DecodedEvent, key: Json, is_certain: bool) -> Handled {
-        let is_valid = self.view.layouts.locate(&key);
+    /// Records the keys that one read missed. They are certain only for the event at which the call stopped.
+    fn learn(&self, event: &DecodedEvent, keys: Vec<Json>, is_certain: bool) -> Handled {
         let mut learned = self.learned.lock();
         if is_certain {
-            is_valid?;
+            for key in &keys {
+                self.view.layouts.locate(key)?;
+            }
             learned.runs += 1;
             if learned.runs > MAX_RUNS_PER_PART * self.parts.len().max(1) {
                 return Err(HandlerError::refused(
                     "a handler reads different rows on each run",
                 ));
             }
-            if let Some(prefetch) = self.prefetch(event.stream.aggregate_type()) {
-                prefetch.learn(event.stream.id(), &key);
+            if let Some(prefetch) = self.prefetch(event.stream.aggregate_type())
+                && let Some(key) = keys.first()
+            {
+                prefetch.learn(event.stream.id(), key);
             }
+        } else if learned.keys.len() >= MAX_SPECULATIVE_KEYS {
+            return Ok(());
         }
-        learned.keys.push(key);
+        if let [key] = keys.as_slice()
+            && (1..MAX_SEARCHED_MISSES).contains(&learned.keys.len())
+            && !learned.guessed.contains(key)
+        {
+            let mut parts = self.parts.iter();
+            let guessed =
+                parts.find_map(|(_, data)| loop_addresses(data.get(), key, &learned.keys));
+            learned.guessed.extend(guessed.unwrap_or_default());
+        }
+        learned.keys.extend(keys);
         Ok(())
     }
 
@@ -286,9 +314,11 @@ impl Batcher for ViewEvent {
         if let Some((_, body)) = batch.get(done.len()).filter(|_| failed) {
             body.learned.lock().runs_alone = true;
         }
-        for (at, key) in needs {
+        for missed in needs.chunk_by(|a, b| a.0 == b.0) {
+            let at = missed[0].0;
+            let keys = missed.iter().map(|(_, key)| key.clone()).collect();
             if let Some((event, body)) = batch.get(at)
-                && let Err(error) = body.learn(event, key, at == applied)
+                && let Err(error) = body.learn(event, keys, at == applied)
             {
                 return halt(applied, error);
             }

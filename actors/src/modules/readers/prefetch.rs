@@ -1,6 +1,6 @@
 //! Predicts the rows that a view's handler will read, because each row that it lacks costs another call.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use serde_json::Value as Json;
@@ -8,6 +8,8 @@ use serde_json::Value as Json;
 use super::rows::split_address;
 
 const MAX_PATTERNS: usize = 3;
+/// The limit on separate reads in `runtime/rows.js`.
+const MAX_LOOP_KEYS: usize = 250;
 
 /// What one handler has read for earlier events, by private table. A wrong prediction changes no result.
 #[derive(Debug, Default)]
@@ -28,10 +30,7 @@ impl Prefetch {
         let mut addresses = Vec::new();
         for (table, Learned { patterns, other }) in &*self.0.lock() {
             let keys = patterns.iter().map(around).chain(other.clone());
-            addresses.extend(keys.map(|key| match table {
-                Some(table) => Json::Array(vec![table.as_str().into(), key]),
-                None => key,
-            }));
+            addresses.extend(keys.map(|key| address_of(table.as_deref(), key)));
         }
         addresses
     }
@@ -54,11 +53,96 @@ impl Prefetch {
     }
 }
 
+fn address_of(table: Option<&str>, key: Json) -> Json {
+    match table {
+        Some(table) => Json::Array(vec![table.into(), key]),
+        None => key,
+    }
+}
+
+/// Recognises a loop over an array in an event's `data`, and returns the addresses for all its items. The `missed`
+/// address and an `earlier` one must be equal but for two values of one field of those items.
+pub(super) fn loop_addresses(data: &str, missed: &Json, earlier: &[Json]) -> Option<Vec<Json>> {
+    let (table, key) = split_address(missed);
+    let earlier: Vec<String> = (earlier.iter().map(split_address))
+        .filter(|it| it.0 == table && it.1 != key)
+        .filter_map(|(_, other)| key_text(other))
+        .collect();
+    if earlier.is_empty() || !data.contains('[') {
+        return None;
+    }
+    let (text, mut fields) = (key_text(key)?, BTreeMap::new());
+    collect_fields(&serde_json::from_str::<Json>(data).ok()?, "", &mut fields);
+    // A field with few values, such as a quantity, may match by chance.
+    let mut fields: Vec<BTreeSet<String>> = fields.into_values().collect();
+    fields.retain(|values| (3..=MAX_LOOP_KEYS).contains(&values.len()));
+    fields.sort_by_key(BTreeSet::len);
+    for values in fields.iter().rev() {
+        let patterns = values.iter().filter_map(|it| text.rsplit_once(it.as_str()));
+        let confirmed = patterns.filter(|&(before, after)| {
+            (earlier.iter())
+                .filter_map(|it| it.strip_prefix(before)?.strip_suffix(after))
+                .any(|it| values.contains(it))
+        });
+        if let Some((before, after)) = confirmed.min_by_key(|it| it.0.len() + it.1.len()) {
+            let texts = values.iter().map(|it| format!("{before}{it}{after}"));
+            let keys = texts.filter_map(|it| match key {
+                Json::String(_) => Some(Json::String(it)),
+                _ => it.parse::<i64>().ok().map(Json::from),
+            });
+            return Some(keys.map(|it| address_of(table, it)).collect());
+        }
+    }
+    None
+}
+
+/// Groups strings and integers by their path, which the items of an array share.
+fn collect_fields(json: &Json, path: &str, fields: &mut BTreeMap<String, BTreeSet<String>>) {
+    match json {
+        Json::Array(items) => items.iter().for_each(|it| collect_fields(it, path, fields)),
+        Json::Object(members) => {
+            for (name, member) in members {
+                collect_fields(member, &format!("{path}/{name}"), fields);
+            }
+        }
+        _ => fields
+            .entry(path.to_owned())
+            .or_default()
+            .extend(key_text(json)),
+    }
+}
+
+fn key_text(json: &Json) -> Option<String> {
+    match json {
+        Json::String(text) => Some(text.clone()),
+        _ => json.as_i64().map(|it| it.to_string()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn two_misses_that_differ_in_a_field_of_an_array_predict_its_other_items() {
+        let data =
+            r#"{"lines": [{"sku": "a", "n": 1}, {"sku": "b", "n": 2}, {"sku": "c", "n": 3}]}"#;
+        let guess = |earlier: Json, missed: Json| json!(loop_addresses(data, &missed, &[earlier]));
+        assert_eq!(guess(json!("a"), json!("b")), json!(["a", "b", "c"]));
+        assert_eq!(
+            guess(json!("b1/1"), json!("b1/2")),
+            json!(["b1/1", "b1/2", "b1/3"])
+        );
+        assert_eq!(
+            guess(json!(["t", 1]), json!(["t", 2])),
+            json!([["t", 1], ["t", 2], ["t", 3]])
+        );
+        for earlier in [json!("total"), json!("b"), json!(["t", "a"])] {
+            assert_eq!(guess(earlier, json!("b")), Json::Null);
+        }
+    }
 
     #[test]
     fn keys_with_the_id_carry_over_to_other_aggregates_and_outlast_other_keys() {

@@ -167,7 +167,7 @@ export class ViewTest extends ReaderTest {
   }
 
   /**
-   * As in a node, a handler runs again for each row that it reads.
+   * As in a node, a handler runs again for each read of rows that it was not given.
    * @param {Input} input
    */
   #apply({ type, event, meta }) {
