@@ -43,11 +43,12 @@ use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{ExtraSettings, MESSAGE_OVERHEAD_BYTES, Settings};
 use phalanx_base::timeline::Timeline;
 use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
-use phalanx_erasure::{ErasureDeps, NodeGauges};
+use phalanx_erasure::ErasureDeps;
 use phalanx_journal::Journal;
 use phalanx_net::NodeId;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_net::rpc::transport;
+use phalanx_projection::ViewsHandle;
 use phalanx_replication::group::handle::GroupHandle;
 use phalanx_replication::group::heartbeat;
 use phalanx_replication::group::service::RaftCalls;
@@ -104,6 +105,7 @@ impl Core {
             ClusterClock::new(Arc::clone(&deps.clock)),
         );
         let mut core = Box::pin(Self::start_guarded(settings, &extra, deps, &clock, None)).await?;
+        core.start_replica_purge(&extra, journal.clone(), ViewsHandle::default());
         let unique = phalanx_cluster::unique::start(
             &core.router,
             &core.model,
@@ -268,9 +270,6 @@ impl Core {
         let interval = settings.actors.snapshot_every_events;
         let snapshotter = Snapshotter::new(deps.journal.clone(), model.clone(), interval);
         background.push(tasks.spawn("snapshots", snapshotter.run()));
-        let gauges = NodeGauges::new(settings.cluster.shards);
-        let purging = purge::run(deps.journal.clone(), gauges, extra.erasure.bytes_per_second);
-        background.push(tasks.spawn("replica-purge", purging));
         background.push(tasks.spawn(
             "damage-watch",
             watch_health(
@@ -292,6 +291,19 @@ impl Core {
             groups: started.groups,
             background,
         })
+    }
+
+    /// Starts the purge of this node's replicas, which slows down for commands and for readers of `views`.
+    pub(super) fn start_replica_purge(
+        &mut self,
+        extra: &ExtraSettings,
+        journal: Journal,
+        views: ViewsHandle,
+    ) {
+        let rate = extra.erasure.bytes_per_second;
+        let purging = purge::run(journal, self.model.clone(), views, rate);
+        let task = Tasks::current().spawn("replica-purge", purging);
+        self.background.push(task);
     }
 
     /// The handlers for other members' RPCs.

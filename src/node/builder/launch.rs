@@ -338,6 +338,8 @@ impl<'a> Launch<'a> {
         read_side: &Arc<ReadSide>,
         modules: Arc<Modules>,
     ) {
+        let (journal, views) = (self.journal.clone(), read_side.handle().clone());
+        self.core.start_replica_purge(self.extra, journal, views);
         let purge_logs = move |shard, position| modules.purge_logs(shard, position);
         let deps = ErasureDeps {
             purge_memory: Some(phalanx_erasure::PurgeMemory(Box::new(purge_logs))),

@@ -1,12 +1,15 @@
-//! Runs the purge of the local replicas in the background, at a bounded rate.
+//! Runs the purge of the local replicas in the background, at a bounded rate while the node has other work.
 
 use std::time::Duration;
 
+use phalanx_actors::CommandModel;
+use phalanx_actors::replay::ports::Feed;
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_base::util::rate_limit::pace;
 use phalanx_erasure::NodeGauges;
 use phalanx_journal::{Journal, PurgeStep};
-use tokio::time::{Instant, sleep};
+use phalanx_projection::{Views, ViewsHandle};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Bytes per step. Each step's write delays the journal's writer.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -19,9 +22,72 @@ const ERROR_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
 /// Shorter waits are part of every purge, and are not logged.
 const WARN_AFTER: Duration = Duration::from_secs(10);
+/// A node counts as busy for this long after a commit, so that commands which the purge delays keep it throttled.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// How often a pause checks whether the node has become idle.
+const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A sample of the node's other work.
+struct Load {
+    /// The sum of the replicas' commit positions. It shows a follower's work too.
+    committed: u64,
+    has_requests: bool,
+}
+
+/// Limits the rate of the purge, unless the node is idle.
+struct Pacer {
+    bytes_per_second: u64,
+    committed: u64,
+    busy_until: Instant,
+}
+
+impl Pacer {
+    fn new(bytes_per_second: u64) -> Self {
+        Self {
+            bytes_per_second,
+            committed: 0,
+            busy_until: Instant::now(),
+        }
+    }
+
+    /// Requests count only while they are in flight, or polling the purge's status would throttle it.
+    fn is_busy(&mut self, load: &Load) -> bool {
+        let now = Instant::now();
+        if std::mem::replace(&mut self.committed, load.committed) != load.committed {
+            self.busy_until = now + IDLE_AFTER;
+        }
+        load.has_requests || now < self.busy_until
+    }
+
+    /// Pauses after a step that has gone through `bytes` since `began`.
+    async fn pause(&mut self, began: Instant, bytes: u64, load: impl Fn() -> Load + Send) {
+        let until = began + pace(bytes, self.bytes_per_second);
+        // A step on the simulated disk never yields.
+        tokio::task::yield_now().await;
+        while Instant::now() < until && self.is_busy(&load()) {
+            sleep_until(until.min(Instant::now() + LOAD_POLL_INTERVAL)).await;
+        }
+    }
+}
 
 /// Runs until cancelled. A rate of 0 is unlimited.
-pub(crate) async fn run(journal: Journal, gauges: NodeGauges, bytes_per_second: u64) {
+pub(crate) async fn run(
+    journal: Journal,
+    model: CommandModel,
+    views: ViewsHandle,
+    bytes_per_second: u64,
+) {
+    let load = || {
+        let positions = (0..model.shards()).map(|shard| Feed::committed_position(&journal, shard));
+        let directory = views.directory();
+        let has_readers = directory.stores.values().any(Views::has_file_readers);
+        Load {
+            committed: positions.sum(),
+            has_requests: has_readers || model.in_flight() > 0,
+        }
+    };
+    let gauges = NodeGauges::new(model.shards());
+    let mut pacer = Pacer::new(bytes_per_second);
     let throttle = LogThrottle::default();
     let mut backoff = MIN_BACKOFF;
     let mut has_worked = false;
@@ -43,7 +109,7 @@ pub(crate) async fn run(journal: Journal, gauges: NodeGauges, bytes_per_second: 
             Ok(PurgeStep::Progress { bytes }) => {
                 has_worked = true;
                 backoff = MIN_BACKOFF;
-                sleep(pace(bytes, bytes_per_second).saturating_sub(began.elapsed())).await;
+                pacer.pause(began, bytes, load).await;
                 continue;
             }
             Ok(PurgeStep::Writing) => {
@@ -69,5 +135,33 @@ pub(crate) async fn run(journal: Journal, gauges: NodeGauges, bytes_per_second: 
         }
         sleep(backoff).await;
         backoff = MAX_BACKOFF.min(backoff * 2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The whole seconds of the pause after a step that is worth a minute. `load` gets the seconds so far.
+    async fn pause_s(load: fn(u64) -> (u64, bool)) -> u64 {
+        let began = Instant::now();
+        let sample = || {
+            let (committed, has_requests) = load(began.elapsed().as_secs());
+            Load {
+                committed,
+                has_requests,
+            }
+        };
+        Pacer::new(1).pause(began, 60, sample).await;
+        began.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_purge_pauses_only_while_the_node_has_other_work() {
+        assert_eq!(pause_s(|_| (0, false)).await, 0);
+        assert_eq!(pause_s(|_| (0, true)).await, 60);
+        assert_eq!(pause_s(|seconds| (0, seconds < 5)).await, 5);
+        assert_eq!(pause_s(|seconds| (1 + seconds, false)).await, 60);
+        assert_eq!(pause_s(|seconds| (1 + seconds.min(5), false)).await, 6);
     }
 }

@@ -404,6 +404,13 @@ async fn rebuild(
 }
 
 impl Views {
+    /// Whether the store is on this node's disk, and has subscribers or recent queries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_file_readers(&self) -> bool {
+        !self.is_shared() && !self.0.reader_activity.is_gone()
+    }
+
     /// By shard, the position of the last purge record whose aggregates have left the store; 0 if there is none, or
     /// the store cannot be asked.
     #[doc(hidden)]

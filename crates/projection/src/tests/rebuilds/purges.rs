@@ -26,6 +26,7 @@ use crate::{Activity, Freshness, ProjectionDeps, Projections, ViewError, Views};
 on_both_stores!(
     an_erasure_drops_rows_and_letters_and_one_rebuild_removes_the_rest,
     paused_and_unregistered_projections_are_purged_too,
+    only_queries_of_a_file_compete_with_the_purge_of_the_journal,
 );
 
 /// The owner of the accounts that are erased.
@@ -229,6 +230,16 @@ async fn an_erasure_drops_rows_and_letters_and_one_rebuild_removes_the_rest(mut 
     if world.postgres.is_none() {
         check(&world.options().path).await.unwrap();
     }
+}
+
+async fn only_queries_of_a_file_compete_with_the_purge_of_the_journal(world: World) {
+    let projections = world.start(&registry::<Accounts>()).await;
+    let views = projections.views();
+    views.purged_through().await;
+    assert!(!views.has_file_readers());
+    all(views, "accounts", &world).await;
+    assert_eq!(views.has_file_readers(), world.postgres.is_none());
+    projections.stop().await;
 }
 
 async fn paused_and_unregistered_projections_are_purged_too(mut world: World) {
