@@ -26,21 +26,34 @@ mod listing;
 mod metrics;
 pub mod protocol;
 mod purger;
+mod rebuilds;
 mod request;
 mod schedules;
 mod service;
 
-use std::fmt;
+use std::{fmt, io};
 
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 pub use self::claims::{ClaimCursor, ReleaseBatch, release_claims};
 pub use self::client::{progress, purge_now, status};
 pub use self::leftovers::{LeftoverSearch, Leftovers};
 pub use self::metrics::NodeGauges;
+pub use self::rebuilds::views_to_rebuild;
 pub use self::request::PurgeRequest;
-pub use self::service::{ErasureDeps, PurgeMemory, ViewStores, start};
+pub use self::service::{ErasureDeps, PurgeMemory, start};
 use phalanx_net::NodeId;
+
+/// A node's current and former view stores.
+pub trait ViewStores: fmt::Debug + Send + Sync {
+    /// Whether all stores have completed the shard's purge records up to `position`. Deletes abandoned files.
+    fn are_purged(&self, shard: ShardId, position: u64) -> BoxFuture<'_, io::Result<bool>>;
+
+    /// The views that this node must still rebuild for a purge.
+    fn awaiting_rebuild(&self) -> BoxFuture<'_, Vec<String>>;
+}
 
 /// The purge status of one erased aggregate.
 #[derive(Debug, Clone, PartialEq, Eq)]

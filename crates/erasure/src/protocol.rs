@@ -94,6 +94,17 @@ pub(super) enum MemberState {
     OtherBackup,
 }
 
+/// A query for the views that a member must rebuild. Releases up to 0.4.0 lack its service, and refuse it.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum RebuildsCall {
+    List(Reply<Vec<String>>),
+}
+
+impl ServiceCall for RebuildsCall {
+    const SERVICE: &str = "erasure-rebuilds";
+    type Codec = Bincode;
+}
+
 #[cfg(test)]
 mod tests {
     use std::fmt::Debug;
@@ -134,6 +145,7 @@ mod tests {
         pinned(&Call::OfErased(Vec::new(), Reply::default()), b"\x07\0");
         pinned(&Call::StillHeld(Vec::new(), Reply::default()), b"\x08\0");
         pinned(&Call::Orphaned(Vec::new(), Reply::default()), b"\x09\0");
+        pinned(&RebuildsCall::List(Reply::default()), b"\x00");
         let question = Question {
             position: 7,
             backup_url: Some("u".to_owned()),

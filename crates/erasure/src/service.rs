@@ -1,6 +1,5 @@
 //! Runs a purger for each shard that this node leads, and answers the calls of other nodes.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use bytes::Bytes;
 use phalanx_actors::format::effects;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::replay::ports::{BoxFuture, Clock};
+use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
@@ -27,10 +26,11 @@ use tokio::task::JoinHandle;
 
 use super::awaiting::{Awaiting, has_effects};
 use super::leftovers::pages::Pages;
-use super::protocol::{Call, Located, Question, ShardProgress};
+use super::protocol::{Call, Located, Question, RebuildsCall, ShardProgress};
+use super::rebuilds::Rebuilds;
 use super::request::{self, RequestCommand};
 use super::schedules::{self, SCAN_LIFETIME, Scan};
-use super::{Obstacle, completion, purger};
+use super::{Obstacle, ViewStores, completion, purger};
 
 /// The timeout for the purge's own commands.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,12 +57,6 @@ impl std::fmt::Debug for PurgeMemory {
     }
 }
 
-/// A node's current and former view stores.
-pub trait ViewStores: std::fmt::Debug + Send + Sync {
-    /// Whether all stores have completed the shard's purge records up to `position`. Deletes abandoned files.
-    fn are_purged(&self, shard: ShardId, position: u64) -> BoxFuture<'_, io::Result<bool>>;
-}
-
 /// What all shards' purgers share.
 #[derive(Debug)]
 pub(super) struct Service {
@@ -76,6 +70,8 @@ pub(super) struct Service {
     pub(super) interval_us: i64,
     /// Each purger has a clone, so that they wake together.
     pub(super) ticks: AlignedInterval,
+    /// The router holds it only weakly.
+    rebuilds: Option<Arc<Rebuilds>>,
     scans: Vec<Mutex<Option<Scan>>>,
     /// Notified when a scan is cached.
     pub(super) has_scans: Notify,
@@ -91,14 +87,19 @@ pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()
         journal: deps.journal,
         clock: deps.clock,
         backup: deps.backup,
-        views: deps.views,
+        views: deps.views.clone(),
         purge_memory: deps.purge_memory,
         interval_us: i64::try_from(interval_us).unwrap_or(i64::MAX),
         ticks: AlignedInterval::every(TICK_INTERVAL),
+        rebuilds: deps.views.map(|views| Arc::new(Rebuilds(views))),
         scans: (0..shards).map(|_| Mutex::new(None)).collect(),
         has_scans: Notify::new(),
     });
     (service.router).serve_leader_calls(Call::SERVICE, Arc::<Service>::downgrade(&service));
+    if let Some(rebuilds) = &service.rebuilds {
+        let rebuilds = Arc::<Rebuilds>::downgrade(rebuilds);
+        (service.router).serve_leader_calls(RebuildsCall::SERVICE, rebuilds);
+    }
     let tasks = Tasks::current();
     let mut handles = Vec::new();
     for shard in 0..shards {

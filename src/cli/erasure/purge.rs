@@ -2,6 +2,7 @@
 //!
 //! The cluster carries it out whether or not this command keeps running.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ struct Progress {
     shards: u32,
     shards_purged: u32,
     waiting_for: Vec<String>,
+    #[serde(default)]
+    views_to_rebuild: BTreeMap<String, Vec<u64>>,
 }
 
 impl Purge {
@@ -137,7 +140,12 @@ impl Progress {
     fn running(&self) -> String {
         let (purged, shards) = (self.shards_purged, self.shards);
         let obstacles = obstacles(&self.waiting_for);
-        format!("{purged} of {shards} shards are purged; waiting for {obstacles}")
+        let line = format!("{purged} of {shards} shards are purged; waiting for {obstacles}");
+        let views: Vec<&str> = self.views_to_rebuild.keys().map(String::as_str).collect();
+        match views.is_empty() {
+            true => line,
+            false => format!("{line}; views to rebuild: {}", views.join(", ")),
+        }
     }
 
     /// `idle` is what to say if no purge is running.
@@ -158,6 +166,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_progress_names_the_views_to_rebuild() {
+        let answer = r#"{"erased":0,"shards":2,"shards_purged":1,"waiting_for":["node-1"],
+            "views_to_rebuild":{"owners":[1],"totals":[1]}}"#;
+        assert_eq!(
+            serde_json::from_str::<Progress>(answer).unwrap().running(),
+            "1 of 2 shards are purged; waiting for node-1; views to rebuild: owners, totals"
+        );
+    }
+
+    #[test]
     fn the_progress_says_what_an_operator_must_do() {
         let progress = Progress {
             erased: 1,
@@ -166,6 +184,7 @@ mod tests {
             waiting_for: ["effects", "node-2", "timeline-0"]
                 .map(str::to_owned)
                 .into(),
+            views_to_rebuild: BTreeMap::new(),
         };
         assert_eq!(
             progress.describe(""),

@@ -292,4 +292,12 @@ impl ViewStores for ReadSide {
     fn are_purged(&self, shard: ShardId, position: u64) -> BoxFuture<'_, io::Result<bool>> {
         Box::pin(self.check_purged(shard, position))
     }
+
+    fn awaiting_rebuild(&self) -> BoxFuture<'_, Vec<String>> {
+        let stores: Vec<Views> = self.handle.directory().stores.values().cloned().collect();
+        Box::pin(async move {
+            let names = join_all(stores.iter().map(Views::awaiting_purge_rebuild)).await;
+            names.concat()
+        })
+    }
 }

@@ -36,6 +36,25 @@ fn the_status_waits_for_the_purge_and_the_progress_counts_it() {
 }
 
 #[test]
+fn the_progress_names_the_views_that_must_be_rebuilt() {
+    let fixture = Fixture::new();
+    let mut http = fixture.node.client();
+    let mut round = 0;
+    // A poll may miss a whole purge, so each one starts another.
+    let views = wait::until("the progress names views", SOON, || {
+        round += 1;
+        erased_account(&mut http, &format!("a-{round}"));
+        let started = http.send(&Request::new("POST", "/v1/erasures/purge"));
+        assert_eq!(started.status, 202);
+        let views = ok(&http.get("/v1/erasures"))["views_to_rebuild"].take();
+        (views["account_totals"] == json!([1])).then_some(views)
+    });
+    assert_eq!(views.get("customers"), None);
+    let status = http.send(&read("account/a-1/erasure"));
+    assert!(!ok(&status).to_string().contains("account_totals"));
+}
+
+#[test]
 fn the_status_names_effects_that_have_not_settled() {
     let fixture = Fixture::new();
     let mut http = fixture.node.client();

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use phalanx_actors::format::erasure;
 use phalanx_actors::names::{Position, ShardId};
+use phalanx_actors::projection::{ProjectionDefinition, Table};
 use phalanx_actors::replay::ports::FeedCursor;
 use phalanx_base::util::Backoff;
 use phalanx_base::util::failpoints::crash_point;
@@ -33,6 +34,7 @@ use crate::state::build::{Build, BuildId};
 use crate::state::entry::Entry;
 use crate::state::error::{OperationError, StoreError};
 use crate::state::purges::{Positions, Purges};
+use crate::state::store_status::StoreRole;
 use crate::state::stored::StoredBuild;
 use crate::store::purges::{self, Inventory};
 
@@ -272,7 +274,7 @@ impl Round {
             if !self.purges.concern(&horizon, definition) {
                 continue;
             }
-            let is_scoped = definition.is_some_and(|it| it.is_scoped());
+            let is_scoped = has_scoped_rows(&build.tables, definition);
             let mut used = entry.iter().flat_map(|entry| entry.builds());
             if let Some(scoped) = used.find(|it| is_scoped && it.id == build.id) {
                 if !erase(shared, &scoped, &self.purges.noted).await? {
@@ -336,6 +338,11 @@ impl Round {
         }
         Ok(())
     }
+}
+
+/// Whether a build can be purged by key: it was made with a scope, and the present `definition` fills it.
+fn has_scoped_rows(tables: &[Table], definition: Option<&ProjectionDefinition>) -> bool {
+    definition.is_some() && tables.first().is_some_and(Table::is_scoped)
 }
 
 /// Has a scoped build delete the rows of the aggregates that are purged up to `through`, for as long as a step may
@@ -415,18 +422,46 @@ impl Views {
     /// the store cannot be asked.
     #[doc(hidden)]
     pub async fn purged_through(&self) -> Vec<u64> {
-        let done = Box::pin(self.purges_done()).await.unwrap_or_else(|error| {
-            phalanx_base::debug!(%error, "failed to read which purges the read models have completed");
-            Positions::default()
-        });
+        let done = self.known_purges().await.done;
         (0..self.0.shards).map(|shard| done.get(shard)).collect()
     }
 
-    async fn purges_done(&self) -> Result<Positions, OperationError> {
+    /// The views that a pending purge must still rebuild. Only the store's writer names them.
+    #[doc(hidden)]
+    pub async fn awaiting_purge_rebuild(&self) -> Vec<String> {
+        if !self.0.standing.is(StoreRole::Writing) {
+            return Vec::new();
+        }
+        let purges = self.known_purges().await;
+        let mut names = Vec::new();
+        for entry in self.0.entries.all() {
+            let (live, version) = (entry.live(), entry.definition().version);
+            let definition = live
+                .definition
+                .as_deref()
+                .filter(|_| live.version == version);
+            // A build without a projector has not loaded its horizon.
+            let mut horizon = live.horizon();
+            horizon.merge(&purges.done);
+            if purges.concern(&horizon, definition) && !has_scoped_rows(&live.tables, definition) {
+                names.push(entry.name.to_owned());
+            }
+        }
+        names
+    }
+
+    /// Empty if the store cannot be asked.
+    async fn known_purges(&self) -> Purges {
+        Box::pin(self.read_purges()).await.unwrap_or_else(|error| {
+            phalanx_base::debug!(%error, "failed to read which purges the read models have completed");
+            Purges::default()
+        })
+    }
+
+    async fn read_purges(&self) -> Result<Purges, OperationError> {
         self.require_store()?;
         let build = self.0.entries.all().first().map(|entry| entry.live());
         let mut reader = self.0.readers.acquire_for(build.as_deref()).await?;
-        let purges = purges::read(reader.connection()).await?;
-        Ok(purges.done)
+        Ok(purges::read(reader.connection()).await?)
     }
 }

@@ -84,6 +84,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         "shards": integer(),
         "shards_purged": count("Shards that have finished every purge that is due."),
         "waiting_for": waiting_for,
+        "views_to_rebuild": {
+            "type": "object",
+            "additionalProperties": array(integer()),
+            "description": "By view, the members that must still rebuild it. Absent if no member names one.",
+        },
     });
     let required = [
         "erased",
@@ -344,20 +349,24 @@ async fn show_status(
 /// `GET /v1/erasures`.
 async fn show_progress(State(app): AppState, _: NoQuery) -> Answered {
     let limit = app.limits.request_timeout();
-    let asked = Box::pin(phalanx_erasure::progress(
-        &app.router,
-        app.limits.answer_within(),
-    ));
+    let (began, within) = (tokio::time::Instant::now(), app.limits.answer_within());
+    let asked = Box::pin(phalanx_erasure::progress(&app.router, within));
     let progress = tokio::time::timeout(limit, asked).await;
     let progress = (progress.map_err(|_| timed_out(false, limit))?).map_err(Problem::from)?;
-    rendered(&json!({
+    let left = within.saturating_sub(began.elapsed());
+    let views = phalanx_erasure::views_to_rebuild(&app.router, &progress.waiting_for, left).await;
+    let mut body = json!({
         "erased": progress.erased,
         "due": progress.due,
         "blocked": progress.blocked,
         "shards": progress.shards,
         "shards_purged": progress.shards_purged,
         "waiting_for": names(&progress.waiting_for),
-    }))
+    });
+    if !views.is_empty() {
+        body["views_to_rebuild"] = json!(views);
+    }
+    rendered(&body)
 }
 
 /// `POST /v1/erasures/purge`.

@@ -351,8 +351,10 @@ async fn a_rebuild_reads_nothing_from_a_feed_that_is_behind_the_purge_record() {
     .await;
     let next = views.0.entries.get("accounts").unwrap().builds()[1].positions();
     assert_eq!(next.get(record.shard), 0);
+    assert_eq!(views.awaiting_purge_rebuild().await, ["accounts"]);
     feed.is_behind.store(false, Ordering::Relaxed);
     purged(views, record).await;
+    assert!(views.awaiting_purge_rebuild().await.is_empty());
     projections.stop().await;
 }
 
@@ -374,6 +376,7 @@ async fn a_purge_counts_its_disk_space_and_waits_for_readers_of_the_old_pages() 
     tool.builds().await.unwrap();
     let record = purge(&mut world, "gone");
     until("the swap", async || builds(views) == [2]).await;
+    assert!(views.awaiting_purge_rebuild().await.is_empty());
     let early = tokio::time::timeout(Duration::from_secs(2), purged(views, record)).await;
     assert!(early.is_err() && holds_marker(&world).await);
     tool.close().await;

@@ -11,7 +11,7 @@ import { badge, card, heading, notice, stats, table } from "../lib/widgets.js";
 /** @import { Page } from "../lib/types.js" */
 /** @import { AggregatePage } from "./aggregate.js" */
 /** @typedef {{state: "erased" | "purged", waiting_for: string[]}} Erasure */
-/** @typedef {{erased: number, due: number, blocked: number, shards: number, shards_purged: number, waiting_for: string[]}} Purges */
+/** @typedef {{erased: number, due: number, blocked: number, shards: number, shards_purged: number, waiting_for: string[], views_to_rebuild?: Record<string, number[]>}} Purges */
 
 /** By the first word of an entry of `waiting_for`. @type {Record<string, string>} */
 const OBSTACLES = {
@@ -84,10 +84,11 @@ export function erasureTab(page) {
 
 async function drawPurges() {
   /** @type {Purges} */
-  const { erased, due, blocked, shards, shards_purged: finished, waiting_for: obstacles } = await call("/v1/erasures");
+  const { erased, due, blocked, shards, shards_purged: finished, waiting_for: obstacles, views_to_rebuild: views } = await call("/v1/erasures");
   return card("Pending purges", erased > 0 && purgeButton(),
     stats([["Awaiting the next purge", erased], ["Due", due], ["Blocked by effects", blocked], ["Shards at work", `${shards - finished} of ${shards}`]]),
     obstacles.length > 0 && obstacleTable(obstacles),
+    views !== undefined && h("p", {}, `Views to rebuild: ${Object.keys(views).join(", ")}.`),
     erased + due + blocked + obstacles.length === 0 && notice("good", "No erased aggregate has data left."));
 }
 
