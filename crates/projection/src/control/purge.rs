@@ -246,7 +246,8 @@ impl Round {
     ) -> Result<bool, PurgeError> {
         // A purge of hidden streams alone leaves nothing to do.
         if self.purges.concern(&self.purges.done, None) {
-            if !self.replace_builds(shared, inventory.builds).await? {
+            let most = concurrent_rebuilds(shared, inventory.used_bytes);
+            if !self.replace_builds(shared, inventory.builds, most).await? {
                 return Ok(false);
             }
             self.compact(shared, inventory.used_bytes).await?;
@@ -265,8 +266,9 @@ impl Round {
         &mut self,
         shared: &Arc<Shared>,
         builds: Vec<(StoredBuild, Positions)>,
+        max_rebuilds: usize,
     ) -> Result<bool, PurgeError> {
-        let (mut is_clean, mut is_rebuilding) = (true, false);
+        let (mut is_clean, mut due) = (true, Vec::new());
         for (build, horizon) in builds {
             let entry = shared.entries.get(build.name.as_str());
             let definition = entry.as_ref().map(|entry| entry.definition());
@@ -289,10 +291,7 @@ impl Round {
             is_clean = false;
             match &entry {
                 Some(entry) if entry.uses(build.id) => {
-                    // One rebuild at a time, to spare the disk and commands.
-                    if !std::mem::replace(&mut is_rebuilding, true) {
-                        rebuild(shared, entry, is_scoped).await?;
-                    }
+                    due.push((Arc::clone(entry), build.id, is_scoped));
                 }
                 Some(_) if self.unused_for(build.id) < UNUSED_GRACE_PERIOD => {}
                 _ => {
@@ -304,6 +303,12 @@ impl Round {
                     });
                     dropped.await?;
                 }
+            }
+        }
+        for (entry, build, is_copy) in due.into_iter().take(max_rebuilds) {
+            // Its rebuild may have ended meanwhile.
+            if entry.uses(build) {
+                rebuild(shared, &entry, is_copy).await?;
             }
         }
         Ok(is_clean)
@@ -337,6 +342,17 @@ impl Round {
             return Err(PurgeError::LogInUse);
         }
         Ok(())
+    }
+}
+
+/// How many views may be rebuilt at once. Together they may double a file, whose rewrite then needs twice its rows,
+/// while one after the other they reuse its pages. A server's free space is unknown.
+fn concurrent_rebuilds(shared: &Shared, used_bytes: u64) -> usize {
+    let needed = used_bytes.saturating_mul(3);
+    if shared.lock_demand.is_none() && shared.room.missing_for(needed).is_none() {
+        usize::MAX
+    } else {
+        1
     }
 }
 

@@ -306,6 +306,19 @@ struct Behind {
     asked: AtomicU64,
 }
 
+fn behind(world: &World) -> (Arc<Behind>, ProjectionDeps) {
+    let feed = Arc::new(Behind {
+        journal: world.journal.clone(),
+        is_behind: AtomicBool::new(true),
+        asked: AtomicU64::new(0),
+    });
+    let deps = ProjectionDeps {
+        feed: Arc::<Behind>::clone(&feed),
+        ..world.deps()
+    };
+    (feed, deps)
+}
+
 impl Feed for Behind {
     fn committed_position(&self, shard: ShardId) -> u64 {
         self.journal.committed_position(shard)
@@ -332,15 +345,7 @@ impl Feed for Behind {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebuild_reads_nothing_from_a_feed_that_is_behind_the_purge_record() {
     let mut world = World::new();
-    let feed = Arc::new(Behind {
-        journal: world.journal.clone(),
-        is_behind: AtomicBool::new(true),
-        asked: AtomicU64::new(0),
-    });
-    let deps = ProjectionDeps {
-        feed: Arc::<Behind>::clone(&feed),
-        ..world.deps()
-    };
+    let (feed, deps) = behind(&world);
     let projections = with_erased_account(&mut world, deps).await;
     let views = projections.views();
     assert_eq!(feed.asked.load(Ordering::Relaxed), 0);
@@ -382,5 +387,46 @@ async fn a_purge_counts_its_disk_space_and_waits_for_readers_of_the_old_pages() 
     tool.close().await;
     purged(views, record).await;
     assert!(!holds_marker(&world).await);
+    projections.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn views_are_rebuilt_together_once_the_disk_has_room() {
+    const RESERVE: u64 = 1 << 30;
+    let disk = MemoryDisk::inline();
+    let mut world = World::on_disk(disk.clone(), RESERVE);
+    world.open("gone", MARKER, "EUR");
+    let mut registry = registry::<Accounts>();
+    registry.register::<Owners<false>>().unwrap();
+    // No rebuild ends while the feed is behind.
+    let (feed, deps) = behind(&world);
+    let started = Projections::start(&registry, world.options(), deps).await;
+    let projections = started.unwrap();
+    writes(&projections).await;
+    let views = projections.views();
+    assert_eq!(all(views, "owners", &world).await.len(), 1);
+    let rebuilds = || {
+        views
+            .statuses()
+            .iter()
+            .filter(|it| it.rebuild.is_some())
+            .count()
+    };
+
+    disk.set_free_bytes(3 * RESERVE + 100);
+    erase(&mut world, "gone");
+    let record = purge(&mut world, "gone");
+    until("a rebuild", async || rebuilds() > 0).await;
+    let second = until("a second rebuild", async || rebuilds() == 2);
+    let early = tokio::time::timeout(Duration::from_secs(1), second).await;
+    assert!(early.is_err());
+    assert_eq!(views.awaiting_purge_rebuild().await, ["accounts", "owners"]);
+
+    disk.set_free_bytes(4 * RESERVE);
+    until("both rebuilds", async || rebuilds() == 2).await;
+    feed.is_behind.store(false, Ordering::Relaxed);
+    purged(views, record).await;
+    assert!(!holds_marker(&world).await);
+    assert_eq!(builds(views), [3, 4]);
     projections.stop().await;
 }
