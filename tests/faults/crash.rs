@@ -190,12 +190,15 @@ fn every_crash_point_of_the_sources_is_visited_here() {
     }
     found.sort_unstable();
     found.dedup();
-    // A repair needs other members.
-    let repairs = concat!(
+    // A repair needs other members, and a bulk load a rebuild.
+    let elsewhere = concat!(
+        include_str!("../cluster/views/kills.rs"),
         include_str!("../cluster/repairs.rs"),
         include_str!("../cluster/repairs/whole.rs")
     );
-    found.retain(|point| !repairs.contains(&format!("\"{point}\"")));
+    found.retain(|point| {
+        FAILPOINTS.contains(&point.as_str()) || !elsewhere.contains(&format!("\"{point}\""))
+    });
     let mut visited = purge::FAILPOINTS.concat();
     visited.extend(FAILPOINTS);
     visited.sort_unstable();

@@ -167,6 +167,8 @@ pub struct NodeOptions {
     pub workers: usize,
     /// Rows that one grouping may cover.
     pub max_group_rows: u64,
+    /// The memory for the rows of all rebuilds; 0 turns bulk loads off.
+    pub rebuild_buffer_bytes: usize,
     /// The engines that run modules.
     pub engines: usize,
     /// Without one, a retry or a skip holds only for one build.
@@ -182,6 +184,7 @@ impl Default for NodeOptions {
             password_file: None,
             workers: 0,
             max_group_rows: 1_000_000,
+            rebuild_buffer_bytes: 256 << 20,
             engines: usize::MAX,
             recorder: None,
         }
@@ -271,7 +274,11 @@ impl Projections {
         };
         let lock_demand = server.as_ref().map(|_| Arc::<LockDemand>::default());
         let reader_activity = ReaderActivity::new(server.is_some());
+        let room = Arc::new(DiskQuota::new(Arc::clone(&deps.journal), &options.path));
         let writing = WriterOptions {
+            buffer_bytes: node.rebuild_buffer_bytes,
+            feed: Arc::clone(&deps.feed),
+            room: Arc::clone(&room),
             interval: options.commit_interval,
             reader_activity: reader_activity.clone(),
         };
@@ -283,7 +290,6 @@ impl Projections {
         );
         let tasks = Tasks::current();
         let writing_task = tasks.spawn("view-writer", writer.run());
-        let room = Arc::new(DiskQuota::new(Arc::clone(&deps.journal), &options.path));
         let upkeep_due = Arc::new(Notify::new());
         let context = ProjectorContext {
             program,

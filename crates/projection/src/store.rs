@@ -10,6 +10,7 @@ pub(super) mod postgres;
 pub(super) mod purges;
 pub(super) mod sql;
 pub(super) mod sqlite;
+pub(super) mod staged;
 pub(super) mod terms;
 
 use std::sync::Arc;
@@ -433,9 +434,12 @@ impl Store {
         self.clear_note(&notes_of(id)).await?;
         self.clear_note(&sample_of(id)).await?;
         self.clear_note(&purges::horizon_of(id)).await?;
+        // A bulk load may have left its table, empty and unlisted.
+        let mut tables = tables.to_vec();
+        tables.push(staged::table());
         if self.is_shared() {
             self.mark(id, BuildState::Dropped).await?;
-            self.remove_later(id, tables);
+            self.remove_later(id, &tables);
             return Ok(());
         }
         for table in tables {

@@ -287,6 +287,7 @@ impl<'a> Launch<'a> {
                 timeline: self.timeline.clone(),
                 check_wait: Duration::from_millis(self.settings.projections.check_wait_ms),
                 workers: self.extra.projections.workers,
+                rebuild_buffer_bytes: self.extra.projections.fitted_rebuild_buffer_bytes(),
                 max_group_rows: self.extra.projections.max_group_rows,
                 engines: self.extra.modules.engine_count(),
                 recorder: Some(Arc::new(read_side::recorder::Recorder(

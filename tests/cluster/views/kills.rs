@@ -33,6 +33,65 @@ fn killed_over_and_over_under_load_views_in_postgres_are_the_fold_of_the_journal
     }
 }
 
+#[test]
+fn a_bulk_load_that_is_killed_after_its_commits_goes_on() {
+    kill_during_flushes("sqlite");
+}
+
+#[test]
+fn a_bulk_load_in_postgres_that_is_killed_after_its_commits_goes_on() {
+    match Postgres::shared() {
+        Ok(server) => kill_during_flushes(&server.url(&server.database())),
+        Err(why) => skipped("kills of a bulk load in PostgreSQL", &why),
+    }
+}
+
+fn kill_during_flushes(store: &str) {
+    if build::lacks_failpoints("kills at the failpoints of views") {
+        return;
+    }
+    let directory = temp_dir();
+    let setup = NodeSetup::new(directory.path())
+        .set("PROJECTIONS__STORE", store)
+        .set("PROJECTIONS__REBUILD_BUFFER_BYTES", 4096);
+    let failpoint = "projection::after_flush_commit";
+    let doomed = setup
+        .clone()
+        .variable("FAILPOINTS", &format!("{failpoint}=return"));
+    let mut node = doomed.start();
+    let accounts = open_accounts(node.address, 100);
+    let expected = histories(&mut node.client(), &accounts);
+    check_accounts(&mut node.client(), &expected);
+    let status = Request::get("/v1/projections/accounts");
+    let before = node.send(&status).json()["build"].take();
+    // The node may die before it replies.
+    let _reply = node
+        .client()
+        .send(&Request::post("/v1/projections/accounts/rebuild", ""));
+    assert!(
+        node.wait_end(GETS_THERE_WITHIN).is_some_and(was_killed),
+        "{}",
+        node.log()
+    );
+    // A flush has at least two transactions, so this one dies during the recovery.
+    let mut node = doomed.spawn();
+    assert!(
+        node.wait_end(GETS_THERE_WITHIN).is_some_and(was_killed),
+        "{}",
+        node.log()
+    );
+    let node = setup.start();
+    wait::until("the swap", GETS_THERE_WITHIN, || {
+        (node.send(&status).json()["build"].as_i64() > before.as_i64()).then_some(())
+    });
+    check_accounts(&mut node.client(), &expected);
+    assert!(
+        !node.log().contains("building them again"),
+        "{}",
+        node.log()
+    );
+}
+
 fn kill_over_and_over(name: &str, kills: u64, store: &str) {
     let mut rng = seeded(name);
     let directory = temp_dir();

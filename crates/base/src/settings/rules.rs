@@ -123,6 +123,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("projections.commit_interval_ms", 0, 10_000),
     ("projections.unread_interval_ms", 0, 60_000),
     ("projections.cache_rows", 1, 100_000_000),
+    ("projections.rebuild_buffer_bytes", 0, 68_719_476_736),
     ("projections.workers", 0, 1024),
     ("projections.max_group_rows", 1, 1_000_000_000),
     ("projections.read_connections", 1, 1024),

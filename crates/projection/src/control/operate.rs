@@ -206,6 +206,7 @@ impl Shared {
         let feed = Arc::clone(&self.feed);
         let (id, slot) = (build.id, Arc::clone(&entry));
         let task = self.tasks.spawn("view-rebuild", async move {
+            build.recovered().await;
             let mut backoff = BACKOFF;
             loop {
                 // Catch up first, so that little is left to do during promotion.

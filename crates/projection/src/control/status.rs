@@ -195,8 +195,8 @@ impl Views {
         let feed = &*self.0.feed;
         let (mut done, mut since) = (0, 0);
         for ((shard, progress), from) in build.by_shard().zip(&rebuild.from) {
-            done += events_between(feed, shard, 0, progress.reached());
-            since += events_between(feed, shard, *from, progress.reached());
+            done += events_between(feed, shard, 0, progress.handled());
+            since += events_between(feed, shard, *from, progress.handled());
         }
         let committed = |shard| events_between(feed, shard, 0, feed.committed_position(shard));
         let all: u64 = build.by_shard().map(|(shard, _)| committed(shard)).sum();
@@ -207,6 +207,7 @@ impl Views {
         } else {
             0.0
         };
+        let failure = build.flush_failure.lock().clone();
         RebuildStatus {
             version: build.version,
             percent: if all == 0 {
@@ -217,7 +218,7 @@ impl Views {
             events_left: left,
             events_per_second: rate,
             seconds_left: (rate > 0.0).then(|| left as f64 / rate),
-            failure: build.shards.iter().find_map(Progress::failure),
+            failure: failure.or_else(|| build.shards.iter().find_map(Progress::failure)),
         }
     }
 }

@@ -379,14 +379,16 @@ impl Inputs {
         std::mem::take(&mut self.notes)
     }
 
-    /// Publishes progress to the build's readers. The taken events must be stored already.
+    /// Publishes progress to the build's readers. The taken events must be stored or buffered already.
     pub(super) fn publish(&self) {
         let progresses = self.build.shards.iter().skip(self.shards.start as usize);
         for ((input, outage), progress) in self.inputs.iter().zip(&self.outages).zip(progresses) {
             if outage.retry_at.is_none() {
                 progress.set_failure(None);
             }
-            progress.advance(input.taken());
+            if !progress.is_buffered() {
+                progress.advance(input.taken());
+            }
             progress.set_oldest_us(input.oldest_us().unwrap_or(0));
         }
     }

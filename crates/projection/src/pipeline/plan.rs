@@ -8,7 +8,7 @@ use phalanx_actors::projection::ProjectionDefinition;
 use super::writer::parked::Parked;
 use crate::state::build::Build;
 use crate::state::error::StoreError;
-use crate::state::stored::{BuildState, StoredBuild};
+use crate::state::stored::{BuildState, STAGED_TABLE, StoredBuild};
 use crate::store::Store;
 use crate::store::terms::variants::lacks_variants;
 
@@ -97,7 +97,12 @@ async fn plan_builds<'d>(
         let outdated = live.is_outdated() || live.tables != definition.tables;
         let (mut next, mut was_rebuilding) = (None, false);
         for build in own {
-            let fits = build.version == definition.version && build.tables == definition.tables;
+            let fits = build.version == definition.version
+                && build
+                    .tables
+                    .iter()
+                    .filter(|it| it.name != STAGED_TABLE)
+                    .eq(&definition.tables);
             let is_rebuild = build.state == BuildState::Building && fits;
             was_rebuilding |= is_rebuild;
             // A writer of release 0.4.0 begins such a build, and meanwhile leaves the live one's variants behind.

@@ -1,7 +1,7 @@
 //! The projector: an actor that feeds committed events into one build. A scoped build has one for each shard, and
 //! any other has one that merges all shards by time.
 //!
-//! It runs the handlers of a bounded batch, passes the changes to the writer, and continues once they are stored.
+//! It runs the handlers of a bounded batch, passes the changes to the writer, and continues once they are stored or buffered.
 //! When caught up it sleeps until the next commit, and pauses briefly unless a query is waiting: many small batches
 //! cost far more than a few large ones. The pause is longer while views have no readers.
 //!
@@ -322,8 +322,14 @@ impl ProjectorState {
     /// Stores what is handled, and moves each shard's offset past what is taken.
     async fn commit(&mut self, is_urgent: bool) -> Result<(), ProjectorError> {
         let moves = self.inputs.moves();
-        // Other nodes see nothing but what is stored.
-        let most_unstored = if self.set.context.is_shared {
+        // Other nodes see nothing but what is stored, and a bulk load ends by its own offsets.
+        let is_buffered = moves.iter().any(|it| {
+            self.set
+                .build
+                .progress(it.shard)
+                .is_some_and(Progress::is_buffered)
+        });
+        let most_unstored = if self.set.context.is_shared || is_buffered {
             1
         } else {
             UNSTORED

@@ -90,7 +90,7 @@ impl Job {
 
     /// Grows with every event that is taken in.
     fn reached(&self) -> u64 {
-        let reached = self.progress().map(Progress::reached);
+        let reached = self.progress().map(Progress::handled);
         reached.fold(0, u64::saturating_add)
     }
 }

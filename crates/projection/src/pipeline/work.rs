@@ -34,6 +34,14 @@ pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
     }
 }
 
+/// A rebuild that lacks more events than this loads in bulk. Fewer are not worth the staging, unless the buffer is small.
+pub(crate) fn far_behind_events(buffer_bytes: usize) -> u64 {
+    match buffer_bytes {
+        0 => u64::MAX,
+        bytes => (bytes as u64 / 4096).min(65_536),
+    }
+}
+
 /// What is stored together for one build.
 #[derive(Debug, Default)]
 pub(crate) struct Update {
@@ -246,7 +254,7 @@ impl WriterHandle {
         (handle, receiver, waiting_seen)
     }
 
-    /// Hands over an update and waits until it is stored.
+    /// Hands over an update and waits until it is stored, or part of a bulk load.
     pub(crate) async fn store(
         &self,
         build: &Arc<Build>,

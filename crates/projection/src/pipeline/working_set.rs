@@ -185,6 +185,10 @@ impl WorkingSet {
             }
             wanted = wants.clone();
             let (keys, scans) = wants;
+            if self.build.is_rebuild() {
+                // The read may wait for the flush of a bulk load.
+                drop(turn.take());
+            }
             let read =
                 self.context
                     .writer

@@ -2,16 +2,20 @@
 //!
 //! It stores the batches of many projectors in one transaction (group commit), and reads rows for them in between.
 //! Before a commit it waits briefly for more, unless a query is waiting for a view. Small batches take turns with
-//! large ones, so a view that catches up delays the others by one bounded transaction.
+//! large ones, so a view that catches up delays the others by one bounded transaction. A rebuild that is far behind
+//! is buffered instead (`bulk`).
 //!
 //! A batch that does not start at the stored offset is rejected, so no event is applied twice. Invariant: after a
 //! failed transaction, the `ledger` of each of its builds is loaded again.
 
+mod bulk;
+mod bulk_load;
 mod control;
 mod ledger;
 mod loans;
 pub(super) mod parked;
 mod purge;
+mod row_buffer;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -19,11 +23,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use phalanx_actors::replay::ports::Feed;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use self::bulk_load::BulkLoad;
 use self::ledger::Ledger;
 use super::work::{Batch, Control, Outcome, Read, Update, Work, WriterHandle, max_rows};
 use crate::state::build::{Build, BuildId};
@@ -33,6 +39,7 @@ use crate::state::reader_activity::ReaderActivity;
 use crate::state::stored::OffsetMove;
 use crate::store::Store;
 use crate::store::sqlite::commit_digest;
+use crate::store::sqlite::disk_quota::DiskQuota;
 
 /// The maximum number of requests received between two commits.
 const MAX_GROUP: usize = 256;
@@ -55,6 +62,10 @@ pub(crate) struct WriterOptions {
     pub(crate) interval: Duration,
     /// Whether views have readers.
     pub(crate) reader_activity: ReaderActivity,
+    /// The memory of all bulk loads; 0 for none.
+    pub(crate) buffer_bytes: usize,
+    pub(crate) feed: Arc<dyn Feed>,
+    pub(crate) room: Arc<DiskQuota>,
 }
 
 /// The last commit.
@@ -80,6 +91,10 @@ impl Commit {
 pub(crate) struct Writer {
     store: Store,
     ledgers: HashMap<BuildId, Ledger>,
+    /// At most one for each build. Unlike ledgers, they outlive a failed transaction.
+    loads: Vec<BulkLoad>,
+    /// Their flushes pause until this time.
+    flush_at: Instant,
     /// The builds whose reports this node takes.
     lent: HashMap<BuildId, Arc<Build>>,
     /// See [`WriterHandle::take_purge_notice`].
@@ -103,6 +118,8 @@ impl Writer {
         let writer = Self {
             store,
             ledgers: HashMap::new(),
+            loads: Vec::new(),
+            flush_at: Instant::now(),
             lent: HashMap::new(),
             purge_notice: Arc::clone(&handle.purge_notice),
             receiver,
@@ -121,6 +138,13 @@ impl Writer {
     pub(crate) async fn run(mut self) {
         let mut arrived = Vec::new();
         loop {
+            let loads_due = self.loads_due();
+            let is_load_due = async move {
+                match loads_due {
+                    Some(due) => tokio::time::sleep_until(due).await,
+                    None => std::future::pending().await,
+                }
+            };
             let is_hurried = self.waiting.wait_for(|waiting| *waiting > 0);
             let is_due = async {
                 match self.due {
@@ -136,23 +160,39 @@ impl Writer {
                     return;
                 },
                 () = is_due => {}
+                () = is_load_due => {}
             }
             for work in arrived.drain(..) {
                 match work {
-                    Work::Batch(batch) => self.enqueue(batch),
-                    Work::Read(build, read) => Box::pin(self.read(&build, read)).await,
                     Work::Control(Control::Close { builds, reply }) => {
+                        Box::pin(self.stage_loads()).await;
                         Box::pin(self.note_passed(builds)).await;
                         self.store.close().await;
                         let _nobody_waits = reply.send(());
                         return;
                     }
-                    Work::Control(control) => Box::pin(self.control(control)).await,
+                    work => Box::pin(self.accept(work)).await,
                 }
             }
             if (self.due).is_some_and(|due| due <= Instant::now() || *self.waiting.borrow() > 0) {
                 self.commit_next().await;
             }
+            if !self.loads.is_empty() {
+                let released = Box::pin(self.advance_loads()).await;
+                for work in released {
+                    Box::pin(self.accept(work)).await;
+                }
+            }
+        }
+    }
+
+    async fn accept(&mut self, work: Work) {
+        let work = self.divert(work).await;
+        match work {
+            Some(Work::Batch(batch)) => self.enqueue(batch),
+            Some(Work::Read(build, read)) => Box::pin(self.read(&build, read)).await,
+            Some(Work::Control(control)) => Box::pin(self.control(control)).await,
+            None => {}
         }
     }
 
@@ -270,14 +310,7 @@ impl Writer {
         // A projector that is gone needs no answer.
         match read {
             Read::Rows { keys, scans, reply } => {
-                let read = async {
-                    let (ledger, store) = self.ledger(build).await?;
-                    Ok((
-                        ledger.read(store, &keys).await?,
-                        ledger.scan(store, &scans).await?,
-                    ))
-                };
-                let read = read.await;
+                let read = Box::pin(self.read_rows(build, keys, scans)).await;
                 let _gone = reply.send(self.outcome(build, read).await);
             }
             Read::Parked { streams, reply } => {

@@ -24,7 +24,7 @@ use super::loan::Sharing;
 use super::notes::BuildNotes;
 use super::purges::Positions;
 use super::sample::Candidates;
-use super::stored::{BuildState, StoredBuild};
+use super::stored::{BuildState, STAGED_TABLE, StoredBuild};
 
 /// Names a build in the store.
 pub(crate) type BuildId = i64;
@@ -74,6 +74,10 @@ pub(crate) struct Build {
     pub(crate) rebuild: AtomicBool,
     /// Its projectors are being stopped, and give up a batch whose handlers are slow.
     pub(crate) is_stopping: AtomicBool,
+    /// An earlier writer has left staged rows, so its tables may lack events before its offsets.
+    pub(crate) awaits_recovery: AtomicBool,
+    /// Why the flush of its bulk load does not advance.
+    pub(crate) flush_failure: Box<Mutex<Option<String>>>,
 }
 
 /// The events that a build lacks because the program that met them was too old to read them.
@@ -112,11 +116,12 @@ impl Build {
     /// Loads a stored build, with `definition` or a former version of it, whichever made its rows. `attempts` counts
     /// the dead-letter retries that changed them.
     pub(crate) fn stored(
-        stored: StoredBuild,
+        mut stored: StoredBuild,
         definition: &Arc<ProjectionDefinition>,
         offsets: Vec<u64>,
         attempts: u64,
     ) -> Self {
+        let staged = stored.tables.pop_if(|it| it.name == STAGED_TABLE);
         let is_former = !stored.is_filled_by(definition);
         let definition = if !is_former {
             Some(Arc::clone(definition))
@@ -147,6 +152,8 @@ impl Build {
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            awaits_recovery: AtomicBool::new(staged.is_some()),
+            flush_failure: Box::default(),
         }
     }
 
@@ -215,6 +222,21 @@ impl Build {
     /// Whether it will answer only once it has caught up in every shard.
     pub(crate) fn is_rebuild(&self) -> bool {
         self.rebuild.load(Ordering::Relaxed)
+    }
+
+    /// Whether its changes may stay in memory: only this node fills it, and no swap waits for a given position.
+    pub(crate) fn may_buffer(&self) -> bool {
+        self.is_rebuild()
+            && self.paused_limits().is_none()
+            && self.sharing.borrowed.is_none()
+            && self.sharing.loan().is_none()
+    }
+
+    /// Waits until no rows of an earlier writer are staged.
+    pub(crate) async fn recovered(&self) {
+        while self.awaits_recovery.load(Ordering::Relaxed) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Whether it has stopped before an event that this program is too old to read.
@@ -327,6 +349,8 @@ pub(crate) fn stored_as(build: BuildId, table: &str) -> String {
 #[derive(Debug)]
 pub(crate) struct Progress {
     reached: watch::Sender<u64>,
+    /// The last position that a bulk load has taken.
+    buffered: AtomicU64,
     /// How many queries wait for it.
     waiting: watch::Sender<usize>,
     /// The time of the oldest pending event; 0 if there is none.
@@ -340,6 +364,7 @@ impl Progress {
     pub(crate) fn new(reached: u64) -> Self {
         Self {
             reached: watch::Sender::new(reached),
+            buffered: AtomicU64::new(0),
             waiting: watch::Sender::new(0),
             oldest_us: AtomicI64::new(0),
             time_after: Mutex::default(),
@@ -350,6 +375,20 @@ impl Progress {
     /// Position number of the last event that is in the rows.
     pub(crate) fn reached(&self) -> u64 {
         *self.reached.borrow()
+    }
+
+    /// Position number of the last event that is in the rows or in a bulk load.
+    pub(crate) fn handled(&self) -> u64 {
+        self.reached().max(self.buffered.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_buffered(&self, position: u64) {
+        self.buffered.store(position, Ordering::Relaxed);
+    }
+
+    /// Whether a bulk load has events that the rows lack. Only the writer may advance it then.
+    pub(crate) fn is_buffered(&self) -> bool {
+        self.buffered.load(Ordering::Relaxed) > self.reached()
     }
 
     /// Notes that everything up to `position` is in the rows, and wakes the waiters.

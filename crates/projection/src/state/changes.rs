@@ -234,6 +234,18 @@ impl Changes {
         self.news.send_modify(|news| *news += 1);
     }
 
+    /// Moves the offsets and the floor past changes that were not noted, before the build has subscribers.
+    pub(crate) fn skip(&self, moves: &[OffsetMove]) {
+        let mut window = self.window.lock();
+        let era = window.era;
+        for moved in moves {
+            window.advance(moved.shard, moved.from, moved.to);
+        }
+        window.start_over();
+        // Cursors must stay valid over a restart.
+        window.era = era;
+    }
+
     /// How many attempts of dead letters have changed rows.
     pub(crate) fn attempts(&self) -> u64 {
         self.window.lock().era / ERAS

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::build::BuildId;
 
+/// The table that a build has while a bulk load is flushed.
+pub(crate) const STAGED_TABLE: &str = "__staged";
+
 /// A build's lifecycle state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BuildState {

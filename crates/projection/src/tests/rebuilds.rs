@@ -1,5 +1,6 @@
 //! Building a read model again while it answers.
 
+mod bulk;
 mod loans;
 mod programs;
 mod purges;

@@ -113,6 +113,8 @@ pub(super) struct Run {
     /// Each activation's module, version and rules.
     activations: Vec<(&'static str, Value, Rules)>,
     verify_sample: u64,
+    /// A small one makes rebuilds of a few events load in bulk.
+    rebuild_buffer_bytes: u64,
     directory: PathBuf,
     server: Option<Postgres>,
     /// Of the default store and of `reports`; `None` for SQLite.
@@ -135,6 +137,7 @@ impl Run {
             rules: Rules::FIRST,
             imported_amount: None,
             activations: Vec::new(),
+            rebuild_buffer_bytes: if seed % 5 < 3 { 8192 } else { 256 << 20 },
             verify_sample: if seed.is_multiple_of(3) { 1000 } else { 0 },
             directory: directory.to_owned(),
             databases: [server.as_ref().filter(|_| seed % 4 == 2), server.as_ref()]
@@ -188,6 +191,7 @@ impl Run {
         });
         let backup = self.backup();
         let verify_sample = self.verify_sample;
+        let rebuild_buffer_bytes = self.rebuild_buffer_bytes;
         move |setup| {
             // A restarted node gets shards back, so that the next kill meets a leader too.
             load::patient(setup)
@@ -195,6 +199,7 @@ impl Run {
                 .set("MODULES__VERIFY_SAMPLE", verify_sample)
                 .set("ACTORS__SNAPSHOT_EVERY_EVENTS", 16)
                 .set("PROJECTIONS__STORE", &store)
+                .set("PROJECTIONS__REBUILD_BUFFER_BYTES", rebuild_buffer_bytes)
                 .with_config(&format!("[stores.reports]\nurl = \"{reports}\"\n"))
                 .set("BACKUP__URL", &backup)
                 .set("BACKUP__INTERVAL_S", 1)

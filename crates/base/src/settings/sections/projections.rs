@@ -115,6 +115,23 @@ pub struct ExtraProjectionSettings {
     pub workers: usize,
     /// How many rows one grouping may cover.
     pub max_group_rows: u64,
+    /// The memory for the rows of all rebuilds of a store; 0 turns bulk loads off.
+    pub rebuild_buffer_bytes: usize,
+}
+
+impl ExtraProjectionSettings {
+    /// `rebuild_buffer_bytes`, whose default shrinks under a low memory limit. It is outside the memory plan, which
+    /// would take it from the caches even while nothing is rebuilt.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fitted_rebuild_buffer_bytes(&self) -> usize {
+        match self.rebuild_buffer_bytes {
+            bytes if bytes == Self::default().rebuild_buffer_bytes => {
+                crate::util::cgroup::scaled(bytes)
+            }
+            bytes => bytes,
+        }
+    }
 }
 
 impl Default for ExtraProjectionSettings {
@@ -122,6 +139,7 @@ impl Default for ExtraProjectionSettings {
         Self {
             workers: 0,
             max_group_rows: 1_000_000,
+            rebuild_buffer_bytes: 256 << 20,
         }
     }
 }

@@ -1,11 +1,13 @@
 //! The writer's control operations, each in its own transaction.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::ports::Feed;
 
 use super::Writer;
+use super::bulk_load::BulkLoad;
 use crate::pipeline::plan::{Planned, plan, plan_some};
 use crate::pipeline::work::Control;
 use crate::state::build::{Build, Progress};
@@ -45,6 +47,7 @@ impl Writer {
             }
             Control::Drop { build } => {
                 self.ledgers.remove(&build.id);
+                self.loads.retain(|it| it.build.id != build.id);
                 if let Err(error) = self.drop_build(&build).await {
                     self.store.roll_back().await;
                     phalanx_base::warn!(%error, "failed to remove an old build; the next start will");
@@ -71,6 +74,8 @@ impl Writer {
             } => {
                 let ids: Vec<_> = stopped.iter().map(|build| build.id).collect();
                 let served: Vec<_> = stopped.iter().map(|build| build.name.to_string()).collect();
+                // By name: a rebuild that was abandoned earlier is not among the stopped builds.
+                self.loads.retain(|it| !served.contains(&it.build.name));
                 Box::pin(self.note_passed(stopped)).await;
                 self.ledgers.retain(|build, _| !ids.contains(build));
                 let planned = Box::pin(plan_some(&mut self.store, &definitions, &served)).await;
@@ -88,6 +93,7 @@ impl Writer {
                 let _gone = reply.send(done.unwrap_or(false));
             }
             Control::StartOver { definitions, reply } => {
+                self.loads.clear();
                 self.ledgers.clear();
                 let _gone = reply.send(Box::pin(self.start_over(&definitions)).await);
             }
@@ -102,13 +108,26 @@ impl Writer {
         }
     }
 
-    /// Gives the build what its projectors need, and returns its offsets.
-    async fn load_offsets(&mut self, build: &Build) -> Result<Vec<u64>, StoreError> {
+    /// Gives the build what its projectors need, and returns the offsets at which they begin.
+    async fn load_offsets(&mut self, build: &Arc<Build>) -> Result<Vec<u64>, StoreError> {
+        if build.awaits_recovery.load(Ordering::Relaxed)
+            && build.sharing.borrowed.is_none()
+            && self.load_of(build).is_none()
+        {
+            self.loads
+                .push(BulkLoad::recover(build, self.store.dialect()));
+        }
         let (ledger, _) = self.ledger(build).await?;
         build.bounds.horizon.lock().clone_from(&ledger.horizon);
         *build.notes.lock() = Some(ledger.notes.clone());
         ledger.parked.publish(build);
-        Ok(ledger.offsets.clone())
+        let mut offsets = ledger.offsets.clone();
+        if let Some(load) = self.load_of(build) {
+            for (offset, moved) in offsets.iter_mut().zip(&load.moves) {
+                *offset = moved.to;
+            }
+        }
+        Ok(offsets)
     }
 
     /// Begins with a new file.
@@ -132,6 +151,7 @@ impl Writer {
             } => {
                 self.ledgers.retain(|_, it| it.borrowed.is_some());
                 self.lent.clear();
+                self.loads.clear();
                 let taken = self.acquire_lock(&*feed, &ends, &definitions, patient);
                 let taken = Box::pin(taken).await;
                 if taken.is_err() {
@@ -140,6 +160,7 @@ impl Writer {
                 let _gone = reply.send(taken);
             }
             Control::ReleaseLock { reply } => {
+                Box::pin(self.stage_loads()).await;
                 self.ledgers.clear();
                 self.store.release_writer_lock().await;
                 let _gone = reply.send(());

@@ -3,7 +3,9 @@
 //! Invariant: it equals the stored state plus the changes of the open transaction, and is discarded if that
 //! transaction fails. Under a loan that holds for the shards that this node fills.
 
-use phalanx_actors::projection::{Change, Key, Loaded, Scan};
+use std::collections::HashMap;
+
+use phalanx_actors::projection::{Change, Key, Loaded, Scan, Stored};
 use tokio::time::Instant;
 
 use super::parked::Parked;
@@ -18,10 +20,11 @@ use crate::store::Store;
 use crate::store::sql::TableSql;
 use crate::store::sqlite::checksums::TableDigest;
 use crate::store::sqlite::commit_digest::CommitDigest;
+use crate::store::staged::{self, Decoder};
 use crate::store::terms::Terms;
 
 /// Prefetching for later events stops after this many scanned rows.
-const MAX_PREFETCHED_ROWS: usize = 10_000;
+pub(super) const MAX_PREFETCHED_ROWS: usize = 10_000;
 
 /// What the writer knows of a build.
 pub(super) struct Ledger {
@@ -36,9 +39,11 @@ pub(super) struct Ledger {
     /// When its last batch was stored.
     pub(super) committed: Option<Instant>,
     /// In a file, the digest of the stored rows.
-    tally: TableDigest,
+    pub(super) tally: TableDigest,
     /// In a file, the checksum of the build's metadata.
-    what: u64,
+    pub(super) what: u64,
+    /// No bulk load begins before this time.
+    pub(super) unbuffered_until: Option<Instant>,
 }
 
 impl Ledger {
@@ -64,6 +69,7 @@ impl Ledger {
             committed: None,
             tally: sealed.rows,
             what: sealed.what,
+            unbuffered_until: None,
         })
     }
 
@@ -172,6 +178,50 @@ impl Ledger {
                 changes.push(change);
             }
         }
+        Box::pin(self.write_changes(store, by_table)).await
+    }
+
+    /// Writes a staged slice of rows.
+    pub(super) async fn apply(
+        &mut self,
+        store: &mut Store,
+        slice: &str,
+        has_stored_rows: bool,
+    ) -> Result<(), StoreError> {
+        let mut decoder = Decoder(slice);
+        let (table, mut keys, mut rows) = (decoder.number()?, Vec::new(), Vec::new());
+        while !decoder.0.is_empty() {
+            keys.push((table, decoder.value()?));
+            rows.push(decoder.row()?);
+        }
+        let mut old = HashMap::new();
+        if has_stored_rows && (!store.is_shared() || !self.terms.is_empty()) {
+            for row in Box::pin(self.read(store, &keys)).await? {
+                old.insert(row.key, row.values);
+            }
+        }
+        let mut by_table: Vec<Vec<Change<'_>>> = vec![Vec::new(); self.sql.len()];
+        for ((_, key), values) in keys.iter().zip(&rows) {
+            let stored = match old.get(key) {
+                Some(Some(row)) => Stored::Row(row),
+                None if has_stored_rows => Stored::Unknown,
+                _ => Stored::Absent,
+            };
+            let change = staged::change(table, key, stored, values.as_deref());
+            if let Some(changes) = by_table.get_mut(table)
+                && !change.columns.is_empty()
+            {
+                changes.push(change);
+            }
+        }
+        Box::pin(self.write_changes(store, by_table)).await
+    }
+
+    async fn write_changes(
+        &mut self,
+        store: &mut Store,
+        by_table: Vec<Vec<Change<'_>>>,
+    ) -> Result<(), StoreError> {
         if let Some(of_view) = by_table.first() {
             for terms in &mut self.terms {
                 let written = terms.write(store.connection()?, of_view, &mut self.tally);

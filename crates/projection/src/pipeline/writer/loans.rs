@@ -58,6 +58,12 @@ impl Writer {
     }
 
     async fn lend(&mut self, build: Arc<Build>, loan: Loan) -> Result<(), StoreError> {
+        if let Some(load) = self.load_of(&build) {
+            // The lender tries again in its next round.
+            load.is_cut_short = true;
+            load.begin_flush();
+            return Ok(());
+        }
         // Load the ledger before the loan: reports are deltas against it.
         self.ledger(&build).await?;
         self.store.lend(build.id, &loan).await?;

@@ -23,6 +23,7 @@ impl Writer {
                 reply,
             } => {
                 self.ledgers.remove(&build.id);
+                self.loads.retain(|it| it.build.id != build.id);
                 let dropped = self.store.drop_unused(&build, with_view).await;
                 if let Err(error) = &dropped {
                     self.store.roll_back().await;

@@ -1,0 +1,265 @@
+//! The writer's part in bulk loads: when one begins and ends, and how its flush takes turns with other work.
+//!
+//! Invariant: while a build has a load, nothing else changes its rows, offsets or dead letters, and it is neither
+//! swapped in nor lent.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use phalanx_actors::projection::{Key, Scan};
+use phalanx_base::util::failpoints::crash_point;
+use tokio::time::Instant;
+
+use super::Writer;
+use super::bulk_load::{BulkLoad, Phase};
+use crate::pipeline::work::{Batch, Control, Found, Read, Work, far_behind_events};
+use crate::state::build::Build;
+use crate::state::error::StoreError;
+use crate::state::notes::Note;
+use crate::store::sqlite::commit_digest;
+
+/// A transaction of a flush takes no further slice after this time, or once other work waits.
+const TRANSACTION_TIME: Duration = Duration::from_millis(250);
+/// The longest pause for other work, in which a live projector can read and then commit.
+const MAX_PAUSE: Duration = Duration::from_millis(10);
+/// How often an idle writer checks whether a load is due.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a build is not buffered after it has needed its stored rows: it is likely to need them again.
+const COOLDOWN: Duration = Duration::from_secs(5);
+/// How long a writer that stops may spend on staging.
+const STAGING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a request needs of its build's load.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Buffer,
+    Flush,
+}
+
+/// `None` if no load concerns it.
+fn need(work: &Work) -> Option<(&Arc<Build>, Need)> {
+    let (build, is_plain) = match work {
+        Work::Batch(batch) => {
+            let update = &batch.update;
+            let is_sample = matches!(update.notes.as_slice(), [Note::Sample { .. }]);
+            if is_sample && update.moves.is_empty() && batch.rows() == 0 {
+                return None;
+            }
+            let is_plain = !update.moves.is_empty()
+                && !update.is_out_of_turn
+                && update.letters.is_empty()
+                && update.notes.iter().all(|it| matches!(it, Note::Forget(_)));
+            (&batch.build, is_plain)
+        }
+        Work::Read(build, Read::Rows { scans, .. }) => {
+            (build, scans.iter().all(|it| it.column == Scan::OWNER))
+        }
+        Work::Control(Control::Swap { new, .. }) => (new, false),
+        _ => return None,
+    };
+    Some((build, if is_plain { Need::Buffer } else { Need::Flush }))
+}
+
+impl Writer {
+    pub(super) fn load_of(&mut self, build: &Build) -> Option<&mut BulkLoad> {
+        self.loads.iter_mut().find(|it| it.build.id == build.id)
+    }
+
+    /// Returns the request, unless a load has absorbed it or holds it.
+    pub(super) async fn divert(&mut self, work: Work) -> Option<Work> {
+        if self.store.may_write().is_err() {
+            self.loads.clear();
+            return Some(work);
+        }
+        let Some((build, need)) = need(&work).map(|(it, need)| (Arc::clone(it), need)) else {
+            return Some(work);
+        };
+        if need == Need::Buffer && matches!(work, Work::Batch(_)) && build.may_buffer() {
+            Box::pin(self.begin_load(&build)).await;
+        }
+        let Some(load) = self.load_of(&build) else {
+            return Some(work);
+        };
+        if need == Need::Flush {
+            load.is_cut_short = true;
+            load.begin_flush();
+        }
+        if load.is_flushing() {
+            load.held.push(work);
+            return None;
+        }
+        let Work::Batch(Batch {
+            mut update, reply, ..
+        }) = work
+        else {
+            return Some(work);
+        };
+        let absorbed = load.absorb(&mut update).map_err(Arc::new);
+        if absorbed.is_ok() {
+            build.handled.fetch_add(update.events, Ordering::Relaxed);
+            self.metrics.handled(&build.name, update.events);
+        }
+        let _gone = reply.send(absorbed.map(|()| update.workspace));
+        if self.loads.iter().map(BulkLoad::bytes).sum::<usize>() > self.options.buffer_bytes {
+            let buffering = self.loads.iter_mut().filter(|it| !it.is_flushing());
+            if let Some(largest) = buffering.max_by_key(|it| it.bytes()) {
+                largest.begin_flush();
+            }
+        }
+        None
+    }
+
+    /// Begins a load if the build has none and is far behind.
+    async fn begin_load(&mut self, build: &Arc<Build>) {
+        let cooldown = self
+            .ledgers
+            .get(&build.id)
+            .and_then(|it| it.unbuffered_until);
+        if self.load_of(build).is_some() || cooldown > Some(Instant::now()) {
+            return;
+        }
+        let (mut ends, mut behind) = (Vec::new(), 0);
+        for (shard, progress) in build.by_shard() {
+            let end = self.options.feed.committed_position(shard);
+            behind += end.saturating_sub(progress.reached());
+            ends.push(end);
+        }
+        if behind <= far_behind_events(self.options.buffer_bytes) {
+            return;
+        }
+        while self.pending.iter().any(|it| it.build.id == build.id) {
+            Box::pin(self.commit_next()).await;
+        }
+        // After an error the batch takes the usual path, which reports it.
+        if let Ok((ledger, store)) = self.ledger(build).await {
+            let load = BulkLoad::begin(build, store.dialect(), &ledger.offsets, ends);
+            self.loads.push(load);
+        }
+    }
+
+    /// Reads rows, from the build's buffer first.
+    pub(super) async fn read_rows(
+        &mut self,
+        build: &Build,
+        keys: Vec<(usize, Key)>,
+        scans: Vec<Scan>,
+    ) -> Result<Found, StoreError> {
+        self.ledger(build).await?;
+        let (ledger, store) = (&self.ledgers[&build.id], &mut self.store);
+        let load = self.loads.iter().find(|it| it.build.id == build.id);
+        let buffer = load.map(|it| &it.rows);
+        match buffer {
+            Some(buffer) => Box::pin(buffer.read(ledger, store, keys, scans)).await,
+            None => Ok((
+                ledger.read(store, &keys).await?,
+                ledger.scan(store, &scans).await?,
+            )),
+        }
+    }
+
+    /// When [`Self::advance_loads`] is due at the latest.
+    pub(super) fn loads_due(&self) -> Option<Instant> {
+        if self.loads.iter().any(BulkLoad::is_flushing) {
+            return Some(self.flush_at);
+        }
+        (!self.loads.is_empty()).then(|| Instant::now() + POLL_INTERVAL)
+    }
+
+    /// Runs one transaction of a flush, if one is due. After its last, returns the requests that have waited.
+    pub(super) async fn advance_loads(&mut self) -> Vec<Work> {
+        if self.store.may_write().is_err() {
+            // All projectors stop, and the next writer plans from what is stored.
+            self.loads.clear();
+        }
+        for load in &mut self.loads {
+            if load.is_due() {
+                load.begin_flush();
+            }
+            if load.build.is_stopping.load(Ordering::Relaxed) {
+                // The supervisor waits for these projectors, which give up their batches.
+                load.held.retain(|work| matches!(work, Work::Control(_)));
+            }
+        }
+        let next = self.loads.iter().position(BulkLoad::is_flushing);
+        let Some(at) = next.filter(|_| self.flush_at <= Instant::now()) else {
+            return Vec::new();
+        };
+        let (mut load, began) = (self.loads.remove(at), Instant::now());
+        if !self.flush(&mut load).await {
+            self.flush_at = Instant::now() + RETRY_INTERVAL;
+        } else if self.has_other_work() {
+            self.flush_at = Instant::now() + (began.elapsed() / 4).min(MAX_PAUSE);
+        }
+        if load.phase != Phase::Done {
+            self.loads.push(load);
+            return Vec::new();
+        }
+        Box::pin(load.table.remove(&mut self.store)).await;
+        if let Some(ledger) = self.ledgers.get_mut(&load.build.id) {
+            ledger.unbuffered_until = load.is_cut_short.then(|| Instant::now() + COOLDOWN);
+        }
+        load.held
+    }
+
+    /// Ends all loads. What is buffered is staged if time allows, and left for the next writer to apply.
+    pub(super) async fn stage_loads(&mut self) {
+        let deadline = Instant::now() + STAGING_TIMEOUT;
+        while let Some(mut load) = self.loads.pop() {
+            load.begin_flush();
+            while matches!(load.phase, Phase::Staging(_))
+                && Instant::now() < deadline
+                && self.flush(&mut load).await
+            {}
+        }
+    }
+
+    fn has_other_work(&self) -> bool {
+        !self.receiver.is_empty() || !self.pending.is_empty()
+    }
+
+    /// Returns whether a transaction was committed. If not, the rebuild's status says why.
+    async fn flush(&mut self, load: &mut BulkLoad) -> bool {
+        let mut failure = match self.store.is_shared() {
+            true => None,
+            false => self.options.room.lack(&load.build),
+        };
+        if failure.is_none() {
+            let flushed = Box::pin(self.try_flush(load)).await;
+            if let Err(error) = flushed {
+                Box::pin(self.give_up(&[load.build.id], &error)).await;
+                failure = Some(error.to_string());
+            }
+        }
+        let has_committed = failure.is_none();
+        *load.build.flush_failure.lock() = failure;
+        has_committed
+    }
+
+    async fn try_flush(&mut self, load: &mut BulkLoad) -> Result<(), StoreError> {
+        let (build, began, mut phase) = (Arc::clone(&load.build), Instant::now(), load.phase);
+        self.store.may_write()?;
+        self.store.begin().await?;
+        loop {
+            let (ledger, store) = self.ledger(&build).await?;
+            phase = Box::pin(load.step(phase, ledger, store)).await?;
+            if std::mem::discriminant(&phase) != std::mem::discriminant(&load.phase)
+                || self.has_other_work()
+                || began.elapsed() >= TRANSACTION_TIME
+            {
+                break;
+            }
+        }
+        let (ledger, store) = self.ledger(&build).await?;
+        if !store.is_shared() {
+            let sealed = [(build.id, ledger.sealed())];
+            commit_digest::close(&mut store.connection()?, &sealed).await?;
+        }
+        store.commit().await?;
+        crash_point!("projection::after_flush_commit");
+        *build.notes.lock() = Some(ledger.notes.clone());
+        load.committed(phase);
+        Ok(())
+    }
+}

@@ -1,0 +1,206 @@
+//! One bulk load: the batches of a rebuild that are collected in memory, and their flush.
+//!
+//! ```text
+//! buffer -> stage the rows as slices -> seal those and move the offsets -> apply and delete each slice
+//! ```
+//!
+//! Invariants: a failed transaction loses nothing that was buffered, and the build's progress moves only when the last
+//! slice is applied.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use phalanx_actors::projection::Dialect;
+use tokio::time::Instant;
+
+use super::ledger::Ledger;
+use super::row_buffer::RowBuffer;
+use crate::pipeline::work::{Update, Work};
+use crate::state::build::Build;
+use crate::state::error::StoreError;
+use crate::state::notes::Note;
+use crate::state::stored::OffsetMove;
+use crate::store::Store;
+use crate::store::staged::{SEAL, StagedTable};
+
+/// The work that a kill may cost. Each flush may rewrite all rows, so they should be rare.
+const MAX_AGE: Duration = Duration::from_secs(300);
+
+/// The memory of a note, with its stream's name.
+const NOTE_BYTES: usize = 256;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Buffering,
+    /// So many slices are staged.
+    Staging(usize),
+    Applying,
+    Done,
+}
+
+pub(super) struct BulkLoad {
+    pub(super) build: Arc<Build>,
+    /// As committed.
+    pub(super) phase: Phase,
+    pub(super) rows: RowBuffer,
+    /// By shard, from the stored offset to the buffered one. Empty if an earlier writer began the load.
+    pub(super) moves: Vec<OffsetMove>,
+    /// The build's requests that wait for the end of the flush.
+    pub(super) held: Vec<Work>,
+    /// Whether a request has needed the stored rows.
+    pub(super) is_cut_short: bool,
+    pub(super) table: StagedTable,
+    notes: Vec<Note>,
+    /// Slices that have left `rows`, until they are committed.
+    slices: Vec<String>,
+    /// Where the shards ended when it began.
+    ends: Vec<u64>,
+    began: Instant,
+}
+
+impl BulkLoad {
+    pub(super) fn begin(
+        build: &Arc<Build>,
+        dialect: Dialect,
+        offsets: &[u64],
+        ends: Vec<u64>,
+    ) -> Self {
+        let moves = (0..).zip(offsets).map(|(shard, offset)| OffsetMove {
+            build: build.id,
+            shard,
+            from: *offset,
+            to: *offset,
+            last: None,
+        });
+        Self {
+            phase: Phase::Buffering,
+            rows: RowBuffer::new(build.tables.len(), offsets.iter().any(|it| *it > 0)),
+            moves: moves.collect(),
+            ends,
+            ..Self::recover(build, dialect)
+        }
+    }
+
+    /// Continues the flush of an earlier writer.
+    pub(super) fn recover(build: &Arc<Build>, dialect: Dialect) -> Self {
+        Self {
+            build: Arc::clone(build),
+            phase: Phase::Applying,
+            rows: RowBuffer::new(0, true),
+            moves: Vec::new(),
+            held: Vec::new(),
+            is_cut_short: false,
+            table: StagedTable::of(build, dialect),
+            notes: Vec::new(),
+            slices: Vec::new(),
+            ends: Vec::new(),
+            began: Instant::now(),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.rows.bytes + self.notes.len() * NOTE_BYTES
+    }
+
+    pub(super) fn is_flushing(&self) -> bool {
+        self.phase != Phase::Buffering
+    }
+
+    pub(super) fn begin_flush(&mut self) {
+        if !self.is_flushing() {
+            self.phase = Phase::Staging(0);
+        }
+    }
+
+    /// Whether it should be flushed, whatever memory is left.
+    pub(super) fn is_due(&self) -> bool {
+        let mut shards = self.build.shards.iter().zip(&self.ends);
+        shards.all(|(progress, end)| progress.handled() >= *end)
+            || !self.build.may_buffer()
+            || self.began.elapsed() >= MAX_AGE
+    }
+
+    /// Takes all of an update, or nothing.
+    pub(super) fn absorb(&mut self, update: &mut Update) -> Result<(), StoreError> {
+        for moved in &update.moves {
+            if self.moves[moved.shard as usize].to != moved.from {
+                return Err(StoreError::Fenced {
+                    shard: moved.shard,
+                    expected: moved.from,
+                });
+            }
+        }
+        for moved in &update.moves {
+            let own = &mut self.moves[moved.shard as usize];
+            (own.to, own.last) = (moved.to, own.last.max(moved.last));
+            self.build.shards[moved.shard as usize].set_buffered(moved.to);
+        }
+        if let Some(workspace) = &update.workspace {
+            self.rows.absorb(workspace.changes());
+        }
+        self.notes.append(&mut update.notes);
+        Ok(())
+    }
+
+    /// Stages or applies one slice in the open transaction, which has come to `phase`. Returns the next phase.
+    pub(super) async fn step(
+        &mut self,
+        phase: Phase,
+        ledger: &mut Ledger,
+        store: &mut Store,
+    ) -> Result<Phase, StoreError> {
+        let (Phase::Staging(committed), Phase::Staging(staged)) = (self.phase, phase) else {
+            let Some(slice) = self.table.take(store, &mut ledger.tally).await? else {
+                ledger.what = self.table.set_listed(store, &self.build, false).await?;
+                return Ok(Phase::Done);
+            };
+            if !slice.is_empty() {
+                Box::pin(ledger.apply(store, &slice, self.rows.has_stored_rows)).await?;
+            }
+            return Ok(Phase::Applying);
+        };
+        if staged == 0 {
+            ledger.what = self.table.set_listed(store, &self.build, true).await?;
+        }
+        if self.slices.len() == staged - committed {
+            self.slices.extend(self.rows.pop_slice());
+        }
+        if let Some(slice) = self.slices.get(staged - committed) {
+            self.table
+                .put(store, staged as i64, slice, &mut ledger.tally)
+                .await?;
+            return Ok(Phase::Staging(staged + 1));
+        }
+        self.table.put(store, SEAL, "", &mut ledger.tally).await?;
+        store.move_offsets(&self.moves).await?;
+        store.note_marks(&self.moves).await?;
+        ledger.offsets = self.moves.iter().map(|moved| moved.to).collect();
+        for note in &self.notes {
+            ledger.notes.apply(note.clone());
+        }
+        Box::pin(store.set_build_notes(self.build.id, &ledger.notes)).await?;
+        Ok(Phase::Applying)
+    }
+
+    /// Notes that the steps up to `phase` are committed, and after the last one tells the build's readers.
+    pub(super) fn committed(&mut self, phase: Phase) {
+        match (self.phase, phase) {
+            (Phase::Staging(before), Phase::Staging(now)) => {
+                drop(self.slices.drain(..now - before))
+            }
+            _ => (self.slices, self.notes) = (Vec::new(), Vec::new()),
+        }
+        self.phase = phase;
+        if phase == Phase::Done {
+            self.build.changes.skip(&self.moves);
+            for (progress, moved) in self.build.shards.iter().zip(&self.moves) {
+                progress.advance(moved.to);
+            }
+            self.build.awaits_recovery.store(false, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! A flush, one transaction at a time.
+
+use phalanx_actors::projection::{ProjectionRegistry, Stored, Value};
+use phalanx_domain::views::Accounts;
+
+use super::*;
+use crate::state::stored::BuildState;
+use crate::store::sqlite::check::check;
+use crate::store::sqlite::commit_digest;
+use crate::store::staged::change;
+
+/// Two slices.
+const ROWS: u64 = 1100;
+
+fn filled(build: &Arc<Build>) -> BulkLoad {
+    let mut load = BulkLoad::begin(build, Dialect::Sqlite, &[0], vec![ROWS]);
+    for number in 0..ROWS {
+        let (id, one) = (Value::from(format!("a-{number}")), Value::Integer(1));
+        let row = [
+            id,
+            "ada".into(),
+            "EUR".into(),
+            one.clone(),
+            "open".into(),
+            one,
+        ];
+        let added = change(0, &row[0], Stored::Absent, Some(row.as_slice()));
+        load.rows.absorb(std::iter::once(added));
+    }
+    load.moves[0].to = ROWS;
+    load.begin_flush();
+    load
+}
+
+async fn step(load: &mut BulkLoad, store: &mut Store, commits: bool) {
+    let mut ledger = Box::pin(Ledger::load(store, &load.build)).await.unwrap();
+    store.begin().await.unwrap();
+    let phase = Box::pin(load.step(load.phase, &mut ledger, store))
+        .await
+        .unwrap();
+    if !commits {
+        return store.roll_back().await;
+    }
+    let sealed = [(load.build.id, ledger.sealed())];
+    commit_digest::close(&mut store.connection().unwrap(), &sealed)
+        .await
+        .unwrap();
+    store.commit().await.unwrap();
+    load.committed(phase);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flush_is_all_or_nothing_wherever_it_fails_or_is_killed() {
+    let mut registry = ProjectionRegistry::default();
+    registry.register::<Accounts>().unwrap();
+    let definition = registry.iter().next().unwrap();
+    for commits in 1..=6 {
+        let directory = tempfile::TempDir::new().unwrap();
+        let path = directory.path().join("views.sqlite");
+        let mut store = Box::pin(Store::open(&path, "journal", 1)).await.unwrap();
+        let build = Box::pin(store.create(definition, BuildState::Building)).await;
+        let build = Arc::new(build.unwrap());
+        let mut load = filled(&build);
+        for _ in 0..commits {
+            Box::pin(step(&mut load, &mut store, false)).await;
+            Box::pin(step(&mut load, &mut store, true)).await;
+        }
+        Box::pin(check(&path)).await.unwrap();
+        assert_eq!(build.shards[0].reached(), 0);
+        // Release 0.4.0 continues a rebuild only if these are equal.
+        assert_ne!(store.builds().await.unwrap()[0].tables, definition.tables);
+
+        let mut load = BulkLoad::recover(&build, Dialect::Sqlite);
+        while load.phase != Phase::Done {
+            Box::pin(step(&mut load, &mut store, true)).await;
+        }
+        // The third commit seals the slices. Each row has one term.
+        let rows = if commits < 3 { 0 } else { ROWS };
+        assert_eq!(Box::pin(check(&path)).await.unwrap(), 2 * rows);
+        assert_eq!(store.offsets(build.id).await.unwrap(), [rows]);
+        assert_eq!(store.builds().await.unwrap()[0].tables, definition.tables);
+        store.close().await;
+    }
+}

@@ -1,0 +1,271 @@
+//! Rebuilds that are far behind.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{Position, ShardId};
+use phalanx_actors::projection::{
+    HandlerError, Projection, ProjectionRegistry, Row, Subscriptions, Table,
+};
+use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
+use phalanx_domain::views::Accounts;
+use phalanx_domain::{Account, AccountEvent};
+use phalanx_journal::Journal;
+
+use super::purges::{MARKER, erase, holds_marker, purge, purged};
+use super::registry;
+use crate::state::build::Build;
+use crate::store::sqlite::check::check;
+use crate::tests::kit::{World, all, on_both_stores, rows, until, writes};
+use crate::{NodeOptions, ProjectionDeps, Projections, Views};
+
+on_both_stores!(
+    many_flushes_give_the_same_rows_terms_and_dead_letters,
+    buffered_rows_survive_a_stop_and_not_an_erasure,
+    a_scan_by_column_sees_buffered_rows,
+);
+
+const ACCOUNTS: i64 = 90;
+const OPEN: u64 = u64::MAX;
+
+/// A row for each event. It refuses a deposit of 0 cents; unless it is scoped, that deletes the account's rows.
+#[derive(Debug)]
+struct Entries<const IS_SCOPED: bool>;
+
+impl<const IS_SCOPED: bool> Projection for Entries<IS_SCOPED> {
+    const NAME: &'static str = "entries";
+    const VERSION: u32 = 1;
+    const DESCRIPTION: &'static str = "A view under test.";
+
+    fn tables() -> Vec<Table> {
+        vec![
+            Table::new("entries", "id")
+                .text("id")
+                .text("account")
+                .index(["account"]),
+        ]
+    }
+
+    fn subscriptions() -> Subscriptions {
+        let none = Subscriptions::default();
+        let none = if IS_SCOPED {
+            none.per_aggregate()
+        } else {
+            none
+        };
+        none.on::<Account>(|event, meta, rows| {
+            if let AccountEvent::MoneyDeposited {
+                amount_cents: 0, ..
+            } = event
+            {
+                return match IS_SCOPED {
+                    true => Err(HandlerError::refused("no amount")),
+                    false => rows.delete_where("entries", "account", meta.aggregate_id),
+                };
+            }
+            let id = format!("{}/{}", meta.aggregate_id, meta.sequence_number);
+            rows.put(
+                "entries",
+                Row::default()
+                    .with("id", id)
+                    .with("account", meta.aggregate_id),
+            )
+        })
+    }
+}
+
+/// Holds up projectors from a position on, except those that have reached `ends`.
+#[derive(Debug)]
+struct Gate {
+    journal: Journal,
+    ends: Vec<Position>,
+    closed_at: AtomicU64,
+}
+
+impl Gate {
+    fn open(world: &World) -> Arc<Self> {
+        Arc::new(Self {
+            journal: world.journal.clone(),
+            ends: world.ends(),
+            closed_at: AtomicU64::new(OPEN),
+        })
+    }
+
+    fn close_at(&self, position: u64) {
+        self.closed_at.store(position, Ordering::Relaxed);
+    }
+}
+
+impl Feed for Gate {
+    fn committed_position(&self, shard: ShardId) -> u64 {
+        Feed::committed_position(&self.journal, shard)
+    }
+
+    fn read_committed(
+        &self,
+        cursor: &mut FeedCursor,
+        max_bytes: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        Feed::read_committed(&self.journal, cursor, max_bytes)
+    }
+
+    fn fetch_types<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        types: &'a [&'static str],
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        Box::pin(async move {
+            let closed =
+                self.closed_at.load(Ordering::Relaxed)..self.ends[cursor.shard() as usize].number;
+            // A purge searches without types.
+            if closed.contains(&cursor.position()) && !types.is_empty() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+                return Ok(Vec::new());
+            }
+            self.read_committed(cursor, max_bytes)
+        })
+    }
+
+    fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()> {
+        Feed::wait_committed(&self.journal, shard, beyond)
+    }
+}
+
+/// 1,800 events.
+fn fill(world: &mut World) {
+    for number in 0..20 * ACCOUNTS {
+        let id = match number % ACCOUNTS {
+            0 => MARKER.to_owned(),
+            account => format!("a-{account}"),
+        };
+        if number < ACCOUNTS {
+            world.open(&id, &format!("owner x{number}y"), "EUR");
+        } else {
+            world.deposit(&id, number);
+        }
+    }
+}
+
+async fn start(
+    world: &World,
+    registry: &ProjectionRegistry,
+    gate: &Arc<Gate>,
+    rebuild_buffer_bytes: usize,
+) -> Projections {
+    let node = NodeOptions {
+        rebuild_buffer_bytes,
+        ..NodeOptions::default()
+    };
+    let deps = ProjectionDeps {
+        feed: Arc::<Gate>::clone(gate),
+        ..world.deps()
+    };
+    let projections = Projections::start_on(node, registry, world.options(), deps)
+        .await
+        .unwrap();
+    writes(&projections).await;
+    projections
+}
+
+fn next(views: &Views, view: &str) -> Arc<Build> {
+    views.0.entries.get(view).unwrap().builds().remove(1)
+}
+
+async fn buffered(views: &Views, position: u64) {
+    let build = next(views, "entries");
+    until("buffered events", async || {
+        build
+            .shards
+            .iter()
+            .all(|it| it.handled() >= position && it.is_buffered())
+    })
+    .await;
+}
+
+async fn swapped(views: &Views, view: &str) {
+    until("the swap", async || {
+        views.status(view).unwrap().rebuild.is_none()
+    })
+    .await;
+}
+
+async fn many_flushes_give_the_same_rows_terms_and_dead_letters(mut world: World) {
+    fill(&mut world);
+    world.deposit("a-7", 0);
+    let mut registry = registry::<Accounts>();
+    registry.register::<Entries<true>>().unwrap();
+    let projections = start(&world, &registry, &Gate::open(&world), 8192).await;
+    let views = projections.views();
+    for view in ["accounts", "entries"] {
+        let before = all(views, view, &world).await;
+        views.rebuild(view).await.unwrap();
+        swapped(views, view).await;
+        assert_eq!(all(views, view, &world).await, before);
+    }
+    assert_eq!(views.status("entries").unwrap().dead_letters, 1);
+    let search = [("owner[search]".into(), "x7y".into())];
+    let found = views.list("accounts", &search, &world.now()).await.unwrap();
+    assert_eq!(rows(&found).len(), 1);
+    projections.stop().await;
+    if world.postgres.is_none() {
+        Box::pin(check(&world.options().path)).await.unwrap();
+    }
+}
+
+async fn buffered_rows_survive_a_stop_and_not_an_erasure(mut world: World) {
+    fill(&mut world);
+    let (registry, gate) = (registry::<Entries<true>>(), Gate::open(&world));
+    let projections = start(&world, &registry, &gate, 1 << 20).await;
+    let views = projections.views();
+    let mut wanted = all(views, "entries", &world).await;
+    gate.close_at(50);
+    views.rebuild("entries").await.unwrap();
+    buffered(views, 50).await;
+    assert!(views.status("entries").unwrap().rebuild.unwrap().percent > 0.0);
+    projections.stop().await;
+
+    gate.close_at(200);
+    let projections = start(&world, &registry, &gate, 1 << 20).await;
+    let views = projections.views();
+    assert!(
+        next(views, "entries")
+            .shards
+            .iter()
+            .all(|it| it.reached() >= 50)
+    );
+    buffered(views, 200).await;
+    // Some of its rows are stored, and some buffered. The purge deletes them ahead of the tombstone.
+    erase(&mut world, MARKER);
+    let record = purge(&mut world, MARKER);
+    until("the deletions", async || {
+        next(views, "entries").horizon().get(record.shard) >= record.number
+    })
+    .await;
+    gate.close_at(OPEN);
+    purged(views, record).await;
+    swapped(views, "entries").await;
+    wanted.retain(|row| row["account"] != MARKER);
+    assert_eq!(all(views, "entries", &world).await, wanted);
+    projections.stop().await;
+    assert!(!Box::pin(holds_marker(&world)).await);
+}
+
+async fn a_scan_by_column_sees_buffered_rows(mut world: World) {
+    fill(&mut world);
+    world.deposit("a-7", 0);
+    let gate = Gate::open(&world);
+    let projections = start(&world, &registry::<Entries<false>>(), &gate, 1 << 20).await;
+    let views = projections.views();
+    let before = all(views, "entries", &world).await;
+    assert_eq!(before.len(), 1780);
+    gate.close_at(200);
+    views.rebuild("entries").await.unwrap();
+    buffered(views, 50).await;
+    gate.close_at(OPEN);
+    swapped(views, "entries").await;
+    assert_eq!(all(views, "entries", &world).await, before);
+    projections.stop().await;
+}
