@@ -87,8 +87,9 @@ use self::control::redefinition::Definitions;
 use self::control::writer_election::WriterElection;
 use self::pipeline::plan::{Planned, plan};
 use self::pipeline::projector::ProjectorContext;
+use self::pipeline::shared_pass::Passes;
 use self::pipeline::supervisor::Supervisor;
-use self::pipeline::work::{Control, WriterHandle};
+use self::pipeline::work::{Control, WriterHandle, far_behind_events};
 use self::pipeline::workers::Workers;
 use self::pipeline::writer::{Writer, WriterOptions};
 use self::query::live::LiveSlots;
@@ -296,6 +297,11 @@ impl Projections {
             upkeep_due: Arc::clone(&upkeep_due),
             feed: Arc::clone(&deps.feed),
             streams: Arc::clone(&deps.streams),
+            passes: Arc::new(Passes::new(
+                options.shards,
+                options.batch_bytes,
+                far_behind_events(node.rebuild_buffer_bytes),
+            )),
             recorder: node.recorder,
             clock: Arc::clone(&deps.clock),
             workers: workers.clone(),

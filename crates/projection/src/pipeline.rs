@@ -6,6 +6,7 @@ pub(super) mod plan;
 pub(super) mod projector;
 mod reader;
 pub(super) mod retry;
+pub(super) mod shared_pass;
 pub(super) mod supervisor;
 pub(super) mod work;
 pub(super) mod workers;

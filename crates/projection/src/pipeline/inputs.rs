@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::merge::{self, Input};
 use super::projector::ProjectorContext;
+use super::shared_pass::PassReader;
 use crate::state::build::Build;
 use crate::state::error::StoreError;
 use crate::state::notes::Note;
@@ -39,6 +40,7 @@ pub(super) struct Inputs {
     context: ProjectorContext,
     build: Arc<Build>,
     types: Vec<&'static str>,
+    passes: Box<PassReader>,
     shards: Range<ShardId>,
     /// In the order of `shards`, as are `outages`, `stored` and `was_left_out`.
     inputs: Vec<Input>,
@@ -103,6 +105,10 @@ impl Inputs {
             .and_then(|notes| notes.passed_us);
         Self {
             types: definition.aggregate_types().chain([RETRIES_TYPE]).collect(),
+            passes: Box::new(PassReader::new(
+                Arc::clone(&context.passes),
+                Arc::clone(&build),
+            )),
             inputs: shards.clone().zip(&stored).map(input).collect(),
             outages: shards.clone().map(|_| Outage::default()).collect(),
             // Which shards were left out is not stored.
@@ -250,6 +256,7 @@ impl Inputs {
         let Self {
             context,
             build,
+            passes,
             types,
             ..
         } = self;
@@ -267,7 +274,7 @@ impl Inputs {
             let shard = input.reader.shard();
             match input
                 .reader
-                .read(&*context.feed, types, context.batch_bytes)
+                .read(&*context.feed, passes, types, context.batch_bytes)
                 .await
             {
                 Ok(records) if records.is_empty() => {

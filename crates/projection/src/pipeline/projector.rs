@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use super::inputs::{Inputs, RETRY_INTERVAL, any};
 use super::retry::{Attempt, Retried, RetryRecorder};
+use super::shared_pass::Passes;
 use super::supervisor::Job;
 use super::work::{WriterHandle, max_rows};
 use super::workers::Workers;
@@ -102,6 +103,7 @@ pub(crate) enum ProjectorError {
 #[derive(Debug, Clone)]
 pub(crate) struct ProjectorContext {
     pub(crate) feed: Arc<dyn Feed>,
+    pub(crate) passes: Arc<Passes>,
     pub(crate) streams: Arc<dyn Streams>,
     pub(crate) recorder: Option<Arc<dyn RetryRecorder>>,
     pub(crate) clock: Arc<dyn Clock>,

@@ -10,6 +10,8 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 
+use super::shared_pass::PassReader;
+
 /// The pause while the feed has not reached the horizon.
 const HORIZON_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -54,6 +56,7 @@ impl ShardReader {
     pub(super) async fn read(
         &mut self,
         feed: &dyn Feed,
+        passes: &mut PassReader,
         types: &[&'static str],
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError> {
@@ -63,7 +66,9 @@ impl ShardReader {
                 tokio::time::sleep(HORIZON_POLL_INTERVAL).await;
                 return Ok(Vec::new());
             }
-            let mut records = feed.fetch_types(&mut self.cursor, types, max_bytes).await?;
+            let mut records =
+                Box::pin(passes.fetch(feed, &mut self.cursor, types, self.horizon, max_bytes))
+                    .await?;
             if records.is_empty() {
                 return Ok(records);
             }

@@ -1,0 +1,275 @@
+//! Lets rebuilds that are far behind share their reads of the log.
+//!
+//! A *pass* keeps the pages that were last read of one shard. Whoever reaches its end fetches the next page, after a
+//! bounded wait for those who still need the oldest. A reader that finds no page for itself begins another pass.
+//!
+//! Invariant: a reader gets only pages that have all records of its types, and were read under its horizon or a later one.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
+use phalanx_base::util::cgroup;
+use tokio::time::Instant;
+
+use crate::state::build::Build;
+
+/// The pages of a pass over all shards.
+const WINDOW_BYTES: usize = 16 << 20;
+/// A projector's longest wait for others. It earns that time back while it does not wait.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// A pass is not joined at an older page, which may show aggregates that were erased since.
+const MAX_JOIN_AGE: Duration = Duration::from_secs(2);
+
+/// The passes of a store.
+#[derive(Debug)]
+pub(crate) struct Passes {
+    by_shard: Mutex<HashMap<ShardId, Vec<Weak<Pass>>>>,
+    max_pages: usize,
+    /// A reader that lacks no more events of a shard than this reads alone.
+    min_lag: u64,
+}
+
+#[derive(Debug, Default)]
+struct Pass {
+    /// Without gaps, the oldest first.
+    pages: Mutex<VecDeque<Arc<Page>>>,
+    members: Mutex<Vec<Weak<Member>>>,
+    /// Where the next page begins. It changes only under the lock of `pages`.
+    end: AtomicU64,
+    fetching: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug)]
+struct Member {
+    pass: Arc<Pass>,
+    position: AtomicU64,
+}
+
+/// What a reader asks for.
+#[derive(Debug)]
+struct Request {
+    after: u64,
+    horizon: u64,
+    types: Vec<&'static str>,
+}
+
+#[derive(Debug)]
+struct Page {
+    request: Request,
+    end: FeedCursor,
+    records: Vec<Record>,
+    read_at: Instant,
+}
+
+enum Lookup {
+    Page(Arc<Page>),
+    AtEnd,
+    Outside,
+}
+
+impl Page {
+    fn covers(&self, position: u64) -> bool {
+        (self.request.after..self.end.position()).contains(&position)
+    }
+
+    fn serves(&self, request: &Request) -> bool {
+        let follows =
+            |last: u64, it: &Record| (it.first_position <= last + 1).then_some(it.last_position());
+        self.covers(request.after)
+            && self.request.horizon >= request.horizon
+            && (self.request.types == request.types
+                || self
+                    .records
+                    .iter()
+                    .try_fold(self.request.after, follows)
+                    .is_some())
+    }
+
+    fn read(&self, request: &Request, cursor: &mut FeedCursor) -> Vec<Record> {
+        // A cursor's selection holds for one list of types.
+        match self.end.next_index() {
+            _ if self.request.types == request.types => cursor.clone_from(&self.end),
+            Some(index) => cursor.advance(self.end.position(), index),
+            None => *cursor = FeedCursor::after(self.end.shard(), self.end.position()),
+        }
+        let unread = self
+            .records
+            .iter()
+            .filter(|it| it.last_position() > request.after);
+        unread.cloned().collect()
+    }
+}
+
+impl Pass {
+    fn look_up(&self, request: &Request) -> Lookup {
+        let pages = self.pages.lock();
+        match pages.iter().find(|page| page.serves(request)) {
+            Some(page) => Lookup::Page(Arc::clone(page)),
+            None if self.end.load(Ordering::Relaxed) == request.after => Lookup::AtEnd,
+            None => Lookup::Outside,
+        }
+    }
+
+    /// Whether a page after `position` would evict one that a member needs.
+    fn is_full_at(&self, position: u64, max_pages: usize) -> bool {
+        let (pages, members) = (self.pages.lock(), self.members.lock());
+        let mut members = members.iter().filter_map(Weak::upgrade);
+        pages.len() >= max_pages
+            && self.end.load(Ordering::Relaxed) == position
+            && members.any(|it| pages[0].covers(it.position.load(Ordering::Relaxed)))
+    }
+
+    fn push(&self, page: Page, max_pages: usize) {
+        let mut pages = self.pages.lock();
+        self.end.store(page.end.position(), Ordering::Relaxed);
+        pages.push_back(Arc::new(page));
+        if pages.len() > max_pages {
+            pages.pop_front();
+        }
+    }
+}
+
+impl Passes {
+    pub(crate) fn new(shards: u32, page_bytes: usize, far_behind_events: u64) -> Self {
+        Self {
+            by_shard: Mutex::default(),
+            max_pages: (cgroup::scaled(WINDOW_BYTES) / (shards as usize * page_bytes).max(1))
+                .max(1),
+            min_lag: far_behind_events / u64::from(shards.max(1)),
+        }
+    }
+
+    fn join(&self, shard: ShardId, request: &Request) -> Arc<Member> {
+        let mut by_shard = self.by_shard.lock();
+        let passes = by_shard.entry(shard).or_default();
+        passes.retain(|it| it.strong_count() > 0);
+        let found = passes
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|it| match it.look_up(request) {
+                Lookup::Page(page) => page.read_at.elapsed() < MAX_JOIN_AGE,
+                Lookup::AtEnd => true,
+                Lookup::Outside => false,
+            });
+        let pass = found.unwrap_or_else(|| {
+            let pass = Arc::new(Pass {
+                end: AtomicU64::new(request.after),
+                ..Pass::default()
+            });
+            passes.push(Arc::downgrade(&pass));
+            pass
+        });
+        let member = Arc::new(Member {
+            pass: Arc::clone(&pass),
+            position: AtomicU64::new(request.after),
+        });
+        let mut members = pass.members.lock();
+        members.retain(|it| it.strong_count() > 0);
+        members.push(Arc::downgrade(&member));
+        member
+    }
+}
+
+/// One projector's access to the passes.
+#[derive(Debug)]
+pub(super) struct PassReader {
+    passes: Arc<Passes>,
+    build: Arc<Build>,
+    joined: HashMap<ShardId, Arc<Member>>,
+    /// How long it could still wait when its last wait ended, and when that was.
+    credit: (Duration, Instant),
+}
+
+impl PassReader {
+    pub(super) fn new(passes: Arc<Passes>, build: Arc<Build>) -> Self {
+        Self {
+            passes,
+            build,
+            joined: HashMap::new(),
+            credit: (MAX_WAIT, Instant::now()),
+        }
+    }
+
+    fn shares(&self, feed: &dyn Feed, cursor: &FeedCursor) -> bool {
+        self.build.is_rebuild()
+            && feed
+                .committed_position(cursor.shard())
+                .saturating_sub(cursor.position())
+                > self.passes.min_lag
+    }
+
+    /// [`Feed::fetch_types`], from a feed that hides what is purged up to `horizon`.
+    pub(super) async fn fetch(
+        &mut self,
+        feed: &dyn Feed,
+        cursor: &mut FeedCursor,
+        types: &[&'static str],
+        horizon: u64,
+        max_bytes: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        let (shard, after, max_pages) = (cursor.shard(), cursor.position(), self.passes.max_pages);
+        let mut joined = self.joined.remove(&shard);
+        if !self.shares(feed, cursor) {
+            return feed.fetch_types(cursor, types, max_bytes).await;
+        }
+        let request = Request {
+            after,
+            horizon,
+            types: types.to_vec(),
+        };
+        loop {
+            let member = joined
+                .take()
+                .unwrap_or_else(|| self.passes.join(shard, &request));
+            let pass = &*member.pass;
+            self.wait_for_others(pass, after).await;
+            let _fetching = pass.fetching.lock().await;
+            let found = pass.look_up(&request);
+            let records = match found {
+                Lookup::Outside => continue,
+                Lookup::Page(page) => page.read(&request, cursor),
+                Lookup::AtEnd => {
+                    let records = feed.fetch_types(cursor, types, max_bytes).await?;
+                    if !records.is_empty() {
+                        let page = Page {
+                            request,
+                            end: cursor.clone(),
+                            records: records.clone(),
+                            read_at: Instant::now(),
+                        };
+                        pass.push(page, max_pages);
+                    }
+                    records
+                }
+            };
+            member.position.store(cursor.position(), Ordering::Relaxed);
+            // The pages are freed with the last member.
+            if self.shares(feed, cursor) {
+                self.joined.insert(shard, Arc::clone(&member));
+            }
+            return Ok(records);
+        }
+    }
+
+    async fn wait_for_others(&mut self, pass: &Pass, position: u64) {
+        let (left, since) = self.credit;
+        let deadline = Instant::now() + (left + since.elapsed()).min(MAX_WAIT);
+        while pass.is_full_at(position, self.passes.max_pages)
+            && Instant::now() + POLL_INTERVAL < deadline
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let now = Instant::now();
+        self.credit = (deadline.saturating_duration_since(now), now);
+    }
+}
+
+#[cfg(test)]
+mod tests;
