@@ -1,0 +1,71 @@
+"""Times rebuilds and a purge after deposits that are scattered over all accounts, on Linux: see benches/README.md."""
+
+import argparse
+import os
+import random
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from queries import Node, running
+from sizing import BATCH, VIEWS, account_id, peak_mib, purge, send_batch, wait_until
+
+
+def fill(node: Node, accounts: int, events: int) -> None:
+    """Each round gives every account one event, in another order."""
+    random.seed(1)
+    ids = [account_id(number) for number in range(accounts)]
+    for event in range(events // accounts):
+        random.shuffle(ids)
+        for first in range(0, accounts, BATCH):
+            batch = ids[first : first + BATCH]
+            if event == 0:
+                send_batch(node, batch, "OpenAccount", lambda: '{"owner":"ada","currency":"EUR"}')
+            else:
+                send_batch(node, batch, "Deposit", lambda: f'{{"amount_cents":{random.getrandbits(14) + 1}}}')
+
+
+def settle(node: Node) -> None:
+    def is_idle(view: str) -> bool:
+        status = node.ask(f"/v1/projections/{view}")
+        return status["state"] == "running" and not status.get("rebuild") and not status["lag"]["events"]
+
+    wait_until(lambda: all(is_idle(view) for view in VIEWS))
+
+
+def rebuild(node: Node, *views: str) -> None:
+    for view in views:
+        node.ask(f"/v1/projections/{view}/rebuild", "POST")
+
+
+def main() -> None:
+    steps: dict[str, Callable[[Node], None]] = {
+        "fill": lambda node: fill(node, options.accounts, options.events),
+        "rebuild": lambda node: rebuild(node, "accounts"),
+        "both": lambda node: rebuild(node, *VIEWS),
+        "purge": lambda node: purge(node, options.accounts),
+    }
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory", type=Path, help="keeps the data, so that a later run can take the next steps")
+    parser.add_argument("--binary", default=os.environ.get("PHALANX_BINARY", "target/release/phalanx"))
+    parser.add_argument("--store", default="sqlite", help="or the URL of a PostgreSQL database")
+    parser.add_argument("--accounts", type=int, default=1_000_000, help="at least 1000")
+    parser.add_argument("--events", type=int, default=10_000_000, help="at least two for each account")
+    parser.add_argument("--steps", nargs="+", choices=steps, default=list(steps))
+    options: argparse.Namespace = parser.parse_args()
+    directory: Path = options.directory.resolve()
+    directory.mkdir(exist_ok=True)
+    for name in options.steps:
+        with running(options.binary, options.store, directory) as node:
+            node.ask("/readyz")
+            # The check at start, or the rebuild for another release, is not part of the step.
+            settle(node)
+            began, before_us = time.monotonic(), node.processor_us()
+            steps[name](node)
+            settle(node)
+            seconds, used = time.monotonic() - began, (node.processor_us() - before_us) / 1e6
+            print(f"{name}: {seconds:.0f} s, {used:.0f} s of processor time, at most {peak_mib(node)} MiB", flush=True)
+
+
+if __name__ == "__main__":
+    main()
