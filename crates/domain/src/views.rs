@@ -1,4 +1,4 @@
-//! The read models of the sample aggregates.
+//! The read models of the sample aggregates. All but `account_totals` are scoped, so no purge replays them.
 //!
 //! The names of views and columns are part of the HTTP contract. Invariant: a row agrees with the fold of its
 //! aggregate's events.

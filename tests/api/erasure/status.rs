@@ -49,9 +49,30 @@ fn the_progress_names_the_views_that_must_be_rebuilt() {
         let views = ok(&http.get("/v1/erasures"))["views_to_rebuild"].take();
         (views["account_totals"] == json!([1])).then_some(views)
     });
-    assert_eq!(views.get("customers"), None);
+    assert_eq!(views, json!({"account_totals": [1]}));
     let status = http.send(&read("account/a-1/erasure"));
     assert!(!ok(&status).to_string().contains("account_totals"));
+}
+
+#[test]
+fn a_purge_rebuilds_only_the_sample_view_with_shared_rows() {
+    let fixture = Fixture::new();
+    let mut http = fixture.node.client();
+    let builds = || {
+        ["accounts", "customers", "account_totals"].map(|view| {
+            let path = format!("/v1/projections/{view}");
+            ok(&fixture.node.client().get(&path))["build"].take()
+        })
+    };
+    assert_eq!(register(&mut http, "c"), "registered");
+    let before = builds();
+    ok(&http.send(&erase("customer/c", "")));
+    erased_account(&mut http, "a");
+    purge(&mut http, "account/a");
+    purge(&mut http, "customer/c");
+    let after = builds();
+    assert_eq!(after[..2], before[..2]);
+    assert_ne!(after[2], before[2]);
 }
 
 #[test]

@@ -14,6 +14,8 @@ const FUNDS: i64 = 1_000;
 const TOTAL: i64 = 5_000;
 const ROUNDS: usize = 20;
 const REMOTE: u64 = 4;
+/// One is scoped, and one has shared rows.
+const VIEWS: [&str; 2] = ["accounts", "account_totals"];
 
 fn account(number: usize) -> String {
     format!("acme!a-{}", number % ACCOUNTS)
@@ -86,9 +88,11 @@ fn every_answer_sums_to_one_total_live_in_a_rebuild_and_without_replicas() {
     let writer = thread::spawn(move || {
         for round in 0..ROUNDS {
             if round == ROUNDS / 2 {
-                let rebuild = Request::post("/v1/projections/accounts/rebuild", "");
-                let begun = Client::new(remote).send(&rebuild);
-                assert!(matches!(begun.status, 200 | 202), "{}", begun.text());
+                for view in VIEWS {
+                    let rebuild = Request::post(&format!("/v1/projections/{view}/rebuild"), "");
+                    let begun = Client::new(remote).send(&rebuild);
+                    assert!(matches!(begun.status, 200 | 202), "{}", begun.text());
+                }
             }
             let reply = client::expect_success(&mut http, &transfer(round)).json();
             position = reply["position"].as_str().expect("a position").to_owned();
@@ -108,8 +112,11 @@ fn every_answer_sums_to_one_total_live_in_a_rebuild_and_without_replicas() {
     let position = writer.join().expect("the transactions are stored");
     wait::until("the rebuild ends", SOON, || {
         read();
-        let status = cluster.send(REMOTE, &Request::get("/v1/projections/accounts"));
-        (status.status == 200 && status.json()["rebuild"].is_null()).then_some(())
+        let has_ended = |view: &str| {
+            let status = cluster.send(REMOTE, &Request::get(&format!("/v1/projections/{view}")));
+            status.status == 200 && status.json()["rebuild"].is_null()
+        };
+        VIEWS.into_iter().all(has_ended).then_some(())
     });
     await_views(&cluster.addresses(), &position, 2 * ACCOUNTS + 100 * ROUNDS);
 }

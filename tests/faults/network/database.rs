@@ -29,6 +29,9 @@ mod changes;
 
 /// The database that a server makes first.
 const DATABASE: &str = "test_0";
+/// The nodes that fill a scoped view take another advisory lock, so this names the key.
+const WRITER_LOCKS: &str = "pg_locks WHERE locktype = 'advisory' AND granted \
+                            AND ((classid::bigint << 32) | objid::bigint) = x'7068616c616e7801'::bigint";
 const DISK_BYTES: u64 = 256 * 1024 * 1024;
 /// Past every time limit of a session but the one on a process that stands still for a minute.
 const LASTS: Duration = Duration::from_secs(16);
@@ -104,14 +107,20 @@ fn read(node: u64, address: SocketAddr, log: &Mutex<Vec<Read>>, stop: &AtomicBoo
             return;
         }
         let position = stored(&client::deposit(&id, 1).key(&format!("d-{balance}")));
-        for fresh in [format!("?after={position}&wait=500ms"), String::new()] {
-            let target = format!("/v1/views/accounts/{id}{fresh}");
+        let (own, after) = (
+            format!("accounts/{id}"),
+            format!("?after={position}&wait=500ms"),
+        );
+        // Any node may fill the account's row, but only the writer fills the totals.
+        for (path, fresh) in [(&*own, &*after), (&*own, ""), ("account_totals", &*after)] {
+            let target = format!("/v1/views/{path}{fresh}");
             let began = Instant::now();
             let answer = views.try_send(&Request::get(&target));
             let answer = answer.unwrap_or_else(|error| panic!("{target}: {error}"));
             let took = began.elapsed();
             assert!(took < ANSWERED_WITHIN, "{target}: {took:?}");
             match answer.status {
+                200 if path == "account_totals" => {}
                 200 => {
                     let row = answer.json();
                     let shown = row["balance_cents"].as_i64().expect("a balance");
@@ -314,9 +323,9 @@ impl Base {
     /// Stops everybody; the views of every node are what the histories give, to the cent.
     fn finish(self) {
         self.readers.stop();
-        let pens = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND granted";
+        let pens = format!("SELECT count(*) FROM {WRITER_LOCKS}");
         assert_eq!(
-            self.server.sql(DATABASE, pens),
+            self.server.sql(DATABASE, &pens),
             "1",
             "one node holds the pen"
         );
@@ -345,8 +354,8 @@ fn a_database_that_stands_still_holds_up_no_command_and_is_caught_up_with() {
     };
     base.harmed("all of it", |base| base.server.freeze());
     // The session of whoever writes, with its lock: nobody else can write meanwhile.
-    let session = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted";
-    let session = base.server.sql(DATABASE, session);
+    let session = format!("SELECT pid FROM {WRITER_LOCKS}");
+    let session = base.server.sql(DATABASE, &session);
     let session = session.parse().expect("one holds the pen");
     base.harmed("the session that writes", |_| {
         Postgres::freeze_session(session)

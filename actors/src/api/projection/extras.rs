@@ -147,6 +147,15 @@ impl Table {
         self.declared(SCOPE).next().is_some()
     }
 
+    /// The table as it was before its projection declared a scope.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_scope(&self) -> Self {
+        let mut table = self.clone();
+        table.indexes.retain(|entry| marker(entry) != Some(SCOPE));
+        table
+    }
+
     /// The float columns.
     pub(super) fn floats(&self) -> impl Iterator<Item = &str> {
         self.declared(FLOAT)

@@ -33,8 +33,8 @@ impl Projection for Accounts {
 
     fn subscriptions() -> Subscriptions {
         Subscriptions::default()
+            .per_aggregate()
             .on::<Account>(handle)
-            .on_erased::<Account>(|meta, rows| rows.delete(TABLE, meta.aggregate_id))
     }
 }
 

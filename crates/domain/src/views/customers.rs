@@ -30,8 +30,8 @@ impl Projection for Customers {
 
     fn subscriptions() -> Subscriptions {
         Subscriptions::default()
+            .per_aggregate()
             .on::<Customer>(handle)
-            .on_erased::<Customer>(|meta, rows| rows.delete(TABLE, meta.aggregate_id))
     }
 }
 

@@ -47,7 +47,9 @@ impl Projection for MaintenanceJobs {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<WorkshopDay>(handle)
+        Subscriptions::default()
+            .per_aggregate()
+            .on::<WorkshopDay>(handle)
     }
 }
 

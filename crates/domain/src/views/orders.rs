@@ -44,7 +44,7 @@ impl Projection for Orders {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<Order>(handle)
+        Subscriptions::default().per_aggregate().on::<Order>(handle)
     }
 }
 

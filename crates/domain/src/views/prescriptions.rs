@@ -42,8 +42,8 @@ impl Projection for Prescriptions {
 
     fn subscriptions() -> Subscriptions {
         Subscriptions::default()
+            .per_aggregate()
             .on::<Prescription>(handle)
-            .on_erased::<Prescription>(|meta, rows| rows.delete(TABLE, meta.aggregate_id))
     }
 }
 

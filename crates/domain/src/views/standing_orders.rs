@@ -35,7 +35,9 @@ impl Projection for StandingOrders {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<StandingOrder>(handle)
+        Subscriptions::default()
+            .per_aggregate()
+            .on::<StandingOrder>(handle)
     }
 }
 

@@ -32,7 +32,9 @@ impl Projection for Transfers {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<Transfer>(handle)
+        Subscriptions::default()
+            .per_aggregate()
+            .on::<Transfer>(handle)
     }
 }
 

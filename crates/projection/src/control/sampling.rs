@@ -248,7 +248,8 @@ impl Sampler<'_> {
 
     /// The records of all probes in time order. None for scoped rows, where aggregates never meet.
     fn joined(&self, mut all: Records) -> Records {
-        if self.definition.is_scoped() {
+        // The definition may have gained its scope after the build was sampled.
+        if self.build.tables.first().is_some_and(|it| it.is_scoped()) {
             return Vec::new();
         }
         all.sort_by_key(|(shard, it)| (it.time_us, *shard, it.first_position));

@@ -93,7 +93,7 @@ async fn plan_builds<'d>(
         };
         // The last writer may have deferred this, or the view was added again.
         store.ensure_shown(&live).await?;
-        // One that only lacks a search, its variants or a link is still filled, until the next one takes over.
+        // One that only lacks a search, its variants, a link or a scope is filled until the next one takes over.
         let outdated = live.is_outdated() || live.tables != definition.tables;
         let (mut next, mut was_rebuilding) = (None, false);
         for build in own {

@@ -51,9 +51,14 @@ pub(crate) struct StoredBuild {
 }
 
 impl StoredBuild {
-    /// Whether this definition's handlers are the ones that fill it.
+    /// Whether this definition's handlers are the ones that fill it. They may have gained a scope since.
     pub(crate) fn is_filled_by(&self, definition: &ProjectionDefinition) -> bool {
-        self.version == definition.version && same_for_handlers(&self.tables, &definition.tables)
+        let lacks_only_scope = || {
+            let unscoped: Vec<_> = definition.tables.iter().map(Table::without_scope).collect();
+            !definition.is_of_state() && same_for_handlers(&self.tables, &unscoped)
+        };
+        self.version == definition.version
+            && (same_for_handlers(&self.tables, &definition.tables) || lacks_only_scope())
     }
 }
 

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use phalanx_actors::projection::ProjectionRegistry;
-use phalanx_domain::views::{AccountTotals, Accounts};
+use phalanx_domain::views::AccountTotals;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::super::*;
-use super::kit::{World, at_once, rows, until};
+use super::kit::{Accounts, World, at_once, rows, until};
 use crate::control::scrubber::{scrub, scrub_within};
 use crate::state::entry::Withheld;
 use crate::store::sqlite::check::check;

@@ -1,12 +1,12 @@
 //! Extreme values are stored and read like others, and block nothing.
 
 use phalanx_actors::projection::ProjectionRegistry;
-use phalanx_domain::views::{AccountTotals, Accounts, MaintenanceJobs};
+use phalanx_domain::views::{AccountTotals, MaintenanceJobs};
 use phalanx_domain::{WorkshopDay, WorkshopDayEvent};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::kit::{World, all, on_both_stores, rows};
+use super::kit::{Accounts, World, all, on_both_stores, rows};
 
 on_both_stores!(
     a_long_text_keeps_nothing_from_its_view,

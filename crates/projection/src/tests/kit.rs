@@ -10,7 +10,10 @@ use phalanx_actors::Aggregate;
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::record::{Draft, Record, RecordHead, RecordTrailer};
 use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::projection::{
+    EventMeta, Handled, HandlerError, Projection, ProjectionRegistry, Row, Rows, Subscriptions,
+    Table,
+};
 use phalanx_actors::replay::ports::{BoxFuture, Streams, SystemClock};
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::{
@@ -291,6 +294,57 @@ impl World {
             wait: Duration::from_secs(60),
         }
     }
+}
+
+/// The sample view `accounts` without its scope: one projector fills it, no node borrows it, and a purge rebuilds it.
+#[derive(Debug)]
+pub(super) struct Accounts;
+
+impl Projection for Accounts {
+    const NAME: &'static str = "accounts";
+    const VERSION: u32 = 1;
+    const DESCRIPTION: &'static str = "Accounts as shared rows.";
+
+    fn tables() -> Vec<Table> {
+        phalanx_domain::views::Accounts::tables()
+    }
+
+    fn subscriptions() -> Subscriptions {
+        Subscriptions::default()
+            .on::<Account>(fold_account)
+            .on_erased::<Account>(|meta, rows| rows.delete("accounts", meta.aggregate_id))
+    }
+}
+
+fn fold_account(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+    let mut row = match event {
+        AccountEvent::AccountOpened { owner, currency } => Row::default()
+            .with("id", meta.aggregate_id)
+            .with("owner", owner)
+            .with("currency", currency)
+            .with("balance_cents", 0_i64)
+            .with("status", "open"),
+        _ => {
+            let row = rows.get("accounts", meta.aggregate_id)?;
+            row.ok_or_else(|| HandlerError::refused("no row: the first event is missing"))?
+        }
+    };
+    let balance = row.integer("balance_cents")?;
+    match event {
+        AccountEvent::MoneyDeposited { amount_cents, .. }
+        | AccountEvent::PremiumReceived { amount_cents }
+        | AccountEvent::InterestCredited { amount_cents, .. }
+        | AccountEvent::BalanceCorrected { amount_cents, .. } => {
+            row.set("balance_cents", balance.saturating_add(*amount_cents));
+        }
+        AccountEvent::MoneyWithdrawn { amount_cents } => {
+            row.set("balance_cents", balance.saturating_sub(*amount_cents));
+        }
+        AccountEvent::AccountClosed {} => row.set("status", "closed"),
+        AccountEvent::AccountOpened { .. } => {}
+    }
+    let sequence = i64::try_from(meta.sequence_number).unwrap();
+    rows.put("accounts", row.with("sequence_number", sequence))
 }
 
 /// A query that does not wait.

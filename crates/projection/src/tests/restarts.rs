@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use phalanx_actors::projection::ProjectionRegistry;
-use phalanx_domain::views::{AccountTotals, Accounts, Orders};
+use phalanx_domain::views::{AccountTotals, Orders};
 use phalanx_domain::{Order, OrderEvent};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::super::*;
-use super::kit::{World, all, at_once, on_both_stores, rows};
+use super::kit::{Accounts, World, all, at_once, on_both_stores, rows};
 use crate::state::stored::{BuildState, OffsetMove};
 use crate::store::postgres::server::WriterLock;
 

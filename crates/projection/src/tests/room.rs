@@ -1,11 +1,10 @@
 //! Read models leave disk space for commands, and keep their WAL short.
 
 use phalanx_actors::projection::ProjectionRegistry;
-use phalanx_domain::views::Accounts;
 use phalanx_journal::MemoryDisk;
 
 use super::super::*;
-use super::kit::{SHARDS, World, at_once, rows, until};
+use super::kit::{Accounts, SHARDS, World, at_once, rows, until};
 use crate::control::wal_truncation::keep_short;
 use crate::store::sqlite::disk_quota::CACHE_TTL;
 use crate::store::sqlite::file::{log_length, log_of};

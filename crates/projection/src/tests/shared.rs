@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use harness::postgres::Postgres;
 use phalanx_actors::projection::ProjectionRegistry;
-use phalanx_domain::views::{AccountTotals, Accounts, MaintenanceJobs};
+use phalanx_domain::views::{AccountTotals, MaintenanceJobs};
 use phalanx_domain::{Account, AccountEvent, WorkshopDay, WorkshopDayEvent};
 use serde_json::Value as Json;
 
 use super::super::*;
-use super::kit::{World, all, at_once, until, writes};
+use super::kit::{Accounts, World, all, at_once, until, writes};
 use super::rebuilds::Counts;
 
 fn registry() -> ProjectionRegistry {

@@ -10,13 +10,12 @@ use phalanx_actors::format::record::{Draft, Record};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::projection::{Projection, ProjectionRegistry, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
-use phalanx_domain::views::Accounts;
 use phalanx_domain::{Account, AccountEvent, Order, OrderEvent};
 use phalanx_journal::Journal;
 use tokio::sync::watch;
 
 use super::super::*;
-use super::kit::{SHARDS, World, on_both_stores, rows, until, writes};
+use super::kit::{Accounts, SHARDS, World, on_both_stores, rows, until, writes};
 
 on_both_stores!(
     a_projector_commits_no_part_of_a_transaction,

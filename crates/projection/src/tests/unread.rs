@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use phalanx_actors::projection::ProjectionRegistry;
-use phalanx_domain::views::Accounts;
 
 use super::super::*;
-use super::kit::{World, at_once, rows, until, writes};
+use super::kit::{Accounts, World, at_once, rows, until, writes};
 
 /// Longer than any test.
 const NEVER: Duration = Duration::from_secs(3600);

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use phalanx_actors::projection::{Handled, Projection, Row, Rows, Subscriptions, Table};
 use phalanx_actors::{Aggregate, Context};
 use phalanx_domain::{Account, AccountEvent, Order};
+use phalanx_journal::MemoryDisk;
 
 use super::purges::{MARKER, erase, holds_marker, purge, purged};
 use super::registry;
@@ -312,4 +313,49 @@ async fn a_rebuild_that_the_former_program_began_is_not_trusted(mut world: World
         projections.stop().await;
         assert_eq!(run::<Total<1>>(&world, program + 1).await.1, [1, 5050]);
     }
+}
+
+// Edit 1 adds a scope.
+view!(Tally, {
+    let tally = none().on::<Account>(|_, meta, rows| update(rows, meta.aggregate_id, |n| n + 1));
+    match EDIT {
+        0 => tally,
+        _ => tally.per_aggregate(),
+    }
+});
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_view_that_gains_a_scope_stays_current_until_its_rebuild_ends() {
+    const RESERVE: u64 = 1 << 30;
+    let disk = MemoryDisk::inline();
+    let mut world = World::on_disk(disk.clone(), RESERVE);
+    world.open("a", "ada", "EUR");
+    world.open("b", "bob", "EUR");
+    assert_eq!(run::<Tally<0>>(&world, 1).await, (1, vec![1, 1]));
+
+    // Only rebuilds lack room.
+    disk.set_free_bytes(3 * RESERVE - 1);
+    let projections = start::<Tally<1>>(&world, 2).await;
+    let views = projections.views();
+    let entry = views.0.entries.get("view").unwrap();
+    until("the comparison", async || {
+        views.0.begin_upkeep();
+        let notes = entry.live().notes.lock().clone().unwrap_or_default();
+        notes.sample.is_some_and(|it| it.program == 2)
+    })
+    .await;
+    world.deposit("a", 5);
+    erase(&mut world, "b");
+    let record = purge(&mut world, "b");
+    let expected = [serde_json::json!({"id": "a", "n": 2})];
+    assert_eq!(all(views, "view", &world).await, expected);
+    assert_eq!((entry.live().id, views.is_outdated("view")), (1, false));
+    // Nothing has checked the keys of the old rows.
+    assert_eq!(views.awaiting_purge_rebuild().await, ["view"]);
+
+    disk.set_free_bytes(4 * RESERVE);
+    purged(views, record).await;
+    assert_eq!(all(views, "view", &world).await, expected);
+    assert_eq!(entry.live().id, 2);
+    projections.stop().await;
 }

@@ -14,13 +14,15 @@ use phalanx_actors::projection::{
     Subscriptions, Table, Value,
 };
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
-use phalanx_domain::views::{Accounts, Customers};
+use phalanx_domain::views::Customers;
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::{Journal, MemoryDisk};
 
 use super::registry;
 use crate::store::sqlite::check::check;
-use crate::tests::kit::{SHARDS, World, all, at_once, on_both_stores, rows, until, writes};
+use crate::tests::kit::{
+    Accounts, SHARDS, World, all, at_once, on_both_stores, rows, until, writes,
+};
 use crate::{Activity, Freshness, ProjectionDeps, Projections, ViewError, Views};
 
 on_both_stores!(
