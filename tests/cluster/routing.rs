@@ -8,6 +8,7 @@ mod bench;
 mod demo;
 mod drains;
 mod failures;
+mod hints;
 mod moves;
 mod overload;
 mod partitions;

@@ -153,6 +153,13 @@ impl Router {
         self.0.cluster.is_some()
     }
 
+    /// The last known leader of a shard; `None` without peers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.0.cluster.as_ref()?.leaders.known(shard).leader
+    }
+
     /// The other nodes that this one can call now.
     #[doc(hidden)]
     pub fn reached_peers(&self) -> Vec<NodeId> {

@@ -6,6 +6,7 @@ pub(crate) mod compare;
 pub(crate) mod erasure;
 pub(crate) mod history;
 pub(crate) mod list;
+pub(crate) mod route_hint;
 pub(crate) mod state;
 pub(crate) mod transaction;
 pub(crate) mod types;

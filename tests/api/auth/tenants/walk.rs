@@ -17,7 +17,13 @@ use crate::auth::{SOON, bearing};
 
 /// What differs from one answer to the next, or describes the cluster.
 const VOLATILE_MEMBERS: [&str; 4] = ["trace_id", "instance", "lag", "served_by"];
-const VOLATILE_HEADERS: [&str; 4] = ["date", "connection", "content-length", "link"];
+const VOLATILE_HEADERS: [&str; 5] = [
+    "date",
+    "connection",
+    "content-length",
+    "link",
+    "phalanx-route",
+];
 const MAX_PAGES: usize = 200;
 /// A page of it with one line is a JSON object too.
 const NDJSON: &str = "application/x-ndjson";

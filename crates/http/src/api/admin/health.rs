@@ -15,6 +15,7 @@ use phalanx_cluster::routing::Router;
 use serde_json::{Value, json};
 
 use crate::api::Endpoint;
+use crate::api::aggregates::route_hint;
 use crate::api::extract::AppState;
 use crate::metrics::set_ready;
 use crate::response::code::Code;
@@ -64,7 +65,9 @@ type Checks = Vec<(String, Result<(), String>)>;
 async fn live(State(app): AppState, uri: Uri) -> Answered {
     let (verbose, failures) = (verbose(&uri), app.router.liveness());
     if failures.is_empty() {
-        return Ok(passed("live", verbose.then(Vec::new)));
+        let mut reply = passed("live", verbose.then(Vec::new));
+        route_hint::add(&app, None, &mut reply);
+        return Ok(reply);
     }
     Err(Box::new(failed(
         "a background task has panicked",

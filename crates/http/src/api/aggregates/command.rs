@@ -24,7 +24,7 @@ use serde_json::Value;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{entity_tags, state, versioned};
+use super::{entity_tags, route_hint, state, versioned};
 use crate::api::Endpoint;
 use crate::api::access;
 use crate::api::access::event_data::{self, Sender};
@@ -185,7 +185,11 @@ impl Command {
             let detail = "If-Match takes one entity tag on a scheduled command";
             return Err(Problem::header("If-Match", detail).into());
         }
-        scheduled::create(app, parts, self.stream, self.envelope.request, when).await
+        let shard = self.stream.shard(app.router.shards());
+        let mut reply =
+            scheduled::create(app, parts, self.stream, self.envelope.request, when).await?;
+        route_hint::add(app, Some(shard), &mut reply);
+        Ok(reply)
     }
 
     /// Submits the command, and retries if a mismatch reports another sequence number that `If-Match` allows.
@@ -423,6 +427,7 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     if let Some(applied) = applied_preference(prefer, std::slice::from_ref(accepted)) {
         headers.insert(PREFERENCE_APPLIED, applied);
     }
+    route_hint::add(app, Some(accepted.position.shard), &mut reply);
     reply
 }
 

@@ -15,7 +15,7 @@ use phalanx_auth::Caller;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{read_conditions, versioned};
+use super::{read_conditions, route_hint, versioned};
 use crate::api::Endpoint;
 use crate::api::access::{self, audience};
 use crate::api::app::App;
@@ -173,6 +173,7 @@ pub(crate) async fn answer(
         headers.if_none_match = None;
     }
     let mut reply = render_state(node, &view, &headers)?;
+    route_hint::add(app, Some(view.position.shard), &mut reply);
     if is_presented {
         let never_stored = HeaderValue::from_static(audience::NEVER_STORED);
         reply.headers_mut().insert(CACHE_CONTROL, never_stored);

@@ -21,7 +21,7 @@ use phalanx_cluster::effects::outcome::Settlement;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::command;
+use super::{command, route_hint};
 use crate::api::Endpoint;
 use crate::api::access::event_data::{self, Sender};
 use crate::api::access::{self, limits};
@@ -322,6 +322,7 @@ async fn run(
         Some(until) => Some(settle(app, &results, until).await),
     };
     let mut reply = render_results(position, &results, settlements.as_deref());
+    route_hint::add(app, Some(position.shard), &mut reply);
     if replayed {
         let replay = HeaderValue::from_static("true");
         reply.headers_mut().insert(IDEMPOTENT_REPLAY, replay);

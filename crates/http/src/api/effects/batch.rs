@@ -29,6 +29,7 @@ use crate::api::Endpoint;
 use crate::api::access::event_data::{self, Sender};
 use crate::api::access::{self, limits::BatchLimits};
 use crate::api::aggregates::command::{self, Command};
+use crate::api::aggregates::route_hint;
 use crate::api::app::App;
 use crate::api::app::unknown_names;
 use crate::api::extract::{AppState, JsonText, NoQuery};
@@ -161,7 +162,9 @@ async fn answer(
         .await;
     let mut results: Vec<(usize, ItemResult)> = done.into_iter().flatten().collect();
     results.sort_unstable_by_key(|(index, _)| *index);
-    Ok(json(render_results(&results)))
+    let mut reply = json(render_results(&results));
+    route_hint::add(&app, (app.router.shards() == 1).then_some(0), &mut reply);
+    Ok(reply)
 }
 
 /// Triggers the claim lookups that an item needs. A forbidden item is refused later, individually.

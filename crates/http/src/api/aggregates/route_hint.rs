@@ -1,0 +1,47 @@
+//! The `Phalanx-Route` header, from which a client learns which of its URLs leads a shard.
+//!
+//! It is only a hint, since any node forwards. It holds no address. A node's name includes the timeline, because a
+//! restored cluster may have the node ids of its source. A node without peers sends none.
+
+use bytes::{BufMut, BytesMut};
+use http::{HeaderName, HeaderValue};
+use phalanx_actors::names::ShardId;
+use phalanx_base::settings::values::roles::Role;
+
+use crate::api::app::App;
+use crate::response::Reply;
+use crate::response::render::put_number;
+
+const ROUTE: HeaderName = HeaderName::from_static("phalanx-route");
+
+/// Names this node, if it takes commands, and the leader of `shard`, if one is known.
+pub(crate) fn add(app: &App, shard: Option<ShardId>, reply: &mut Reply) {
+    if !app.router.has_peers() || !app.roles.contains(&Role::Gateway) {
+        return;
+    }
+    let timeline = app.timeline.start();
+    let mut out = BytesMut::with_capacity(80);
+    out.put_slice(b"node=");
+    put_name(&mut out, app.node_id, timeline);
+    if let Some(shard) = shard
+        && let Some(leader) = app.router.known_leader(shard)
+    {
+        out.put_slice(b", leader=");
+        put_name(&mut out, leader, timeline);
+        out.put_slice(b", shard=");
+        put_number(&mut out, u64::from(shard));
+        out.put_slice(b", shards=");
+        put_number(&mut out, u64::from(app.router.shards()));
+    }
+    if let Ok(value) = HeaderValue::from_maybe_shared(out.freeze()) {
+        reply.headers_mut().insert(ROUTE, value);
+    }
+}
+
+/// Begins with a letter, to be a token of a structured field.
+fn put_name(out: &mut BytesMut, node: u64, timeline: u64) {
+    out.put_u8(b'n');
+    put_number(out, node);
+    out.put_u8(b't');
+    put_number(out, timeline);
+}
