@@ -2,6 +2,7 @@
 
 import { PhalanxError, hasCode } from "./errors.js";
 import { Handle } from "./handle.js";
+import { shardKeyOf } from "./leaders.js";
 import type { CallOptions } from "./options.js";
 import type { Condition, Version } from "./session.js";
 import { ResumingStream, type Stream, type StreamOptions } from "./stream.js";
@@ -114,7 +115,8 @@ export class Aggregate<Api, T extends string> extends Handle {
     const { justification, signal } = options;
     if (justification !== undefined && !/^[ -~]+$/.test(justification)) throw new TypeError("a justification is an ASCII name");
     const after = session.positionOf(this.#name);
-    const request = { path: withQuery(this.#path, { after }), headers: { "Phalanx-Justification": justification }, expects: "state" };
+    const shardKey = shardKeyOf(this.#address);
+    const request = { path: withQuery(this.#path, { after }), shardKey, headers: { "Phalanx-Justification": justification }, expects: "state" };
     try {
       const reply = await session.reading(after, () => this.#transport.request(request, { signal }));
       return this.#stateOf(reply.body, reply.timeline, true);

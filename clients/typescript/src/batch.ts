@@ -2,6 +2,7 @@
 
 import { NotAppliedError, PhalanxError, type Problem, type UnknownOutcomeError, problemError } from "./errors.js";
 import { stringify } from "./json.js";
+import { ANY_SHARD } from "./leaders.js";
 import type { Turn } from "./order.js";
 import type { Condition, Expected, Session } from "./session.js";
 import { Call, type CallSettings, type Transport } from "./transport.js";
@@ -98,7 +99,7 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
     const headers = { "Phalanx-Timeline": transport.session.timelineFor(open.map((slot) => slot.item.expected)) };
     let reply;
     try {
-      reply = await call.send({ method: "POST", path: "/v1/commands", headers, body, expects: "results" });
+      reply = await call.send({ method: "POST", path: "/v1/commands", headers, shardKey: ANY_SHARD, body, expects: "results" });
     } catch (error) {
       if (!(error instanceof PhalanxError)) throw error;
       for (const slot of open) fail(slot, error);

@@ -19,6 +19,8 @@ export interface ClientOptions {
   bigint?: boolean | undefined;
   /** The default for the option `ordered` of commands, batches and transactions. Default false. */
   ordered?: boolean | undefined;
+  /** Sends writes and fresh reads to their shard's leader, if it is among `urls`. Default true. */
+  followLeaders?: boolean | undefined;
   /** No attempt starts later than this after the call. Default 30,000. */
   retryForMs?: number | undefined;
   /** How long one attempt may take, apart from the time that it asks the node to wait. Default 15,000. */
@@ -44,6 +46,7 @@ export interface Settings {
   token: string | TokenSource | undefined;
   bigint: boolean;
   ordered: boolean;
+  followLeaders: boolean;
   retryForMs: number;
   timeoutMs: number;
   maxBackoffMs: number;
@@ -65,6 +68,7 @@ export function settingsOf(options: ClientOptions): Settings {
     token: options.token,
     bigint: options.bigint ?? false,
     ordered: options.ordered ?? false,
+    followLeaders: options.followLeaders ?? true,
     retryForMs,
     timeoutMs,
     maxBackoffMs,

@@ -3,6 +3,7 @@
 import { Credentials, type Token, subjectOf } from "./credentials.js";
 import { PhalanxError, isProblem, messageOf, notify, problemError } from "./errors.js";
 import { parse, refuseBigInts, trapBigInts } from "./json.js";
+import { Leaders } from "./leaders.js";
 import { IS_BROWSER, askIfUnanswered } from "./live/crowding.js";
 import type { Settings, TokenSource } from "./options.js";
 import { Order, type Turn } from "./order.js";
@@ -16,6 +17,8 @@ export interface Request {
   path: string;
   headers?: Record<string, string | undefined>;
   body?: string;
+  /** Set if a shard's leader answers the request; see `shardKeyOf`. */
+  shardKey?: string;
   /** How long the node is asked to wait; it is added to the timeout. */
   waitMs?: number | undefined;
   /** A member that the reply must have. It tells a node's answer from a captive portal's. */
@@ -66,6 +69,7 @@ export class Transport {
   readonly session: Session;
   readonly credentials: Credentials;
   readonly pending: PendingCommands;
+  readonly leaders: Leaders;
   readonly order = new Order();
   /** The URLs whose responses this client could read. */
   readonly reached = new Set<string>();
@@ -78,6 +82,7 @@ export class Transport {
     this.session = session;
     this.credentials = new Credentials(settings.token);
     this.pending = new PendingCommands(this.credentials);
+    this.leaders = new Leaders(settings);
   }
 
   get url(): string {
@@ -86,7 +91,10 @@ export class Transport {
 
   /** Fails over to the next node, unless another call already has. */
   leave(url: string): void {
-    if (url === this.url) this.#current = (this.#current + 1) % this.settings.urls.length;
+    this.leaders.avoid(url);
+    if (url !== this.url) return;
+    this.#current = (this.#current + 1) % this.settings.urls.length;
+    this.leaders.forgetLeaders();
   }
 
   /** Sends a request whose outcome needs no tracking. Cancellation throws the signal's reason, as `fetch` does. */
@@ -174,13 +182,14 @@ export class Call {
     if (this.#refusal) throw this.#refusal;
     for (;;) {
       if (signal?.aborted) throw cancelled(signal);
-      const url = this.#transport.url;
+      const url = this.#transport.leaders.urlFor(request.shardKey) ?? this.#transport.url;
       const result = await this.#attempt(url, request);
       if (!("error" in result)) return result;
 
       const { error } = result;
       this.isUncertain ||= result.isUncertain === true;
       if (result.movesOn) this.#transport.leave(url);
+      else if (error.status === 429 || error.code === "unexpected-response") this.#transport.leaders.avoid(url);
       if (error.status === 401 && this.#token === "cached" && typeof this.#source === "function") {
         this.#token = "refresh";
         continue;
@@ -287,6 +296,7 @@ export class Call {
     const isExpected = typeof body === "object" && body !== null && (!request.expects || request.expects in body);
     if (isStream || (ok && !request.streams && isExpected)) {
       this.#transport.session.observe(timeline, before);
+      this.#transport.leaders.learn(request.shardKey, url, response);
       return { body, response, timeline, url, token: this.#sentToken };
     }
 

@@ -2,6 +2,7 @@
 
 import { NotAppliedError, PhalanxError, type Problem, UnknownOutcomeError } from "./errors.js";
 import { randomId, stringify } from "./json.js";
+import { shardKeyOf } from "./leaders.js";
 import type { CallOptions } from "./options.js";
 import type { Outgoing } from "./pending.js";
 import type { Session, Version } from "./session.js";
@@ -113,7 +114,8 @@ export async function write<T extends object, R>(
     await call.waitFor(turn);
     call.isUncertain = isResend();
     for (const each of pending) each.sentAt ??= Date.now();
-    const reply = await call.send({ method: "POST", path, headers, body: request.body, waitMs, expects: request.expects });
+    const shardKey = shardKeyOf(request.aggregates[0]);
+    const reply = await call.send({ method: "POST", path, headers, shardKey, body: request.body, waitMs, expects: request.expects });
     const replayed = reply.response.headers.get("Idempotent-Replay") === "true";
     const accepted = { ...read(reply), ...(!dryRun && transport.order.accept(ordered, key)) };
     for (const each of pending) transport.pending.settle(each, (reply.body as { position: string }).position);

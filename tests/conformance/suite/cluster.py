@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import os
+import re
 import signal
 import subprocess
 import uuid
@@ -171,6 +172,16 @@ class Cluster:
         if status >= 300:
             raise Failure(f"{line}: {status} {brief(reply)}")
         return reply
+
+    async def forwards(self) -> float:
+        """How many requests the running nodes have forwarded."""
+        total = 0.0
+        for node in self.nodes:
+            if node.process and not node.is_paused:
+                text = await self.ask("GET /metrics", node=node)
+                counts = re.findall(r"^phalanx_forwards_total\S* (\S+)$", text, re.MULTILINE)
+                total += sum(map(float, counts))
+        return total
 
     async def open_account(self, account: str, owner: str) -> None:
         """Returns once every node's view has the row."""

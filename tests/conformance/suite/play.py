@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from . import calls
-from .cluster import Cluster, token_of
+from .cluster import PATIENCE_S, Cluster, token_of
 from .driver import Answer, Driver
 from .faults import Fault, Record
 from .matching import Failure, brief, eventually, expect, fill, matches, pick
@@ -212,6 +212,22 @@ class Play:
 
     async def step_subscribe(self) -> None:
         await self.cluster.ask(f"PUT /v1/subscriptions/{self.me}", {"publication": "payments"})
+
+    async def step_leader(self, to: int, id: str = "") -> None:
+        """Makes a node the leader of an account's shard."""
+        position = (await self.cluster.history(f"account/{id or self.variables['a']}"))[-1]["position"]
+        line = f"POST /v1/shards/{position.split(':')[0]}/transfer"
+        await eventually(PATIENCE_S, lambda: self.cluster.ask(line, {"to": to}))
+
+    async def step_unforwarded(self, steps: list[dict[str, Any]]) -> None:
+        async def check() -> None:
+            before = await self.cluster.forwards()
+            for step in steps:
+                await self.step(**step)
+            if forwards := await self.cluster.forwards() - before:
+                raise Failure(f"the nodes have forwarded {forwards:.0f} requests")
+
+        await eventually(self.patience_s, check)
 
     async def step_kill(self, node: int) -> None:
         self.cluster.kill(self.cluster.nodes[node - 1])

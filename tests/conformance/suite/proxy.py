@@ -1,4 +1,4 @@
-"""A proxy with one port for each node. It records requests and applies faults; CORS preflights just pass."""
+"""A proxy with one port for each node. It records requests and applies faults; preflights and `/livez` just pass."""
 
 import asyncio
 import contextlib
@@ -96,7 +96,7 @@ class Proxy:
     async def answer(self, exchange: Exchange) -> bool:
         """Returns whether the connection can take another request."""
         record, fault = exchange.record, None
-        if record["method"] != "OPTIONS":
+        if record["method"] != "OPTIONS" and record["path"] != "/livez":
             self.records.append(record)
             if self.is_older_node and record["route"] == "live":
                 fault = Fault("reply", status=404, code="not-found", problem={"retryable": False})
@@ -114,6 +114,8 @@ class Proxy:
         with contextlib.closing(node):
             node.write(exchange.head.with_body(exchange.body))
             head = await wire.read_head(reader)
+            if self.is_older_node:
+                head.headers.pop("phalanx-route", None)
             is_stream = head.headers.get("content-type") == "text/event-stream"
             body = b"" if is_stream else await wire.read_body(reader, head)
             record.update(status=head.status, reply=wire.parse_json(body))

@@ -66,7 +66,7 @@ def parse_json(body: bytes) -> Any:
 
 
 async def request(port: int, line: str, headers: dict[str, str], body: Any = None) -> tuple[int, Any]:
-    """Sends `line`, such as `GET /readyz`. Returns the status and the JSON; status 0 if there is no answer."""
+    """Sends `line`, such as `GET /readyz`. Returns the status and the JSON or text; status 0 if there is no answer."""
     head = Head(f"{line} HTTP/1.1", {"host": f"{HOST}:{port}", "content-type": "application/json"} | headers)
     try:
         async with asyncio.timeout(30):
@@ -74,7 +74,9 @@ async def request(port: int, line: str, headers: dict[str, str], body: Any = Non
             try:
                 writer.write(head.with_body(b"" if body is None else json.dumps(body).encode()))
                 reply = await read_head(reader)
-                return reply.status, parse_json(await read_body(reader, reply))
+                data = await read_body(reader, reply)
+                is_text = reply.headers.get("content-type", "").startswith("text/plain")
+                return reply.status, data.decode() if is_text else parse_json(data)
             finally:
                 writer.close()
     except BROKEN as error:

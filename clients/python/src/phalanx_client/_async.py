@@ -15,6 +15,7 @@ from ._http import Call, Cluster, Reply, Request, segment
 from ._identity import Identity, Token
 from ._io import AsyncIo
 from ._json import Body
+from ._leaders import shard_key_of
 from ._positions import Positions
 from ._query import joined
 from ._reads import AsyncView, found, read_at
@@ -41,6 +42,7 @@ def connect_async(
     on_unauthorized: Callable[[], object] | None = None,
     positions: str = "",
     ordered: bool = False,
+    follow_leaders: bool = True,
     retry_for: float = 30,
     timeout: float = 15,
     max_backoff: float = 5,
@@ -52,7 +54,7 @@ def connect_async(
     known = Positions(positions)
     io = AsyncIo(http_client)
     identity = Identity(token, on_unauthorized)
-    cluster = Cluster(io, urls, identity, retry_for, timeout, max_backoff, silence, view_wait, ordered)
+    cluster = Cluster(io, urls, identity, retry_for, timeout, max_backoff, silence, view_wait, ordered, follow_leaders)
     return AsyncClient(cluster, known)
 
 
@@ -238,7 +240,7 @@ class AsyncAggregate:
         if justification and not re.fullmatch(r"[!-~]+( [!-~]+)*", justification):
             raise ValueError(f"a justification is an ASCII name, not {justification!r}")
         headers = {"Phalanx-Justification": justification} if justification else {}
-        request = Request("GET", self._path, headers=headers)
+        request = Request("GET", self._path, headers=headers, shard_key=shard_key_of(self._name))
         after = after or self._positions.of(self._name)
         result = await read_at(self._positions, request, after, lambda it: Call(self._cluster).fetch(it, parse))
         return found(result, "aggregate-not-found")

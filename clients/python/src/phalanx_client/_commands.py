@@ -14,6 +14,7 @@ from typing import Any, TypeAlias, TypeVar
 from ._errors import NotAppliedError, UnknownOutcomeError, mark_unknown
 from ._http import Call, Cluster, Failure, Reply, Request, duration, failure_of, log
 from ._json import encode, timestamp
+from ._leaders import ANY_SHARD, shard_key_of
 from ._ordering import AggregateName
 from ._positions import Positions
 from ._values import (
@@ -108,6 +109,7 @@ async def _send(
     resend: bool,
     parse: Callable[[str, Reply], T],
 ) -> T | Rejected:
+    request = replace(request, shard_key=shard_key_of(aggregates[0]) if aggregates else ANY_SHARD)
     call, key = Call(cluster), request.headers["Idempotency-Key"]
     call.in_doubt = resend or key in cluster.keys_in_doubt
     with _unknown_if_interrupted(cluster, [key], lambda: call.in_doubt):
@@ -237,7 +239,7 @@ async def send_batch(
                 item.in_doubt |= item.key in cluster.keys_in_doubt
             while pending:
                 body = start + b",".join(item.json for item in pending) + b"]}"
-                request = Request("POST", "/v1/commands", headers=headers, body=body)
+                request = Request("POST", "/v1/commands", headers=headers, body=body, shard_key=ANY_SHARD)
                 answer = await call.attempt(request, parse)
                 for index, item in enumerate(pending):
                     item.result = answer if isinstance(answer, Failure) else answer[index]

@@ -21,6 +21,7 @@ from ._errors import NotAppliedError, PositionUnknownError, Problem
 from ._identity import Identity, token_of
 from ._io import Exchange, Io
 from ._json import decode_object
+from ._leaders import Leaders
 from ._ordering import AggregateName, Ordering
 from ._values import with_timeline
 
@@ -77,6 +78,8 @@ class Cluster:
     silence: float
     view_wait: float
     is_ordered: bool
+    follows_leaders: bool
+    leaders: Leaders = field(init=False, repr=False)
     current: _Choice = field(default_factory=_Choice)
     orderings: dict[int, Ordering] = field(default_factory=dict)
     keys_in_doubt: OrderedDict[str, None] = field(default_factory=OrderedDict, repr=False)
@@ -94,6 +97,7 @@ class Cluster:
         for name in ("timeout", "max_backoff", "silence", "view_wait"):
             if not 0 < getattr(self, name) < math.inf:
                 raise ValueError(f"{name} must be a positive number of seconds")
+        self.leaders = Leaders(self.io, self.urls, self.follows_leaders)
 
     def with_identity(self, identity: Identity) -> "Cluster":
         cluster = copy(self)
@@ -109,8 +113,10 @@ class Cluster:
 
     def leave(self, node: int) -> None:
         """Fails over to the next node, unless a concurrent call already has."""
+        self.leaders.avoid(node)
         if self.current.node == node:
             self.current.node = (node + 1) % len(self.urls)
+            self.leaders.forget_leaders()
 
     def doubt(self, key: str) -> None:
         """Notes that an attempt with this key may be stored.
@@ -136,6 +142,8 @@ class Request:
     body: bytes | None = None
     wait: float = 0
     timeout: float = math.inf
+    # Set if a shard's leader answers the request; see `shard_key_of`.
+    shard_key: str | None = None
 
 
 @dataclass(frozen=True)
@@ -264,6 +272,7 @@ class Call:
     async def attempt(self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
         async def read(exchange: Exchange) -> T:
             body = decode_object(await self._read_body(request, exchange))
+            self._cluster.leaders.learn(request.shard_key, self.node, exchange.response)
             replayed = exchange.response.headers.get("idempotent-replay") == "true"
             return parse(Reply(body, timeline_of(exchange.response), replayed, self._sent_at))
 
@@ -297,7 +306,8 @@ class Call:
             headers = await self._headers(request)
         except Exception as error:  # noqa: BLE001 - the application's token function may raise anything
             return Failure(f"failed to get a token: {error!r}", is_of_token=True, cause=error)
-        self.node, self._sent_at = self._cluster.current.node, time.monotonic()
+        self.node = self._cluster.leaders.node_for(request.shard_key, self._cluster.current.node)
+        self._sent_at = time.monotonic()
         # Set before sending, so that any interruption reports an unknown outcome.
         was_in_doubt, self.in_doubt = self.in_doubt, True
         try:
@@ -313,6 +323,8 @@ class Call:
             self.in_doubt = was_in_doubt or result.is_unknown
             if result.status is None or result.status in _GATEWAY_STATUSES:
                 self._cluster.leave(self.node)
+            elif result.status == 429 or result.problem is None:
+                self._cluster.leaders.avoid(self.node)
         return result
 
     async def _headers(self, request: Request) -> dict[str, str]:

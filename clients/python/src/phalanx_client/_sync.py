@@ -197,6 +197,7 @@ def connect(
     on_unauthorized: Callable[[], object] | None = None,
     positions: str = "",
     ordered: bool = False,
+    follow_leaders: bool = True,
     retry_for: float = 30,
     timeout: float = 15,
     max_backoff: float = 5,
@@ -207,11 +208,12 @@ def connect(
     """Makes a client. It connects at its first call. Times are in seconds.
 
     Args:
-        urls: The nodes. The client stays with one until a connection error, a timeout, or a 502, 503 or 504.
+        urls: The nodes. Leaders apart, it stays with one until a connection error, a timeout, or a 502, 503 or 504.
         token: A bearer token, or a function that gives the current one before each attempt.
         on_unauthorized: Called after a 401, before `token` is asked again; clear a cached token in it.
         positions: The `export_positions()` of another client, whose writes this one's views must reflect.
         ordered: Makes a write wait for the outcome of earlier ones to its aggregates, from any thread or session.
+        follow_leaders: Sends writes and fresh reads to their shard's leader, if it is among `urls`.
         retry_for: The time after which a call starts no further attempt.
         timeout: The limit for an attempt to connect, to send, and to get its answer, apart from its `wait`.
         max_backoff: The longest pause between attempts, unless `Retry-After` asks for more.
@@ -222,5 +224,5 @@ def connect(
     known = Positions(positions)
     io = BlockingIo(http_client)
     identity = Identity(token, on_unauthorized)
-    cluster = Cluster(io, urls, identity, retry_for, timeout, max_backoff, silence, view_wait, ordered)
+    cluster = Cluster(io, urls, identity, retry_for, timeout, max_backoff, silence, view_wait, ordered, follow_leaders)
     return Client(AsyncClient(cluster, known))

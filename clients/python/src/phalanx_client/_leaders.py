@@ -1,0 +1,112 @@
+"""Learns from `Phalanx-Route` which of the client's URLs leads an aggregate's shard.
+
+A URL is chosen only after it has named its node at `/livez`, so no command is spent on finding out whether it works.
+Threads share this without a lock: a lost update costs a forward or a probe.
+"""
+
+import math
+import re
+import time
+from collections import OrderedDict
+from collections.abc import Sequence
+from contextlib import suppress
+
+import httpx
+
+from ._io import Io
+from ._ordering import AggregateName
+
+_MAX_KEYS = 10_000
+_PROBE_TIMEOUT_S = 2
+# The least time from a URL's probe or failure to its next probe.
+_PROBE_INTERVAL_S = 10
+
+ANY_SHARD = ""
+"""The key of a request whose shard is known only if the cluster has just one."""
+
+
+def shard_key_of(aggregate: AggregateName) -> str:
+    """What decides an aggregate's shard: its partition, or else its type and id."""
+    partition, mark, _ = aggregate[1].partition("!")
+    return partition + mark if mark else f"{aggregate[0]}/{aggregate[1]}"
+
+
+def _hint_of(response: httpx.Response) -> dict[str, str]:
+    return dict(re.findall(r"(\w+)=([^\s,;]+)", response.headers.get("phalanx-route", "")))
+
+
+class Leaders:
+    """A `node` is an index of `urls`, and a name is what the header calls a node."""
+
+    def __init__(self, io: Io, urls: Sequence[str], is_enabled: bool) -> None:
+        self._io = io
+        self._urls = urls
+        self._is_enabled = is_enabled and len(urls) > 1
+        # By key, least recently used first.
+        self._shards: OrderedDict[str, str] = OrderedDict()
+        # Names by shard.
+        self._leaders: dict[str, str] = {}
+        self._names: list[str | None] = [None] * len(urls)
+        self._next_probe_at = [-math.inf] * len(urls)
+        self._has_one_shard = False
+
+    def node_for(self, key: str | None, fallback: int) -> int:
+        if key is None:
+            return fallback
+        leader = self._leaders.get("0" if self._has_one_shard else self._shards.get(key, ""))
+        return next((node for node, name in enumerate(self._names) if name and name == leader), fallback)
+
+    def learn(self, key: str | None, node: int, response: httpx.Response) -> None:
+        """Takes the hint of a successful reply from `node`."""
+        if key is None or not self._is_enabled:
+            return
+        name, leader, shard, shards = map(_hint_of(response).get, ("node", "leader", "shard", "shards"))
+        if self._names[node] not in (None, name):
+            # A balancer, or a node that was replaced.
+            self.avoid(node)
+            return
+        if not leader or not shard:
+            return
+        self._has_one_shard = shards == "1"
+        self._leaders[shard] = leader
+        if not self._has_one_shard:
+            if key == ANY_SHARD:
+                return
+            self._shards.pop(key, None)
+            self._shards[key] = shard
+            if len(self._shards) > _MAX_KEYS:
+                self._shards.popitem(last=False)
+        if leader != name and leader not in self._names:
+            self._probe_all_but(node)
+
+    def avoid(self, node: int) -> None:
+        """Stops choosing `node` until a later probe succeeds."""
+        self._names[node] = None
+        self._next_probe_at[node] = time.monotonic() + _PROBE_INTERVAL_S
+
+    def forget_leaders(self) -> None:
+        """After a failover, whose URL may be of another cluster."""
+        self._leaders.clear()
+
+    def _probe_all_but(self, answering: int) -> None:
+        now = time.monotonic()
+        for node, due in enumerate(self._next_probe_at):
+            if node != answering and now >= due:
+                self._next_probe_at[node] = now + _PROBE_INTERVAL_S
+                probe = self._probe(node)
+                try:
+                    self._io.spawn(probe)
+                except RuntimeError:
+                    # No thread can start, as at exit. That must not fail the command.
+                    probe.close()
+
+    async def _probe(self, node: int) -> None:
+        if self._io.is_closed:
+            return
+        name, url = None, f"{self._urls[node]}/livez"
+        # The application's HTTP client may raise anything, and so may one that is closed meanwhile.
+        with suppress(Exception):
+            exchange = await self._io.send("GET", url, is_stream=False, timeout=_PROBE_TIMEOUT_S)
+            await exchange.close()
+            name = _hint_of(exchange.response).get("node")
+        self._names[node] = name

@@ -1,0 +1,100 @@
+// Learns from `Phalanx-Route` which of the client's URLs leads an aggregate's shard.
+//
+// A URL is chosen only after it has named its node at `/livez`, so no command is spent on finding out whether it works.
+
+import type { Settings } from "./options.js";
+import { startTimer } from "./time.js";
+
+const MAX_KEYS = 10_000;
+const PROBE_TIMEOUT_MS = 2000;
+/** The least time from a URL's probe or failure to its next probe. */
+const PROBE_INTERVAL_MS = 10_000;
+
+/** The key of a request whose shard is known only if the cluster has just one. */
+export const ANY_SHARD = "";
+
+/** What decides an aggregate's shard: its partition, or else its type and id. */
+export function shardKeyOf(aggregate: { type: string; id: string } | undefined): string {
+  return aggregate ? (/^[^!]*!/.exec(aggregate.id)?.[0] ?? `${aggregate.type}/${aggregate.id}`) : ANY_SHARD;
+}
+
+export class Leaders {
+  readonly #settings: Settings;
+  /** By key, least recently used first. */
+  readonly #shards = new Map<string, string>();
+  /** Node names by shard. */
+  readonly #leaders = new Map<string, string>();
+  /** Node names by URL. */
+  readonly #nodes = new Map<string, string | undefined>();
+  readonly #nextProbeAt = new Map<string, number>();
+  #hasOneShard = false;
+
+  constructor(settings: Settings) {
+    this.#settings = settings;
+  }
+
+  urlFor(key: string | undefined): string | undefined {
+    if (key === undefined) return undefined;
+    const shard = this.#hasOneShard ? "0" : this.#shards.get(key);
+    return this.#urlOf(shard && this.#leaders.get(shard));
+  }
+
+  /** Takes the hint of a successful reply from `url`. */
+  learn(key: string | undefined, url: string, response: Response): void {
+    const { urls, followLeaders } = this.#settings;
+    if (key === undefined || !followLeaders || urls.length === 1) return;
+    const { node, leader, shard, shards } = hintOf(response);
+    // A balancer, or a node that was replaced.
+    if ((this.#nodes.get(url) ?? node) !== node) return this.avoid(url);
+    if (!leader || !shard) return;
+    this.#hasOneShard = shards === "1";
+    this.#leaders.set(shard, leader);
+    if (!this.#hasOneShard) {
+      if (key === ANY_SHARD) return;
+      this.#shards.delete(key);
+      this.#shards.set(key, shard);
+      if (this.#shards.size > MAX_KEYS) this.#shards.delete(this.#shards.keys().next().value ?? key);
+    }
+    if (leader === node || this.#urlOf(leader)) return;
+    for (const other of urls) {
+      if (other !== url && performance.now() >= (this.#nextProbeAt.get(other) ?? 0)) void this.#probe(other);
+    }
+  }
+
+  /** Stops choosing `url` until a later probe succeeds. */
+  avoid(url: string): void {
+    this.#nodes.delete(url);
+    this.#nextProbeAt.set(url, performance.now() + PROBE_INTERVAL_MS);
+  }
+
+  /** After a failover, whose URL may be of another cluster. */
+  forgetLeaders(): void {
+    this.#leaders.clear();
+  }
+
+  #urlOf(node: string | undefined): string | undefined {
+    return node === undefined ? undefined : this.#settings.urls.find((url) => this.#nodes.get(url) === node);
+  }
+
+  async #probe(url: string): Promise<void> {
+    this.#nextProbeAt.set(url, performance.now() + PROBE_INTERVAL_MS);
+    const { fetch } = this.#settings;
+    const probe = new AbortController();
+    const stopTimer = startTimer(PROBE_TIMEOUT_MS, () => probe.abort());
+    try {
+      const init = { method: "GET", headers: new Headers(), signal: probe.signal, redirect: "manual", cache: "no-store" } as const;
+      const response = await fetch(`${url}/livez`, init);
+      this.#nodes.set(url, hintOf(response).node);
+      await response.body?.cancel();
+    } catch {
+      this.#nodes.delete(url);
+    } finally {
+      stopTimer();
+    }
+  }
+}
+
+function hintOf(response: Response): Partial<Record<"node" | "leader" | "shard" | "shards", string>> {
+  const members = (response.headers.get("Phalanx-Route") ?? "").matchAll(/(\w+)=([^\s,;]+)/g);
+  return Object.fromEntries(Array.from(members, (member) => member.slice(1)));
+}
