@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 use contestant::Contestant;
@@ -128,6 +129,12 @@ type Samples = BTreeMap<&'static str, BTreeMap<&'static str, Vec<Sample>>>;
 
 /// Runs the comparison and prints the table.
 pub(crate) fn run(args: &Args) -> ExitCode {
+    // The generator inherits this. With 512 clients and three leaders it has 1,536 connections.
+    let limit = getrlimit(Resource::Nofile);
+    let current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
+        eprintln!("compare: failed to raise the limit on open files: {error}");
+    }
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

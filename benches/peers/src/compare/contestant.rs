@@ -24,6 +24,9 @@ pub(super) enum Contestant {
     Map,
     #[value(name = "phalanx-3")]
     Phalanx3,
+    // Runs as a variant of `phalanx-3`.
+    #[value(name = "phalanx-3-one-shard")]
+    Phalanx3OneShard,
     #[value(name = "postgres-3")]
     Postgres3,
     #[value(name = "pekko-3")]
@@ -62,7 +65,7 @@ impl Group {
 }
 
 impl Contestant {
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::Phalanx,
         Self::PhalanxAccount,
         Self::RocksdbFloor,
@@ -74,14 +77,22 @@ impl Contestant {
         Self::Redis,
         Self::Map,
         Self::Phalanx3,
+        Self::Phalanx3OneShard,
         Self::Postgres3,
         Self::Pekko3,
         Self::Etcd3,
     ];
 
+    /// Those whose nodes forward requests to a leader.
+    pub(super) const FORWARDING: [Self; 2] = [Self::Phalanx3, Self::Phalanx3OneShard];
+
     pub(super) fn group(self) -> Group {
         match self {
-            Self::Phalanx3 | Self::Postgres3 | Self::Pekko3 | Self::Etcd3 => Group::Three,
+            Self::Phalanx3
+            | Self::Phalanx3OneShard
+            | Self::Postgres3
+            | Self::Pekko3
+            | Self::Etcd3 => Group::Three,
             Self::Phalanx
             | Self::PhalanxAccount
             | Self::RocksdbFloor
@@ -117,6 +128,7 @@ impl Contestant {
             Self::Redis => "redis",
             Self::Map => "map",
             Self::Phalanx3 => "phalanx-3",
+            Self::Phalanx3OneShard => "phalanx-3-one-shard",
             Self::Postgres3 => "postgres-3",
             Self::Pekko3 => "pekko-3",
             Self::Etcd3 => "etcd-3",
@@ -136,7 +148,8 @@ impl Contestant {
             Self::Restate => "Restate, with a virtual object of its TypeScript SDK in Node.js",
             Self::Redis => "Redis, appendfsync always, rule in Lua, driven without HTTP",
             Self::Map => "axum answering from a map, nothing stored",
-            Self::Phalanx3 => "three nodes of this; orders with 100-byte events",
+            Self::Phalanx3 => "three nodes of this, eight shards; orders with 100-byte events",
+            Self::Phalanx3OneShard => "the same with one shard",
             Self::Postgres3 => "axum + PostgreSQL, two synchronous standbys, ANY 1",
             Self::Pekko3 => "three Pekko nodes over PostgreSQL, two synchronous standbys, ANY 1",
             Self::Etcd3 => "etcd, three members, rule by compare-and-put, driven by gRPC",
@@ -157,7 +170,8 @@ impl Contestant {
             | Self::RocksdbFloor
             | Self::Wal
             | Self::Map
-            | Self::Phalanx3 => None,
+            | Self::Phalanx3
+            | Self::Phalanx3OneShard => None,
             Self::Postgres | Self::Postgres3 => {
                 let programs = ["postgres", "initdb", "pg_basebackup"];
                 let all = programs.iter().all(|name| postgres_program(name).is_some());

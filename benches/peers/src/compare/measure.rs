@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::contestant::Contestant;
+use super::contestant::{Contestant, Group};
 use super::running::Running;
 use super::sagas::{self, Sagas};
 use super::variant::Variant;
@@ -53,6 +53,13 @@ const READS: Workload = Workload {
     ..WRITES
 };
 
+/// An additional workload for contestants of three nodes.
+pub(super) const MANY_CLIENTS: Workload = Workload {
+    name: "512 clients, writes",
+    clients: 512,
+    ..WRITES
+};
+
 /// Additional workloads for contestants with transactions.
 pub(super) const LEDGER: [Workload; 3] = [LEDGER_DEPOSITS, TRANSFERS, HOT_TRANSFERS];
 
@@ -72,9 +79,9 @@ pub(super) const HOT_TRANSFERS: Workload = Workload {
     ..WRITES
 };
 
-/// Additional workloads for `phalanx-3`, forwarded through other nodes. The first of each pair is
+/// Additional workloads for three nodes of Phalanx, forwarded through other nodes. The first of each pair is
 /// its baseline.
-pub(super) const DETOURS: [(Workload, Workload); 4] = [
+pub(super) const DETOURS: [(Workload, Workload); 5] = [
     (
         WRITES,
         Workload {
@@ -107,6 +114,14 @@ pub(super) const DETOURS: [(Workload, Workload); 4] = [
             ..READS
         },
     ),
+    (
+        MANY_CLIENTS,
+        Workload {
+            name: "512 clients, writes to any node",
+            route: "any",
+            ..MANY_CLIENTS
+        },
+    ),
 ];
 
 /// A contestant's stages in order: the workload that prepares a set of aggregates, and those measured on it.
@@ -114,7 +129,10 @@ pub(super) fn stages(args: &Args, contestant: Contestant) -> Vec<(Workload, Vec<
     let mut stages = Vec::new();
     if !args.transfers {
         let mut all = WORKLOADS.to_vec();
-        if contestant == Contestant::Phalanx3 {
+        if contestant.group() == Group::Three {
+            all.push(MANY_CLIENTS);
+        }
+        if Contestant::FORWARDING.contains(&contestant) {
             all.extend(DETOURS.map(|(_, detour)| detour));
         }
         stages.push((WRITES, all));
@@ -155,7 +173,7 @@ impl<'a> Load<'a> {
     /// Deposits, or what the variant sends in their place.
     pub(super) fn of_variant(args: &'a Args, variant: &Variant) -> Self {
         Self {
-            route: &args.variants.route,
+            route: variant.route.unwrap_or(args.variants.route.as_str()),
             aggregates: variant.aggregates.unwrap_or(args.aggregates),
             only_deposits: true,
             keys: variant.features.keys,

@@ -138,6 +138,8 @@ impl Scenario {
             let features = variant.features;
             let why = if variant.contestant != contestant {
                 format!("takes only variants of {}", contestant.name())
+            } else if variant.route.is_some() {
+                "takes no route of a variant".to_owned()
             } else if features.sagas.is_some() {
                 "sends no sagas".to_owned()
             } else if features.reader && self != Self::Growth {

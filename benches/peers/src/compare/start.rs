@@ -52,7 +52,10 @@ impl Variant {
             directory,
         };
         match self.contestant {
-            Contestant::Phalanx | Contestant::PhalanxAccount | Contestant::Phalanx3 => {
+            Contestant::Phalanx
+            | Contestant::PhalanxAccount
+            | Contestant::Phalanx3
+            | Contestant::Phalanx3OneShard => {
                 Box::pin(phalanx::start(args, self, &path, &mut running)).await?;
             }
             Contestant::Etcd3 => etcd::start_three(&path, &mut running)?,

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::contestant::{Contestant, Group};
 use super::idle::SHARDS;
 use super::measure::{
-    DETOURS, HOT_TRANSFERS, LEDGER, LEDGER_DEPOSITS, Sample, TRANSFERS, WORKLOADS,
+    DETOURS, HOT_TRANSFERS, LEDGER, LEDGER_DEPOSITS, MANY_CLIENTS, Sample, TRANSFERS, WORKLOADS,
 };
 use super::scenarios::Outcome;
 use super::{Args, CompareError, Samples};
@@ -41,9 +41,10 @@ struct Row {
     phalanx_p50_ratio: Option<f64>,
 }
 
-/// A `phalanx-3` result for requests forwarded through other nodes.
+/// A result of Phalanx for requests forwarded through other nodes.
 #[derive(Debug, Serialize)]
 struct Detour {
+    contestant: &'static str,
     workload: &'static str,
     median: Sample,
     /// Its throughput divided by that of requests to the leader.
@@ -126,7 +127,7 @@ fn rows(samples: &Samples) -> Vec<Row> {
     let mut rows = Vec::new();
     for contestant in Contestant::ALL {
         let group = contestant.group();
-        for workload in WORKLOADS.into_iter().chain(LEDGER) {
+        for workload in WORKLOADS.into_iter().chain([MANY_CLIENTS]).chain(LEDGER) {
             let Some(median) = find(samples, contestant, workload.name) else {
                 continue;
             };
@@ -145,11 +146,17 @@ fn rows(samples: &Samples) -> Vec<Row> {
 }
 
 fn detours(samples: &Samples) -> Vec<Detour> {
-    let of = |workload: &str| find(samples, Contestant::Phalanx3, workload);
+    let of = |contestant| detours_of(samples, contestant);
+    Contestant::FORWARDING.into_iter().flat_map(of).collect()
+}
+
+fn detours_of(samples: &Samples, contestant: Contestant) -> Vec<Detour> {
+    let of = |workload: &str| find(samples, contestant, workload);
     let detour = |(direct, detour): (super::measure::Workload, super::measure::Workload)| {
         let median = of(detour.name)?;
         let leader = of(direct.name);
         Some(Detour {
+            contestant: contestant.name(),
             workload: detour.name,
             median,
             throughput_of_leader: leader.map(|leader| median.per_second / leader.per_second),
@@ -197,7 +204,7 @@ fn render(args: &Args, rows: &[Row], detours: &[Detour]) -> String {
         args.rounds, args.seconds, args.aggregates
     );
     for group in Group::ALL {
-        for workload in WORKLOADS.into_iter().chain(LEDGER) {
+        for workload in WORKLOADS.into_iter().chain([MANY_CLIENTS]).chain(LEDGER) {
             let here = |row: &&Row| row.nodes == group.name() && row.workload == workload.name;
             let rows: Vec<&Row> = rows.iter().filter(here).collect();
             if !rows.is_empty() {
@@ -210,11 +217,12 @@ fn render(args: &Args, rows: &[Row], detours: &[Detour]) -> String {
             }
         }
     }
-    if !detours.is_empty() {
-        let title = "three nodes: phalanx-3 by other ways";
-        text += &head(title, ["of leader", "of leader p50"]);
-    }
+    let mut previous = None;
     for detour in detours {
+        if previous.replace(detour.contestant) != Some(detour.contestant) {
+            let title = format!("{} by other ways", detour.contestant);
+            text += &head(&title, ["of leader", "of leader p50"]);
+        }
         let ratios = [detour.throughput_of_leader, detour.p50_of_leader];
         text += &line(detour.workload, &detour.median, ratios);
     }
@@ -328,15 +336,17 @@ mod tests {
     #[test]
     fn a_detour_is_compared_with_the_direct_way() {
         let mut samples = Samples::new();
-        let all = samples.entry("phalanx-3").or_default();
-        for (direct, detour) in DETOURS {
-            all.insert(direct.name, vec![sample(40.0)]);
-            all.insert(detour.name, vec![sample(30.0)]);
+        for (name, rate) in [("phalanx-3", 40.0), ("phalanx-3-one-shard", 60.0)] {
+            let all = samples.entry(name).or_default();
+            for (direct, detour) in DETOURS {
+                all.insert(direct.name, vec![sample(rate)]);
+                all.insert(detour.name, vec![sample(30.0)]);
+            }
         }
         let ratios: Vec<_> = detours(&samples)
             .iter()
             .map(|detour| detour.throughput_of_leader)
             .collect();
-        assert_eq!(ratios, [Some(0.75); 4]);
+        assert_eq!(ratios, [[Some(0.75); 5], [Some(0.5); 5]].concat());
     }
 }

@@ -10,6 +10,9 @@ use super::Args;
 use super::contestant::{Contestant, Group};
 use super::sagas::Sagas;
 
+/// The values of `phalanx bench --route`.
+pub(super) const ROUTES: [&str; 3] = ["any", "leader", "other"];
+
 /// A contestant, and how it differs from the stock one.
 #[derive(Debug, Clone)]
 pub(super) struct Variant {
@@ -24,6 +27,8 @@ pub(super) struct Variant {
     pub(super) nodes: usize,
     /// How many of them keep views, if not all.
     pub(super) query_nodes: Option<usize>,
+    /// In place of `--route`.
+    pub(super) route: Option<&'static str>,
     pub(super) features: Features,
     variables: Vec<Variable>,
 }
@@ -93,7 +98,7 @@ pub(super) enum VariantError {
     #[error(
         "`{0}` is none of section.key=VALUE, VARIABLE=VALUE, binary=PATH, aggregates=COUNT, \
          query-nodes=COUNT, views=postgres, keys, token, backup, reader, production, sagas, \
-         sagas=awaited, module and module=large"
+         sagas=awaited, route=any|leader|other, module and module=large"
     )]
     Change(String),
     #[error("`{0}` names a node that the contestant does not have")]
@@ -105,6 +110,12 @@ pub(super) enum VariantError {
 impl Variant {
     /// The unmodified contestant.
     pub(super) fn stock(contestant: Contestant) -> Self {
+        if contestant == Contestant::Phalanx3OneShard {
+            let mut variant = Self::stock(Contestant::Phalanx3);
+            contestant.name().clone_into(&mut variant.name);
+            variant.set("cluster.shards", "1", Vec::new());
+            return variant;
+        }
         Self {
             name: contestant.name().to_owned(),
             contestant,
@@ -115,6 +126,7 @@ impl Variant {
                 Group::Three => 3,
             },
             query_nodes: None,
+            route: None,
             features: Features::default(),
             variables: Vec::new(),
         }
@@ -178,7 +190,11 @@ impl Variant {
                 let count = value.parse::<usize>().ok().filter(|&count| count > 0);
                 self.query_nodes = Some(count.ok_or_else(unreadable)?);
             }
-            "query-nodes" => return Err(no_effect()),
+            "route" if self.contestant == Phalanx3 => {
+                let route = ROUTES.into_iter().find(|route| *route == value);
+                self.route = Some(route.ok_or_else(unreadable)?);
+            }
+            "query-nodes" | "route" => return Err(no_effect()),
             _ if key != "binary" && !is_setting && !is_variable => return Err(unreadable()),
             _ if is_phalanx || (is_pekko && is_variable) => self.set(name, value, nodes),
             _ => return Err(no_effect()),
@@ -227,6 +243,15 @@ mod tests {
     }
 
     #[test]
+    fn one_shard_is_a_setting_of_three_nodes() {
+        let variant: Variant = "phalanx-3-one-shard+route=leader".parse().unwrap();
+        assert_eq!(variant.contestant, Contestant::Phalanx3);
+        assert_eq!(variant.route, Some("leader"));
+        let applies = variant.environment(3).last();
+        assert_eq!(applies, Some(("PHALANX__CLUSTER__SHARDS", "1")));
+    }
+
+    #[test]
     fn production_is_four_features() {
         let features = |text: &str| text.parse::<Variant>().unwrap().features;
         let all = features("phalanx+keys+token+backup+reader");
@@ -259,6 +284,8 @@ mod tests {
             ("phalanx+sagas=later", Change("sagas=later".into())),
             ("phalanx-3+query-nodes=0", Change("query-nodes=0".into())),
             ("phalanx+query-nodes=1", NoEffect("query-nodes=1".into())),
+            ("phalanx-3+route=near", Change("route=near".into())),
+            ("postgres-3+route=any", NoEffect("route=any".into())),
             ("postgres+keys", NoEffect("keys".into())),
             ("wal+binary=/old", NoEffect("binary=/old".into())),
             (

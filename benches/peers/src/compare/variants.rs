@@ -17,7 +17,7 @@ use super::running::Running;
 use super::table::{median_of, publish};
 use super::usage::{processor_time, resident_bytes};
 use super::usl::Usl;
-use super::variant::Variant;
+use super::variant::{ROUTES, Variant};
 use super::{Args, CompareError};
 use soak::Soak;
 
@@ -34,7 +34,7 @@ pub(super) struct Options {
     /// Each is a contestant, then any of `+section.key=VALUE` (a setting of Phalanx),
     /// `+VARIABLE=VALUE`, `+binary=PATH` and `+aggregates=COUNT`. `+section.key@2,3=VALUE` applies
     /// to those nodes only. Phalanx also takes `+keys`, `+token`, `+backup`, `+reader`, `+production` (those four),
-    /// `+sagas`, `+sagas=awaited`, `+module`, `+module=large`, `+views=postgres` and `+query-nodes=COUNT`.
+    /// `+sagas`, `+sagas=awaited`, `+module`, `+module=large`, `+views=postgres`, `+route=leader` and `+query-nodes=COUNT`.
     #[arg(value_name = "VARIANT")]
     pub(super) variants: Vec<Variant>,
     /// Clients of the variants. Four or more counts are fitted to the Universal Scalability Law.
@@ -49,7 +49,7 @@ pub(super) struct Options {
     #[arg(long, requires = "variants")]
     reads: bool,
     /// Which node of a `phalanx-3` variant gets a request; `any` spreads the clients evenly.
-    #[arg(long, default_value = "any", value_parser = ["any", "leader", "other"], requires = "variants")]
+    #[arg(long, default_value = "any", value_parser = ROUTES, requires = "variants")]
     pub(super) route: String,
     /// Draw the variants' throughput against clients into this SVG file.
     #[arg(long, requires = "variants")]
@@ -91,7 +91,8 @@ pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
         if let Some(reason) = variant.missing(args) {
             return Err(CompareError::Measure(format!("{}: {reason}", variant.name)));
         }
-        if variant.features.sagas.is_some() && (options.reads || options.route != "any") {
+        let route = variant.route.unwrap_or(options.route.as_str());
+        if variant.features.sagas.is_some() && (options.reads || route != "any") {
             let why = format!("{}: sagas take neither --reads nor --route", variant.name);
             return Err(CompareError::Measure(why));
         }
