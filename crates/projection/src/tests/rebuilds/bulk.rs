@@ -10,7 +10,6 @@ use phalanx_actors::projection::{
     HandlerError, Projection, ProjectionRegistry, Row, Subscriptions, Table,
 };
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
-use phalanx_domain::views::Accounts;
 use phalanx_domain::{Account, AccountEvent};
 use phalanx_journal::Journal;
 
@@ -18,7 +17,7 @@ use super::purges::{MARKER, erase, holds_marker, purge, purged};
 use super::registry;
 use crate::state::build::Build;
 use crate::store::sqlite::check::check;
-use crate::tests::kit::{World, all, on_both_stores, rows, until, writes};
+use crate::tests::kit::{Accounts, World, all, on_both_stores, rows, until, writes};
 use crate::{NodeOptions, ProjectionDeps, Projections, Views};
 
 on_both_stores!(
