@@ -7,7 +7,7 @@ mod damage;
 mod edges;
 mod follow;
 mod hidden;
-mod kit;
+pub(crate) mod kit;
 mod masks;
 mod poison;
 mod queries;

@@ -64,7 +64,7 @@ macro_rules! on_both_stores {
 pub(super) use on_both_stores;
 
 impl World {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::on_disk(MemoryDisk::inline(), 0)
     }
 
@@ -250,7 +250,7 @@ impl World {
         }
     }
 
-    pub(super) fn deps(&self) -> ProjectionDeps {
+    pub(crate) fn deps(&self) -> ProjectionDeps {
         ProjectionDeps {
             feed: Arc::new(self.journal.clone()),
             journal: Arc::new(self.journal.clone()),

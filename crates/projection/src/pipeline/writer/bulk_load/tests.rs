@@ -1,13 +1,18 @@
 //! A flush, one transaction at a time.
 
+use futures_util::FutureExt as _;
 use phalanx_actors::projection::{ProjectionRegistry, Stored, Value};
 use phalanx_domain::views::Accounts;
 
 use super::*;
+use crate::pipeline::writer::{Writer, WriterOptions};
+use crate::state::reader_activity::ReaderActivity;
 use crate::state::stored::BuildState;
 use crate::store::sqlite::check::check;
 use crate::store::sqlite::commit_digest;
+use crate::store::sqlite::disk_quota::DiskQuota;
 use crate::store::staged::change;
+use crate::tests::kit::World;
 
 /// Two slices.
 const ROWS: u64 = 1100;
@@ -81,4 +86,55 @@ async fn a_flush_is_all_or_nothing_wherever_it_fails_or_is_killed() {
         assert_eq!(store.builds().await.unwrap()[0].tables, definition.tables);
         store.close().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_live_view_commits_after_each_slice_of_a_flush() {
+    let mut registry = ProjectionRegistry::default();
+    registry.register::<Accounts>().unwrap();
+    let definition = registry.iter().next().unwrap();
+    let (world, directory) = (World::new(), tempfile::TempDir::new().unwrap());
+    let path = directory.path().join("views.sqlite");
+    let mut store = Box::pin(Store::open(&path, "journal", 1)).await.unwrap();
+    let live = Box::pin(store.create(definition, BuildState::Live)).await;
+    let live = Arc::new(live.unwrap());
+    let next = Box::pin(store.create(definition, BuildState::Building)).await;
+    let next = Arc::new(next.unwrap());
+    let options = WriterOptions {
+        interval: Duration::ZERO,
+        reader_activity: ReaderActivity::new(false),
+        buffer_bytes: 1 << 20,
+        feed: world.deps().feed,
+        room: Arc::new(DiskQuota::new(world.deps().journal, &path)),
+    };
+    let (mut writer, handle) = Writer::new(store, options);
+    writer.loads.push(filled(&next));
+    // Two slices and the seal are staged, and then applied. The seventh transaction ends the flush.
+    for to in 1..=7 {
+        assert_eq!(next.shards[0].reached(), 0);
+        let update = Update {
+            moves: vec![OffsetMove {
+                build: live.id,
+                shard: 0,
+                from: to - 1,
+                to,
+                last: None,
+            }],
+            ..Update::default()
+        };
+        // One poll queues the batch.
+        assert!(
+            tokio::task::coop::unconstrained(handle.store(&live, update))
+                .now_or_never()
+                .is_none()
+        );
+        writer.flush_at = Instant::now();
+        assert!(Box::pin(writer.advance_loads()).await.is_empty());
+        let work = writer.receiver.try_recv().unwrap();
+        Box::pin(writer.accept(work)).await;
+        Box::pin(writer.commit_next()).await;
+        assert_eq!(live.shards[0].reached(), to);
+    }
+    assert_eq!(next.shards[0].reached(), ROWS);
+    assert_eq!(Box::pin(check(&path)).await.unwrap(), 2 * ROWS);
 }
