@@ -1,6 +1,6 @@
 //! Lets rebuilds that are far behind share their reads of the log.
 //!
-//! A *pass* keeps the pages that were last read of one shard. Whoever reaches its end fetches the next page, after a
+//! A *pass* keeps the pages that were last read of one shard. The first reader at its end fetches the next page, after a
 //! bounded wait for those who still need the oldest. A reader that finds no page for itself begins another pass.
 //!
 //! Invariant: a reader gets only pages that have all records of its types, and were read under its horizon or a later one.
