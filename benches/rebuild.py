@@ -3,26 +3,35 @@
 import argparse
 import os
 import random
+import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from queries import Node, running
-from sizing import BATCH, VIEWS, account_id, peak_mib, purge, send_batch, wait_until
+from sizing import VIEWS, account_id, peak_mib, purge, wait_until
 
 
-def fill(node: Node, accounts: int, events: int) -> None:
+def history(accounts: int, events: int) -> Iterator[str]:
     """Each round gives every account one event, in another order."""
     random.seed(1)
     ids = [account_id(number) for number in range(accounts)]
     for event in range(events // accounts):
         random.shuffle(ids)
-        for first in range(0, accounts, BATCH):
-            batch = ids[first : first + BATCH]
+        for name in ids:
             if event == 0:
-                send_batch(node, batch, "OpenAccount", lambda: '{"owner":"ada","currency":"EUR"}')
+                kind, data = "AccountOpened", '{"owner":"ada","currency":"EUR"}'
             else:
-                send_batch(node, batch, "Deposit", lambda: f'{{"amount_cents":{random.getrandbits(14) + 1}}}')
+                kind, data = "MoneyDeposited", f'{{"amount_cents":{random.getrandbits(14) + 1}}}'
+            yield f'{{"specversion":"1.0","source":"/account/{name}","type":"{kind}","data":{data}}}\n'
+
+
+def import_events(binary: str, data: Path, events: Iterator[str]) -> None:
+    with subprocess.Popen([binary, "import", "--data-dir", data, "-"], stdin=subprocess.PIPE, text=True) as process:
+        assert process.stdin
+        process.stdin.writelines(events)
+    if process.returncode:
+        raise SystemExit("the import has failed")
 
 
 def settle(node: Node) -> None:
@@ -40,7 +49,7 @@ def rebuild(node: Node, *views: str) -> None:
 
 def main() -> None:
     steps: dict[str, Callable[[Node], None]] = {
-        "fill": lambda node: fill(node, options.accounts, options.events),
+        "fill": settle,
         "rebuild": lambda node: rebuild(node, "accounts"),
         "both": lambda node: rebuild(node, *VIEWS),
         "purge": lambda node: purge(node, options.accounts),
@@ -51,15 +60,18 @@ def main() -> None:
     parser.add_argument("--store", default="sqlite", help="or the URL of a PostgreSQL database")
     parser.add_argument("--accounts", type=int, default=1_000_000, help="at least 1000")
     parser.add_argument("--events", type=int, default=10_000_000, help="at least two for each account")
-    parser.add_argument("--steps", nargs="+", choices=steps, default=list(steps))
+    parser.add_argument("--steps", nargs="*", choices=steps, default=list(steps))
     options: argparse.Namespace = parser.parse_args()
     directory: Path = options.directory.resolve()
     directory.mkdir(exist_ok=True)
+    if not (directory / "data").exists():
+        import_events(options.binary, directory / "data", history(options.accounts, options.events))
     for name in options.steps:
         with running(options.binary, options.store, directory) as node:
             node.ask("/readyz")
-            # The check at start, or the rebuild for another release, is not part of the step.
-            settle(node)
+            if name != "fill":
+                # The check at start, or the rebuild for another release, is not part of the step.
+                settle(node)
             began, before_us = time.monotonic(), node.processor_us()
             steps[name](node)
             settle(node)
