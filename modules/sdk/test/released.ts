@@ -37,3 +37,34 @@ const rows: Rows<{ id: "text"; item: "text" }> = { get: () => null, put() {}, de
 shop.views?.lines.on?.cart?.Added?.({ item: "a" }, { id: "c", sequence: 1, time: 0, principal: null, occurredAt: null }, rows);
 const added = shop.views?.lines.on?.cart?.Added;
 export const parameter: Parameters<NonNullable<typeof added>>[2] = rows;
+
+// Generic wrappers that compile with the types of 0.4.0.
+import { defineAggregate, defineModule, defineTransaction } from "phalanx-sdk";
+import type { Aggregate, Column, Transaction } from "phalanx-sdk";
+import { world } from "phalanx-sdk/testing";
+
+type Aggregates = Record<string, Aggregate<{ state: unknown; commands: object; events: object; rejections: object }>>;
+type Views = Record<string, Record<string, Column>>;
+type Transactions = Record<string, Transaction<{ body: unknown; rejections: object }>>;
+
+export const ofViews = <V extends Views>(module: Module<{}, V, {}>) => defineModule(module);
+export const ofAggregates = <A extends Aggregates>(module: Module<A, {}, {}>) => defineModule(module);
+export const ofTransactions = <T extends Transactions>(module: Module<{}, {}, {}, {}, {}, never, T>) => defineModule(module);
+export const ofAll = <A extends Aggregates, V extends Views, P, Tables, C, I extends string, T extends Transactions>(
+  module: Module<A, V, P, Tables, C, I, T>,
+): typeof module => defineModule(module);
+export const explicit = <A extends Aggregates, V extends Views, P, Tables>(module: Module<A, V, P, Tables>) => defineModule<A, V, P, Tables>(module);
+export const spread = <A extends Aggregates, V extends Views, P>(module: Module<A, V, P>) => defineModule<A, V, P>({ ...module, api: 2 });
+export const ofPart = <V extends Views>(views: Module<{}, V, {}>["views"]) => defineModule<{}, V>({ api: 2, views });
+export const alias: <A extends Aggregates, V extends Views, P>(module: Module<A, V, P>) => Module<A, V, P> = defineModule;
+export const tested = <A extends Aggregates, V extends Views, P>(module: Module<A, V, P>) => testkit(defineModule(module));
+export const started = <A extends Aggregates, V extends Views, P>(module: Module<A, V, P>) => world(defineModule(module));
+export const again: typeof shop = defineModule(shop);
+export const ofParameter = <V extends Views>(module: Parameters<typeof defineModule<{}, V>>[0]) => defineModule(module);
+export const asModule = <V extends Views>(module: Parameters<typeof defineModule<{}, V>>[0]): Module<{}, V, {}> => module;
+
+export const aggregate = <I, S, C, E, R, CN extends string, EN extends string>(
+  definition: Parameters<typeof defineAggregate<I, S, C, E, R, CN, EN>>[0],
+) => defineAggregate(definition);
+export const transaction = <A extends Aggregates, S, R>(all: A, definition: Parameters<typeof defineTransaction<A, [], S, R>>[1]) =>
+  defineTransaction<A, [], S, R>(all, definition);

@@ -3,7 +3,7 @@
 import type { Aggregate, AnyAggregate, Definition, Types } from "./aggregate.js";
 import type { CallDefinition } from "./calls.js";
 import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefinition } from "./senders.js";
-import type { Columns, PrivateTables, Publication, Sources, StateSource, TablesOf, View, ViewDefinition } from "./readers.js";
+import type { Columns, PrivateTables, Publication, Sources, StateSource, TablesOf, View } from "./readers.js";
 import type { Input, Outputs } from "./schema.js";
 
 export type { Aggregate, AnyEffect, Caller, CommandOf, Context, DeclaredEffect, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
@@ -12,14 +12,27 @@ export type { CloudEvent, Transact, Transaction, TransactionContext } from "./se
 export type { Column, ForeignEvents, ManyRows, Meta, Row, Rows } from "./readers.js";
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
-export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}, InboxName extends string = never, Transactions = {}> {
+/**
+ * Leave `Defining` out: handlers then take plain `Rows`, so that a test's own rows need no `getMany`. `defineModule`
+ * passes `any`, which gives them `ManyRows` and keeps the two forms assignable to each other, also in generic code.
+ */
+export interface Module<
+  Aggregates,
+  Views,
+  Publications,
+  Tables = {},
+  Calls = {},
+  InboxName extends string = never,
+  Transactions = {},
+  in out Defining = false,
+> {
   /** Use 2, which has a clock and time zones. */
   api: 1 | 2;
   description?: string;
   /** By type: 1 to 64 of a-z, 0-9 and _. Each comes from `defineAggregate`. */
   aggregates?: Aggregates;
   views?: {
-    [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>> &
+    [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>, Defining> &
       NoInfer<StateSource<Aggregates, Views[Name]>>;
   } & { [Name in keyof Tables]: PrivateTables<Tables[Name]> };
   publications?: { [Name in keyof Publications]: Publication<NoInfer<Aggregates>, Publications[Name]> };
@@ -29,15 +42,6 @@ export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}
   transactions?: Transactions;
   /** The versions of other modules' events that the handlers here are ready for: `{seat: {Held: 2}}`. */
   accepts?: Record<string, Record<string, number>>;
-}
-
-/** Its handlers see `getMany`. Those of a `Module` take plain `Rows`, so that a test's own rows need none. */
-interface ModuleDefinition<Aggregates, Views, Publications, Tables, Calls, InboxName extends string, Transactions>
-  extends Omit<Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>, "views"> {
-  views?: {
-    [Name in keyof Views]: ViewDefinition<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>> &
-      NoInfer<StateSource<Aggregates, Views[Name]>>;
-  } & { [Name in keyof Tables]: PrivateTables<Tables[Name]> };
 }
 
 /** Infers the types of an aggregate's functions from its schemas. It returns its argument. */
@@ -82,5 +86,5 @@ export function defineModule<
   InboxName extends string = never,
   Transactions extends Record<string, AnyTransaction> = {},
 >(
-  module: ModuleDefinition<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>,
+  module: Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions, any>,
 ): Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>;

@@ -83,8 +83,12 @@ export interface PrivateTables<Tables> {
   tables?: { [Name in keyof Tables]: { columns: Tables[Name] & Columns; key: NoInfer<keyof Tables[Name]> } };
 }
 
-export type View<From, Cs, Tables = {}> = ViewWith<From, Cs, RowsAndTables<Cs, Tables>>;
-export type ViewDefinition<From, Cs, Tables> = ViewWith<From, Cs, ManyRowsAndTables<Cs, Tables>>;
+/** See `Module` for `Defining`. */
+export type View<From, Cs, Tables = {}, Defining = false> = ViewWith<
+  From,
+  Cs,
+  unknown extends Defining ? ManyRowsAndTables<Cs, Tables> : RowsAndTables<Cs, Tables>
+>;
 
 interface ViewWith<From, Cs, HandlerRows> {
   description?: string;
