@@ -2,7 +2,7 @@
 //!
 //! | the build | gets |
 //! |---|---|
-//! | has other code than last attempted its dead letters | a retry of each, and a rebuild if a retry or a skip has left its mark on the rows |
+//! | has other code, or a newer module runtime, than last attempted its dead letters | a retry of each, and a rebuild if a retry or a skip has left its mark on the rows |
 //! | has letters of events that an older program could not read | a retry of those |
 //! | has taken in a shard's events too late | a rebuild |
 //! | has new events, or the [sample](super::sampling) of another program | a new sample, and a rebuild if that one differs. This holds for the next build too |
@@ -105,8 +105,13 @@ impl Shared {
             notes.needs_rebuild || (definition.has_zones() && notes.has_older_zones());
         // The rebuild gives the letters of outdated rows to the present code.
         let may_retry = !build.is_outdated();
+        // A handler may have called a function that the older runtime lacked.
+        let has_older_letters =
+            notes.runtime.is_older() && build.letters.load(Ordering::Relaxed) > 0;
         let need = match definition.code() {
-            Some(code) if may_retry && notes.code != Some(code) => Need::RetryAll { code },
+            Some(code) if may_retry && (notes.code != Some(code) || has_older_letters) => {
+                Need::RetryAll { code }
+            }
             _ if may_retry
                 && build.has_too_new_letters()
                 && !build.too_new.is_retried.load(Ordering::Relaxed) =>

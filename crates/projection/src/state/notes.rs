@@ -14,6 +14,12 @@ use super::sample::Sample;
 pub(crate) struct BuildNotes {
     /// The code that has attempted all of its dead letters.
     pub(crate) code: Option<u64>,
+    /// The module runtime that `code` ran on then.
+    #[serde(
+        default = "RuntimeVersion::unrecorded",
+        skip_serializing_if = "RuntimeVersion::is_unrecorded"
+    )]
+    pub(crate) runtime: RuntimeVersion,
     /// A recorded retry has left an event out, or has applied it after later ones. Other code may not need that.
     pub(crate) has_retries: bool,
     /// The time up to which it has taken in events while a shard was missing.
@@ -35,6 +41,32 @@ pub(crate) struct BuildNotes {
     /// Stored under a key of its own, which standby nodes do not poll.
     #[serde(skip)]
     pub(crate) sample: Option<Arc<Sample>>,
+}
+
+/// The version of the functions that a module's view handlers can call. The default is this program's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RuntimeVersion(u32);
+
+impl Default for RuntimeVersion {
+    /// Raise it with each new function. Version 1 added `getMany`.
+    fn default() -> Self {
+        Self(1)
+    }
+}
+
+impl RuntimeVersion {
+    /// That of release 0.4.0.
+    pub(crate) fn unrecorded() -> Self {
+        Self(0)
+    }
+
+    fn is_unrecorded(&self) -> bool {
+        self.0 == 0
+    }
+
+    pub(crate) fn is_older(&self) -> bool {
+        self.0 < Self::default().0
+    }
 }
 
 /// A change to the notes. Stored in reports.
@@ -64,7 +96,7 @@ impl BuildNotes {
 
     pub(crate) fn apply(&mut self, note: Note) {
         match note {
-            Note::Code(code) => self.code = Some(code),
+            Note::Code(code) => (self.code, self.runtime) = (Some(code), RuntimeVersion::default()),
             Note::HasRetries => self.has_retries = true,
             Note::Passed(time_us) => self.passed_us = time_us,
             Note::NeedsRebuild => self.needs_rebuild = true,
@@ -96,6 +128,7 @@ mod tests {
     fn the_stored_form_stays_readable() {
         let stored = r#"{"code":7,"has_retries":true,"passed_us":5,"needs_rebuild":true,"erased":{"2":9},"first_code":6,"erasures":1}"#;
         let notes: BuildNotes = serde_json::from_str(stored).unwrap();
+        assert!(notes.runtime.is_older());
         assert_eq!(serde_json::to_string(&notes).unwrap(), stored);
     }
 }

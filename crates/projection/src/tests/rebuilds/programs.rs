@@ -2,15 +2,18 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use phalanx_actors::projection::{Handled, Projection, Row, Rows, Subscriptions, Table};
+use phalanx_actors::projection::{
+    Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
+};
 use phalanx_actors::{Aggregate, Context};
 use phalanx_domain::{Account, AccountEvent, Order};
 use phalanx_journal::MemoryDisk;
 
 use super::purges::{MARKER, erase, holds_marker, purge, purged};
 use super::registry;
+use crate::state::notes::RuntimeVersion;
 use crate::state::sample::Sample;
 use crate::tests::kit::{World, all, on_both_stores, rows, until, writes};
 use crate::{Activity, Freshness, NodeOptions, Projections};
@@ -357,5 +360,51 @@ async fn a_view_that_gains_a_scope_stays_current_until_its_rebuild_ends() {
     purged(views, record).await;
     assert_eq!(all(views, "view", &world).await, expected);
     assert_eq!(entry.live().id, 2);
+    projections.stop().await;
+}
+
+static HAS_FUNCTION: AtomicBool = AtomicBool::new(false);
+
+view!(
+    Calling,
+    none().on::<Account>(|_, meta, rows| {
+        if HAS_FUNCTION.load(Ordering::Relaxed) && meta.aggregate_id == "a" {
+            update(rows, "a", |n| n + 1)
+        } else {
+            Err(HandlerError::refused("not a function"))
+        }
+    })
+);
+
+/// The program's number stays the same, as a module's revision does in an upgrade.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newer_module_runtime_retries_dead_letters() {
+    let mut world = World::new();
+    world.open("a", "ada", "EUR");
+    world.open("b", "bob", "EUR");
+    let projections = Box::pin(start::<Calling<0>>(&world, 1)).await;
+    assert!(all(projections.views(), "view", &world).await.is_empty());
+    let build = projections.views().status("view").unwrap().build;
+    projections.stop().await;
+
+    let mut store = Box::pin(world.store()).await;
+    let mut notes = store.build_notes(build).await.unwrap();
+    assert!(!notes.runtime.is_older());
+    notes.runtime = RuntimeVersion::unrecorded();
+    store.set_build_notes(build, &notes).await.unwrap();
+    store.close().await;
+
+    HAS_FUNCTION.store(true, Ordering::Relaxed);
+    let projections = Box::pin(start::<Calling<0>>(&world, 1)).await;
+    let views = projections.views();
+    let entry = views.0.entries.get("view").unwrap();
+    until("the end of the retries", async || {
+        let notes = entry.live().notes.lock().clone();
+        notes.is_some_and(|it| !it.runtime.is_older())
+    })
+    .await;
+    assert_eq!(all(views, "view", &world).await.len(), 1);
+    let status = views.status("view").unwrap();
+    assert_eq!((status.build, status.dead_letters), (build, 1));
     projections.stop().await;
 }
