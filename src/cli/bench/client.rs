@@ -20,6 +20,9 @@ use super::workload::{Kind, Next, Workload};
 /// A pause after a failure to connect, so that a server that is gone is not hammered.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 
+/// Only one in so many replies is searched for a new leader, to save the generator's time.
+const REPLIES_PER_HINT: u64 = 16;
+
 /// When things happen in a run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
@@ -40,6 +43,8 @@ pub(crate) struct Client {
     stats: Arc<Mutex<Stats>>,
     window: Window,
     workload: Workload,
+    directory: Option<Arc<Directory>>,
+    replies: u64,
     /// One for each target, made when it is needed.
     connections: Vec<Option<Connection>>,
 }
@@ -54,7 +59,7 @@ impl Client {
         window: Window,
         number: usize,
     ) -> Self {
-        let workload = Workload::new(Arc::clone(&plan), directory, number);
+        let workload = Workload::new(Arc::clone(&plan), directory.clone(), number);
         let connections = plan.targets.iter().map(|_| None).collect();
         Self {
             plan,
@@ -62,6 +67,8 @@ impl Client {
             stats,
             window,
             workload,
+            directory,
+            replies: 0,
             connections,
         }
     }
@@ -112,6 +119,9 @@ impl Client {
                 Ok(connection) => connection,
                 Err(error) => {
                     recorder.did_not_connect(&error);
+                    if let Some(directory) = &self.directory {
+                        directory.avoid(next.target);
+                    }
                     sleep(RECONNECT_BACKOFF).await;
                     return Instant::now();
                 }
@@ -122,6 +132,12 @@ impl Client {
             Ok(head) => {
                 let now = Instant::now();
                 recorder.answered(next.kind, head, connection.body(), now);
+                if self.replies.is_multiple_of(REPLIES_PER_HINT)
+                    && let Some(directory) = &self.directory
+                {
+                    directory.learn(connection.head());
+                }
+                self.replies += 1;
                 if !head.close {
                     *slot = Some(connection);
                 }

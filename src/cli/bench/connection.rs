@@ -156,6 +156,11 @@ impl Connection {
         Ok(head)
     }
 
+    /// The last reply's head.
+    pub(super) fn head(&self) -> &[u8] {
+        self.buffer.get(..self.body.start).unwrap_or_default()
+    }
+
     /// The last reply's body; garbled if it exceeded the buffer.
     pub(super) fn body(&self) -> &[u8] {
         self.buffer.get(self.body.clone()).unwrap_or_default()

@@ -75,6 +75,18 @@ pub(crate) fn parse_head(bytes: &[u8]) -> Result<Option<Head>, BadResponse> {
     Ok(None)
 }
 
+/// The shard and its leader's id, if the `Phalanx-Route` header names another leader than the answering node.
+pub(crate) fn leader_hint(head: &[u8]) -> Option<(usize, u64)> {
+    let mut lines = head.rsplit(|&byte| byte == b'\n');
+    let value = lines.find_map(|line| value_of(line, b"phalanx-route:"))?;
+    let mut members = value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
+    let node = value_of(members.next()?, b"node=n")?;
+    let leader = value_of(members.next()?, b"leader=n").filter(|it| *it != node)?;
+    let shard = parse_number(value_of(members.next()?, b"shard=")?).ok()?;
+    let id = parse_number(leader.split(|&byte| byte == b't').next()?).ok()?;
+    Some((shard, id as u64))
+}
+
 /// The text of a string field in a flat part of a JSON body, such as a problem's `code`.
 pub(crate) fn json_text<'a>(body: &'a [u8], field: &str) -> Option<&'a str> {
     let body = std::str::from_utf8(body).ok()?;

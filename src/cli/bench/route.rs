@@ -1,8 +1,9 @@
 //! Chooses the node for each request, computing an aggregate's shard as the nodes do.
 //!
-//! Leaders are fetched once before and once after a run, and not tracked during it. A leader change
-//! is reported, so that misrouted requests are not mistaken for correctly routed ones.
+//! Leaders are fetched once before and once after a run, and a change is reported because it disturbs the
+//! measurement. In between, `--route leader` follows the `Phalanx-Route` header of the replies.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use phalanx_actors::names::shard_of;
@@ -10,6 +11,7 @@ use serde::Deserialize;
 
 use super::args::{Args, Route};
 use super::choice::Random;
+use super::response::leader_hint;
 use super::run::BenchError;
 use super::template::{NUMBER_DIGITS, put_decimal};
 use crate::cli::client;
@@ -23,6 +25,10 @@ pub(crate) struct Directory {
     candidates: Vec<Vec<usize>>,
     /// By shard, when the run began.
     leaders: Vec<u64>,
+    /// The node id of each URL.
+    nodes: Vec<u64>,
+    /// By shard: the URL index of its latest known leader. Empty unless the route is `leader`.
+    followed: Vec<AtomicUsize>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -57,7 +63,7 @@ impl Directory {
     }
 
     fn new(route: Route, nodes: &[u64], leaders: Vec<u64>) -> Result<Self, BenchError> {
-        let mut candidates = Vec::with_capacity(leaders.len());
+        let mut candidates: Vec<Vec<usize>> = Vec::with_capacity(leaders.len());
         for (shard, leader) in leaders.iter().enumerate() {
             let fits = |node: u64| (node == *leader) == (route == Route::Leader);
             let places: Vec<usize> = (0..nodes.len())
@@ -75,10 +81,36 @@ impl Directory {
             }
             candidates.push(places);
         }
+        let followed = (candidates.iter())
+            .filter(|_| route == Route::Leader)
+            .map(|places| AtomicUsize::new(places[0]))
+            .collect();
         Ok(Self {
             candidates,
             leaders,
+            nodes: nodes.to_vec(),
+            followed,
         })
+    }
+
+    /// Follows the leader that a reply's head names, if its URL is given.
+    pub(super) fn learn(&self, head: &[u8]) {
+        if !self.followed.is_empty()
+            && let Some((shard, leader)) = leader_hint(head)
+            && let Some(followed) = self.followed.get(shard)
+            && let Some(place) = self.nodes.iter().position(|node| *node == leader)
+        {
+            followed.store(place, Ordering::Relaxed);
+        }
+    }
+
+    /// Moves the shards of a URL that failed to the next one, whose replies name their leaders.
+    pub(super) fn avoid(&self, place: usize) {
+        for followed in &self.followed {
+            if followed.load(Ordering::Relaxed) == place {
+                followed.store((place + 1) % self.nodes.len(), Ordering::Relaxed);
+            }
+        }
     }
 
     /// How many shards have another leader now than when the run began.
@@ -93,6 +125,12 @@ impl Directory {
         let candidates = usize::try_from(shard)
             .ok()
             .and_then(|shard| self.candidates.get(shard));
+        if let Some(followed) = self.followed.get(shard as usize) {
+            let place = followed.load(Ordering::Relaxed);
+            if candidates.is_some_and(|it| !it.contains(&place)) {
+                return place;
+            }
+        }
         match candidates.map(Vec::as_slice) {
             None | Some([]) => 0,
             Some([only]) => *only,
@@ -201,6 +239,30 @@ mod tests {
             }
         }
         assert_eq!(seen.len(), 6, "every other node is used");
+    }
+
+    #[test]
+    fn only_the_leader_route_follows_hints_and_avoids_a_failed_node() {
+        let places = |it: &Directory| [0, 1].map(|shard| it.place(shard, &mut Random::new(1, 1)));
+        let hint = b"Phalanx-Route: node=n11t0, leader=n12t0, shard=1, shards=2\r\n";
+        let directory = Directory::new(Route::Leader, &NODES, vec![11, 11]).unwrap();
+        directory.learn(hint);
+        for ignored in [
+            "",
+            ", leader=n14t0, shard=0, shards=2",
+            ", leader=n13t0, shard=2, shards=4",
+            ", leader=n",
+        ] {
+            directory.learn(format!("phalanx-route: node=n11t0{ignored}\r\n").as_bytes());
+            assert_eq!(places(&directory), [0, 1]);
+        }
+        directory.avoid(1);
+        assert_eq!(places(&directory), [0, 2]);
+
+        let other = Directory::new(Route::Other, &[11, 12], vec![12, 12]).unwrap();
+        other.learn(hint);
+        other.avoid(0);
+        assert_eq!(places(&other), [0, 0]);
     }
 
     #[test]

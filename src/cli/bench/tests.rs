@@ -189,6 +189,29 @@ fn leaders_that_move_during_a_run_are_told() {
 }
 
 #[test]
+fn requests_follow_the_leader_that_a_reply_names() {
+    let addresses = [1, 2].map(|node| {
+        let (address, _) = serve(move |_, request| {
+            if request.starts_with("GET /v1/cluster ") {
+                return reply("200 OK", &format!(r#"{{"node":{node}}}"#));
+            }
+            let hint = format!("phalanx-route: node=n{node}t0, leader=n2t0, shard=0, shards=1");
+            reply(
+                &format!("200 OK\r\n{hint}"),
+                r#"{"shards":[{"shard":0,"leader":1}]}"#,
+            )
+        });
+        address
+    });
+    let report = run_with(&addresses, &["--skip-setup", "--route", "leader"]);
+    // At most the first request of each client goes to the former leader.
+    assert!(
+        report.nodes[0].sent <= 2 && report.nodes[1].sent > 0,
+        "{report:?}"
+    );
+}
+
+#[test]
 fn accounts_that_are_open_are_not_funded_again() {
     let (address, seen) = serve(|_, request| {
         let open = request.contains("/OpenAccount ");
