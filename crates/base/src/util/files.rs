@@ -22,6 +22,12 @@ pub fn replace_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }
 
+/// Drops a UTF-8 byte order mark, which would hide the first section of a PEM file.
+#[must_use]
+pub fn without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
+}
+
 /// Whether emptiness checks ignore this entry. A data directory may be a mount point, or a home directory with
 /// `.pgpass`; a node keeps no data in hidden files.
 pub fn is_ignored_entry(name: &OsStr) -> bool {

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
+use phalanx_base::util::files::without_bom;
 use phalanx_base::util::verifier::Verifier;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
@@ -16,7 +17,7 @@ pub(super) fn of_file(file: &Path) -> Result<Verifier, HttpClientError> {
         file: file.to_owned(),
         source,
     })?;
-    let pem = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
+    let pem = without_bom(&bytes);
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let trust = Verifier::web(certificates.unwrap_or_default());
     if trust.lacks_roots() {

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use phalanx_base::settings::TlsSettings;
+use phalanx_base::util::files::without_bom;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{Error, RootCertStore};
@@ -183,17 +184,13 @@ impl Contents {
     }
 }
 
-/// Drops a byte order mark, which would hide the first PEM section.
 pub(super) fn read(key: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> {
     let bytes = std::fs::read(file).map_err(|source| TlsError::Unreadable {
         key,
         file: file.to_owned(),
         source,
     })?;
-    Ok(bytes
-        .strip_prefix(b"\xef\xbb\xbf")
-        .unwrap_or(&bytes)
-        .to_vec())
+    Ok(without_bom(&bytes).to_vec())
 }
 
 pub(super) fn certificates(
