@@ -4,6 +4,7 @@
 
 mod claims;
 mod failures;
+mod progress;
 mod upgrade;
 
 use std::path::Path;

@@ -268,3 +268,81 @@ async fn a_scan_by_column_sees_buffered_rows(mut world: World) {
     assert_eq!(all(views, "entries", &world).await, before);
     projections.stop().await;
 }
+
+/// Starts a rebuild of `entries` that stays in its buffer until the gate opens. Also returns the view's rows.
+async fn held_rebuild(world: &mut World) -> (Projections, Arc<Gate>, Vec<serde_json::Value>) {
+    fill(world);
+    let gate = Gate::open(world);
+    let projections = Box::pin(start(world, &registry::<Entries<false>>(), &gate, 1 << 20)).await;
+    let before = all(projections.views(), "entries", world).await;
+    gate.close_at(200);
+    projections.views().rebuild("entries").await.unwrap();
+    buffered(projections.views(), 50).await;
+    (projections, gate, before)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flush_that_sqlite_refuses_is_reported_and_repeated() {
+    let mut world = World::new();
+    let (projections, gate, before) = Box::pin(held_rebuild(&mut world)).await;
+    let views = projections.views();
+    // Another connection holds the write lock.
+    let mut store = Box::pin(world.store()).await;
+    store.begin().await.unwrap();
+    gate.close_at(OPEN);
+    until("the failure in the status", async || {
+        let rebuild = views.status("entries").unwrap().rebuild.unwrap();
+        rebuild.failure.is_some()
+    })
+    .await;
+    store.roll_back().await;
+    store.close().await;
+    swapped(views, "entries").await;
+    assert_eq!(all(views, "entries", &world).await, before);
+    projections.stop().await;
+    Box::pin(check(&world.options().path)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flush_survives_an_error_and_a_lost_writer_lock_on_postgresql() {
+    // The writer's session holds the lock.
+    let lose_lock = "PERFORM pg_terminate_backend(pg_backend_pid())";
+    for fault in ["RAISE 'injected'", lose_lock] {
+        for is_sealed in [false, true] {
+            let Some(world) = World::on_postgres("a failed flush") else {
+                return;
+            };
+            Box::pin(fail_flush_once(world, fault, is_sealed)).await;
+        }
+    }
+}
+
+/// Runs `fault` in the transaction that seals the slices, or in one that applies them.
+async fn fail_flush_once(mut world: World, fault: &str, is_sealed: bool) {
+    let (projections, gate, before) = Box::pin(held_rebuild(&mut world)).await;
+    let views = projections.views();
+    let build = next(views, "entries").id;
+    let event = match is_sealed {
+        true => {
+            format!("INSERT ON phalanx.b{build}_entries FOR EACH ROW WHEN (NEW.account = 'a-89')")
+        }
+        false => {
+            format!("UPDATE ON phalanx.phalanx_offsets FOR EACH ROW WHEN (NEW.build = {build})")
+        }
+    };
+    // A rollback does not reset a sequence.
+    world.sql(&format!(
+        "CREATE SEQUENCE public.calls; \
+         CREATE FUNCTION public.fault() RETURNS trigger LANGUAGE plpgsql AS \
+         $$ BEGIN IF nextval('public.calls') = 1 THEN {fault}; END IF; RETURN NEW; END $$; \
+         CREATE TRIGGER fault BEFORE {event} EXECUTE FUNCTION public.fault()"
+    ));
+    gate.close_at(OPEN);
+    until("the swap of the same build", async || {
+        views.status("entries").unwrap().build == build
+    })
+    .await;
+    assert_eq!(world.sql("SELECT last_value > 1 FROM public.calls"), "t");
+    assert_eq!(all(views, "entries", &world).await, before);
+    projections.stop().await;
+}
