@@ -4,6 +4,7 @@ mod borrower;
 pub(super) mod bulk_retry;
 mod catch_up;
 pub(super) mod corruption_recovery;
+mod first_fill;
 pub(super) mod gauges;
 mod history_check;
 mod lender;

@@ -327,6 +327,7 @@ impl Projections {
             planning: tokio::sync::Mutex::default(),
             tracks_coverage: AtomicBool::new(false),
             max_group_rows: node.max_group_rows,
+            far_behind_events: far_behind_events(node.rebuild_buffer_bytes),
             program,
             feed: deps.feed,
             clock: deps.clock,

@@ -59,6 +59,10 @@ fn kill_during_flushes(store: &str) {
         .clone()
         .variable("FAILPOINTS", &format!("{failpoint}=return"));
     let mut node = doomed.start();
+    // Otherwise the first fill might load in bulk, and reach the failpoint.
+    wait::until("a whole view", GETS_THERE_WITHIN, || {
+        (node.send(&Request::get("/v1/views/accounts")).status == 200).then_some(())
+    });
     let accounts = open_accounts(node.address, 100);
     let expected = histories(&mut node.client(), &accounts);
     check_accounts(&mut node.client(), &expected);

@@ -146,6 +146,12 @@ impl Lender {
         if entry.is_paused() || !build.definition.as_ref()?.is_scoped() {
             return None;
         }
+        // Holders neither load in bulk nor know of a suspension.
+        if (build.is_rebuild() && self.shared.is_far_behind(build, 0))
+            || build.is_suspended.load(Ordering::Relaxed)
+        {
+            return None;
+        }
         // Holders run the present code, which must be known to have made the rows.
         let has_notes = build.notes.lock().is_some();
         if !has_notes || build.awaits_comparison(self.shared.program) || build.is_outdated() {

@@ -169,7 +169,7 @@ impl Shared {
         self.ask_projector(build, letter.shard, retry).await
     }
 
-    pub(super) async fn ask_projector<T>(
+    pub(crate) async fn ask_projector<T>(
         &self,
         build: &Build,
         shard: ShardId,

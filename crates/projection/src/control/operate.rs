@@ -264,11 +264,17 @@ impl Shared {
 
     /// Replaces the live build with one that has caught up. The old build stops briefly so that the new one can reach
     /// it. `false` if the promotion must be retried.
-    async fn promote(self: &Arc<Self>, entry: &Arc<Entry>, new: &Arc<Build>) -> bool {
+    pub(crate) async fn promote(self: &Arc<Self>, entry: &Arc<Entry>, new: &Arc<Build>) -> bool {
         let old = entry.live();
         // From now on the view waits for it.
         new.beside.store(false, Ordering::Relaxed);
         new.rebuild.store(false, Ordering::Relaxed);
+        // The old build keeps running while the new one flushes a last bulk load, and then takes in what came meanwhile.
+        for _ in 0..2 {
+            for (new, old) in new.shards.iter().zip(&old.shards) {
+                new.wait(new.handled().max(old.reached())).await;
+            }
+        }
         if !self.leave(old.id).await {
             return true;
         }

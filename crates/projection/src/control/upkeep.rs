@@ -5,6 +5,7 @@
 //! | has other code, or a newer module runtime, than last attempted its dead letters | a retry of each, and a rebuild if a retry or a skip has left its mark on the rows |
 //! | has letters of events that an older program could not read | a retry of those |
 //! | has taken in a shard's events too late | a rebuild |
+//! | is early in a long [first fill](super::first_fill) | a rebuild |
 //! | has new events, or the [sample](super::sampling) of another program | a new sample, and a rebuild if that one differs. This holds for the next build too |
 //!
 //! What is due follows from the build's notes, so it is done after a crash too, or by another writer.
@@ -43,6 +44,7 @@ enum Need {
     RetryAll { code: u64 },
     RetryTooNew,
     Rebuild,
+    BulkFill,
     Sample,
 }
 
@@ -50,6 +52,7 @@ impl Shared {
     /// Begins what is due for each view, unless that is under way.
     pub(crate) fn begin_upkeep(self: &Arc<Self>) {
         for entry in self.entries.all() {
+            self.update_suspension(&entry);
             if entry.live().is_frozen() {
                 // Queries wait for the rebuild now.
                 for build in entry.builds() {
@@ -87,6 +90,9 @@ impl Shared {
         let live = entry.live();
         if live.awaits_comparison(self.program) {
             return Some((live, Need::Sample));
+        }
+        if self.needs_bulk_fill(entry) {
+            return Some((live, Need::BulkFill));
         }
         Self::need_of_live(entry).or_else(|| {
             let (definition, mut builds) = (entry.definition(), entry.builds().into_iter());
@@ -176,6 +182,10 @@ impl Views {
             }
             Need::RetryTooNew => self.0.retry_letters(&build, true).await?,
             Need::Sample => self.0.sample(&build, entry.definition()).await?,
+            Need::BulkFill => {
+                self.replace(entry, false).await?;
+                self.0.update_suspension(entry);
+            }
             Need::Rebuild => {
                 phalanx_base::info!(
                     projection = entry.name,

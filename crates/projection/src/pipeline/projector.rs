@@ -9,7 +9,7 @@
 //! two messages it has nothing to store.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::format::record::Record;
@@ -43,8 +43,8 @@ use crate::store::sqlite::disk_quota::DiskQuota;
 /// stores the offset.
 const UNSTORED: u64 = 2_000;
 
-/// How often to recheck for free disk space.
-const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to recheck for free disk space, or for the end of a suspension.
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often to recheck whether another program's sample is compared.
 const COMPARISON_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -155,7 +155,8 @@ enum Next {
     AwaitShards,
     /// Waits for more events; the last turn began at this time.
     AwaitEvents(Instant),
-    AwaitRoom,
+    /// The build is suspended, or the disk is short of space.
+    Blocked,
     AwaitComparison,
     /// Nothing: this process will never read the next event.
     Stop,
@@ -259,8 +260,8 @@ impl ProjectorState {
         if !build.has_own_code() {
             return Ok(Next::Stop);
         }
-        if self.inputs.lacks_room() {
-            return Ok(Next::AwaitRoom);
+        if build.is_suspended.load(Ordering::Relaxed) || self.inputs.lacks_room() {
+            return Ok(Next::Blocked);
         }
         let (began, until) = (self.inputs.begin_turn(), Instant::now() + BATCH_TIME);
         let max_rows = max_rows(&self.set.context.reader_activity);
@@ -448,7 +449,7 @@ impl ProjectorState {
             match next {
                 Next::Continue => {}
                 Next::Stop => return,
-                Next::AwaitRoom => tokio::time::sleep(QUOTA_POLL_INTERVAL).await,
+                Next::Blocked => tokio::time::sleep(BLOCKED_POLL_INTERVAL).await,
                 Next::AwaitComparison => tokio::time::sleep(COMPARISON_POLL_INTERVAL).await,
                 Next::AwaitShards => drop(tokio::time::timeout(RETRY_INTERVAL, readable).await),
                 Next::AwaitEvents(began) => {

@@ -74,6 +74,8 @@ pub(crate) struct Build {
     pub(crate) rebuild: AtomicBool,
     /// Its projectors are being stopped, and give up a batch whose handlers are slow.
     pub(crate) is_stopping: AtomicBool,
+    /// It takes no events, because it answers nothing yet and its rebuild will catch up first.
+    pub(crate) is_suspended: AtomicBool,
     /// An earlier writer has left staged rows, so its tables may lack events before its offsets.
     pub(crate) awaits_recovery: AtomicBool,
     /// Why the flush of its bulk load does not advance.
@@ -152,6 +154,7 @@ impl Build {
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            is_suspended: AtomicBool::new(false),
             awaits_recovery: AtomicBool::new(staged.is_some()),
             flush_failure: Box::default(),
         }

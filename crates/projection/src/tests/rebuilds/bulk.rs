@@ -15,15 +15,18 @@ use phalanx_journal::Journal;
 
 use super::purges::{MARKER, erase, holds_marker, purge, purged};
 use super::registry;
+use crate::pipeline::projector::ProjectorMessage;
 use crate::state::build::Build;
 use crate::store::sqlite::check::check;
-use crate::tests::kit::{Accounts, World, all, on_both_stores, rows, until, writes};
-use crate::{NodeOptions, ProjectionDeps, Projections, Views};
+use crate::tests::kit::{Accounts, World, all, at_once, on_both_stores, rows, until, writes};
+use crate::{NodeOptions, ProjectionDeps, ProjectionOptions, Projections, Views};
 
 on_both_stores!(
     many_flushes_give_the_same_rows_terms_and_dead_letters,
     buffered_rows_survive_a_stop_and_not_an_erasure,
     a_scan_by_column_sees_buffered_rows,
+    a_first_fill_is_a_bulk_load_that_survives_a_stop,
+    the_live_build_runs_until_a_promoted_one_has_flushed_and_caught_up,
 );
 
 const ACCOUNTS: i64 = 90;
@@ -345,4 +348,117 @@ async fn fail_flush_once(mut world: World, fault: &str, is_sealed: bool) {
     assert_eq!(world.sql("SELECT last_value > 1 FROM public.calls"), "t");
     assert_eq!(all(views, "entries", &world).await, before);
     projections.stop().await;
+}
+
+/// Holds the view back as a node does, and returns its live build once that is suspended.
+async fn suspended(views: &Views) -> Arc<Build> {
+    views.hold_back(None);
+    let live = views.0.entries.get("entries").unwrap().live();
+    until("the suspension", async || {
+        live.is_suspended.load(Ordering::Relaxed)
+    })
+    .await;
+    live
+}
+
+async fn a_first_fill_is_a_bulk_load_that_survives_a_stop(mut world: World) {
+    fill(&mut world);
+    let (registry, gate) = (registry::<Entries<true>>(), Gate::open(&world));
+    gate.close_at(0);
+    let projections = start(&world, &registry, &gate, 1 << 20).await;
+    let views = projections.views();
+    suspended(views).await;
+    gate.close_at(50);
+    buffered(views, 50).await;
+    assert!(views.status("entries").unwrap().rebuild.unwrap().percent > 0.0);
+    assert!(views.list("entries", &[], &at_once()).await.is_err());
+    assert!(views.follow("entries", &[], None).is_err());
+    let rebuild = next(views, "entries").id;
+    projections.stop().await;
+
+    let projections = start(&world, &registry, &gate, 1 << 20).await;
+    let views = projections.views();
+    let first = suspended(views).await;
+    // A batch that began before the suspension ends at the gate.
+    for (shard, _) in first.by_shard() {
+        let flush = |reply| ProjectorMessage::Flush { reply };
+        views.0.ask_projector(&first, shard, flush).await.unwrap();
+    }
+    let before = first.positions();
+    gate.close_at(OPEN);
+    swapped(views, "entries").await;
+    assert_eq!(first.positions(), before);
+    assert_eq!(views.status("entries").unwrap().build, rebuild);
+    let ends: Vec<u64> = world.ends().iter().map(|end| end.number).collect();
+    views.hold_back(Some(ends.as_slice()));
+    assert_eq!(all(views, "entries", &world).await.len(), 1800);
+    projections.stop().await;
+}
+
+async fn the_live_build_runs_until_a_promoted_one_has_flushed_and_caught_up(mut world: World) {
+    fill(&mut world);
+    let gate = Gate::open(&world);
+    let projections = start(&world, &registry::<Entries<true>>(), &gate, 1 << 20).await;
+    let views = projections.views();
+    all(views, "entries", &world).await;
+    gate.close_at(50);
+    views.rebuild("entries").await.unwrap();
+    buffered(views, 50).await;
+    let (entry, new) = (
+        views.0.entries.get("entries").unwrap(),
+        next(views, "entries"),
+    );
+    let reads = async {
+        until("the flush", async || {
+            new.shards.iter().all(|it| it.reached() >= 50)
+        })
+        .await;
+        world.deposit("a-7", 1);
+        assert_eq!(all(views, "entries", &world).await.len(), 1801);
+    };
+    tokio::select! {
+        _ = Box::pin(views.0.promote(&entry, &new)) => panic!("it has not caught up"),
+        () = Box::pin(reads) => {}
+    }
+    gate.close_at(OPEN);
+    swapped(views, "entries").await;
+    projections.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rebuild_is_lent_only_once_it_is_no_longer_far_behind() {
+    let Some(mut world) = World::on_postgres("loans of a bulk load") else {
+        return;
+    };
+    fill(&mut world);
+    let (registry, gate) = (registry::<Entries<true>>(), Gate::open(&world));
+    let writer = start(&world, &registry, &gate, 1 << 20).await;
+    let views = writer.views();
+    all(views, "entries", &world).await;
+    gate.close_at(0);
+    views.rebuild("entries").await.unwrap();
+    let options = ProjectionOptions {
+        node: "standby".to_owned(),
+        ..world.options()
+    };
+    let standby = Projections::start_on(NodeOptions::default(), &registry, options, world.deps());
+    let standby = standby.await.unwrap();
+    let (entry, new) = (
+        views.0.entries.get("entries").unwrap(),
+        next(views, "entries"),
+    );
+    until("a loan", async || entry.live().sharing.loan().is_some()).await;
+    // Waits for the end of the lender's round.
+    drop(views.0.planning.lock().await);
+    assert!(new.sharing.loan().is_none());
+    gate.close_at(50);
+    buffered(views, 50).await;
+    gate.close_at(OPEN);
+    swapped(views, "entries").await;
+    until("the new build's loan", async || {
+        new.sharing.loan().is_some()
+    })
+    .await;
+    standby.stop().await;
+    writer.stop().await;
 }

@@ -1,0 +1,59 @@
+//! Turns the long first fill of a view into a rebuild, which loads in bulk. The live build is suspended meanwhile.
+//!
+//! So no reader can meet a build in the middle of its flush. Nothing of this is stored: each round of the upkeep
+//! decides anew, also because a new member learns only after its start how long the log is.
+
+use std::sync::atomic::Ordering;
+
+use phalanx_base::timeline::events_between;
+
+use crate::query::views::Shared;
+use crate::state::build::Build;
+use crate::state::coverage::Coverage;
+use crate::state::entry::Entry;
+
+/// A rebuild repeats the live build's work, so that build must lack this many times the events that it has.
+const MIN_BACKLOG_RATIO: u64 = 4;
+
+impl Shared {
+    /// Whether a build lacks enough events for a bulk load, and more than `ratio` times those that it has.
+    pub(super) fn is_far_behind(&self, build: &Build, ratio: u64) -> bool {
+        let (feed, mut done, mut left) = (&*self.feed, 0, 0);
+        for (shard, progress) in build.by_shard() {
+            let reached = progress.reached();
+            done += events_between(feed, shard, 0, reached);
+            left += events_between(feed, shard, reached, feed.committed_position(shard));
+        }
+        left > self.far_behind_events.max(ratio.saturating_mul(done))
+    }
+
+    /// Whether a view answers nothing yet, and would do so sooner after a rebuild.
+    pub(super) fn needs_bulk_fill(&self, entry: &Entry) -> bool {
+        let live = entry.live();
+        let first_code = live.notes.lock().as_ref().map(|it| it.first_code);
+        // A deployment may have asked to keep the rows of earlier code.
+        first_code == Some(entry.definition().code())
+            && entry.coverage() == Coverage::Partial
+            && entry.builds().len() == 1
+            && self.is_far_behind(&live, MIN_BACKLOG_RATIO)
+    }
+
+    /// Suspends a live build that answers nothing and is less than half done, for as long as its rebuild works. If
+    /// that fails, the live build goes on, and reports the failure or answers as it would without a rebuild.
+    pub(super) fn update_suspension(&self, entry: &Entry) {
+        let builds = entry.builds();
+        let live = &builds[0];
+        let replacement = builds.get(1).filter(|next| {
+            next.id != live.id
+                && entry.coverage() == Coverage::Partial
+                && next.shards.iter().all(|it| it.failure().is_none())
+                && self.is_far_behind(live, 1)
+        });
+        live.is_suspended
+            .store(replacement.is_some(), Ordering::Relaxed);
+        if let Some(next) = replacement {
+            // Queries wait for it.
+            next.beside.store(false, Ordering::Relaxed);
+        }
+    }
+}
