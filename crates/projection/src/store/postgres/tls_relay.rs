@@ -204,10 +204,7 @@ impl Pem {
         let read = tokio::fs::read(path).await;
         let bytes = read
             .map_err(|error| io::Error::other(format!("failed to read `{parameter}`: {error}")))?;
-        Ok(bytes
-            .strip_prefix(b"\xef\xbb\xbf")
-            .unwrap_or(&bytes)
-            .to_vec())
+        Ok(phalanx_base::util::files::without_bom(&bytes).to_vec())
     }
 
     async fn certificates(&self, parameter: &str) -> io::Result<Vec<CertificateDer<'static>>> {
