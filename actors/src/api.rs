@@ -4,6 +4,7 @@ pub mod aggregate;
 pub mod effects;
 pub mod evolution;
 pub mod inbox;
+pub mod layout;
 pub mod names;
 pub mod presentation;
 pub mod projection;

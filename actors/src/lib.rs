@@ -78,8 +78,8 @@ pub mod testkit;
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
 pub use crate::api::{
-    aggregate, effects, evolution, inbox, names, presentation, projection, publication, request,
-    transaction, unique,
+    aggregate, effects, evolution, inbox, layout, names, presentation, projection, publication,
+    request, transaction, unique,
 };
 #[doc(hidden)]
 pub use crate::compat::{
