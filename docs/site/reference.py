@@ -72,6 +72,8 @@ def settings() -> Iterator[str]:
             yield "### " + ", ".join(f"`{section}.{key}`" for key in keys)
         elif found := re.search(r"(?m)^#\[\[(.+)\]\]$", block):
             yield f"### `{found[1]}`"
+        elif found := re.search(r"(?m)^# {2,}\[(cluster\.\w+)\]$", block):
+            yield f"### `{found[1]}`"
         elif found := re.search(r"(?m)^# {2,}\[(\w+)(\.)?", block):
             yield f"## `[{found[1]}{'.NAME' if found[2] else ''}]`"
         yield from comment(block.splitlines())

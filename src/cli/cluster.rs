@@ -16,6 +16,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use phalanx_actors::layout::Layout;
 use phalanx_base::settings::NodeSettings;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_cluster::membership::advice::ClusterStatus;
@@ -119,7 +120,11 @@ fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_js
         let both = json!({ "cluster": cluster, "shards": shards.get("shards") });
         return Ok(format!("{both:#}\n"));
     }
-    let ClusterStatus { view, advice } = serde_json::from_slice(cluster)?;
+    let ClusterStatus {
+        view,
+        advice,
+        boundaries,
+    } = serde_json::from_slice(cluster)?;
     let Shards { shards } = serde_json::from_slice(shards)?;
     let zones = zones(&serde_json::from_slice(cluster)?);
     let mut text = format!(
@@ -127,6 +132,17 @@ fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_js
         members(&view),
         shard_table(&shards, view.node)
     );
+    let layout = Layout::with_boundaries(view.shards, boundaries);
+    for (name, types) in layout.boundaries() {
+        let shard = types.first().and_then(|it| layout.shard_of_type(it));
+        let types: Vec<&str> = types.iter().map(String::as_str).collect();
+        let line = format!(
+            "boundary {name} is in shard {}: {}",
+            shard.unwrap_or(0),
+            types.join(", ")
+        );
+        writeln!(text, "{}", output::printable(&line)).ok();
+    }
     for advice in &advice {
         writeln!(text, "\nadvice: {}", output::printable(advice)).ok();
     }

@@ -139,6 +139,7 @@ pub(crate) fn connect(
         options(settings),
         journal.shared_format_version(),
         timeline.clone(),
+        journal.layout().boundaries(),
     )
     .map_err(NodeError::KnownMembers)?;
     let address = settings.cluster.listen;

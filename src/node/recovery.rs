@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_actors::layout::Layout;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::SystemClock;
 use phalanx_base::settings::Settings;
@@ -122,7 +123,8 @@ impl Recovery {
             ..journal_options(settings)
         };
         let journal = Journal::open(&options, Storage::RocksDb, Arc::new(SystemClock::default()))?;
-        let others = from.iter().map(|dir| open_survivor(settings, dir));
+        let layout = journal.layout().clone();
+        let others = from.iter().map(|dir| open_survivor(settings, &layout, dir));
         let mut plan = Self {
             node,
             choices: Vec::new(),
@@ -270,7 +272,11 @@ fn best(mut candidates: Vec<Choice>) -> Option<Choice> {
     candidates.into_iter().max_by_key(rank)
 }
 
-fn open_survivor(settings: &Settings, dir: &Path) -> Result<(NodeId, Journal), RecoveryError> {
+fn open_survivor(
+    settings: &Settings,
+    layout: &Layout,
+    dir: &Path,
+) -> Result<(NodeId, Journal), RecoveryError> {
     let (journal, identity) = Journal::open_read_only(dir)?;
     let timeline_of = |dir: &Path| {
         Timeline::open(dir, || false)
@@ -281,7 +287,7 @@ fn open_survivor(settings: &Settings, dir: &Path) -> Result<(NodeId, Journal), R
     // An interrupted recovery has moved the local directory to its new timeline already.
     let is_resumed = MembershipCache::is_isolated(own);
     let fits = identity.cluster_name == settings.cluster.name
-        && identity.shards == settings.cluster.shards
+        && journal.layout() == layout
         && (is_resumed || timeline_of(dir)? == timeline_of(own)?);
     if !fits {
         return Err(RecoveryError::Foreign(dir.to_owned()));

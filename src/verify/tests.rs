@@ -1,5 +1,6 @@
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
+use phalanx_actors::layout::Layout;
 use phalanx_actors::names::StreamName;
 use phalanx_backup::new_directory::NewDirectory;
 use phalanx_base::settings::Settings;
@@ -30,7 +31,7 @@ async fn a_group_that_lacks_a_member_fails_verification() {
     let [a, b] = ["p!a", "p!b"].map(|id| StreamName::new("account", id).unwrap());
     // A later command stands in the place of the second member.
     let drafts = [group::test_header(&a, 2, 1), command(&a, 1), command(&b, 2)];
-    let mut directory = NewDirectory::create(&settings, 1).unwrap();
+    let mut directory = NewDirectory::create(&settings, &Layout::new(1)).unwrap();
     for (position, draft) in (1..).zip(drafts) {
         let record = Record::from_stored(draft.finish(position)).unwrap();
         directory.push(0, record).await.unwrap();

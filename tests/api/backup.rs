@@ -4,6 +4,7 @@ mod aims {
     mod cost;
     mod year;
 }
+mod boundaries;
 mod cut;
 mod erasure;
 mod exchange;

@@ -16,6 +16,7 @@ pub type Boundaries = BTreeMap<String, BTreeSet<String>>;
 /// All aggregates of a boundary's types lie in one shard, whatever their ids. The boundaries take the shards in
 /// turn, in the order of their names. Other streams lie where [`StreamName::shard`] says.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Layout {
     shards: u32,
     /// `None` without boundaries, so that such a cluster looks nothing up.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::layout::Layout;
 use crate::format::{calls, modules, retries, schedule_id};
 
 /// A shard's number, from 0.
@@ -101,9 +102,18 @@ impl StreamName {
 
     /// The shard that owns the stream: `xxh3_64(type, 0x00, id) % shards`, or `xxh3_64(partition) % shards` if
     /// it has a partition. A scheduled command belongs to the shard of its target, and a call to that of its source.
+    ///
+    /// This ignores boundaries, which [`Self::shard_in`] takes into account.
     #[must_use]
     pub fn shard(&self, shards: u32) -> ShardId {
         shard_of(self.0.as_bytes(), shards)
+    }
+
+    /// The shard that owns the stream in this layout.
+    #[must_use]
+    #[inline]
+    pub fn shard_in(&self, layout: &Layout) -> ShardId {
+        layout.shard_of(self)
     }
 
     /// The hash whose remainder is the stream's [shard](Self::shard).

@@ -1,7 +1,8 @@
 //! Transactions: one decision over several aggregates of a partition, stored whole or not at all.
 //!
 //! In the id `acme!a-1`, `acme` is the partition. Aggregates of one partition share a shard, whatever
-//! their types. In a cluster of one shard, all aggregates count as one partition.
+//! their types. In a cluster of one shard, all aggregates count as one partition. So do those of a
+//! [boundary](super::layout::Layout).
 
 pub(crate) mod members;
 
@@ -18,6 +19,7 @@ use self::members::{
     Aborted, AnyCommand, Ended, InvalidTransaction, Members, Schemas, internal, malformed,
 };
 use super::aggregate::Aggregate;
+use super::layout::Layout;
 use super::names::StreamName;
 use super::request::{Answer, Failure, FailureKind};
 use crate::format::finite;
@@ -133,11 +135,11 @@ impl Participants {
 
     /// The aggregates in the order in which they were first named, if they share a shard under any
     /// shard count, or the cluster has only one.
-    pub(crate) fn finish(self, shards: u32) -> Result<Vec<StreamName>, InvalidTransaction> {
+    pub(crate) fn finish(self, layout: &Layout) -> Result<Vec<StreamName>, InvalidTransaction> {
         if let Some(invalid) = self.invalid {
             return Err(invalid);
         }
-        check_partition(&self.streams, shards)?;
+        check_partition(&self.streams, layout)?;
         Ok(self.streams)
     }
 }
@@ -145,23 +147,26 @@ impl Participants {
 /// Checks that there is an aggregate, and that all can share a transaction.
 pub(crate) fn check_partition(
     streams: &[StreamName],
-    shards: u32,
+    layout: &Layout,
 ) -> Result<(), InvalidTransaction> {
     let Some((first, others)) = streams.split_first() else {
         return Err(malformed("", "the transaction names no aggregate").into());
     };
-    let partition = first.partition();
-    let is_apart = |other: &&StreamName| {
-        *other != first && (partition.is_none() || other.partition() != partition)
-    };
-    match others.iter().find(is_apart) {
-        Some(other) if shards > 1 => Err(InvalidTransaction::CrossPartition(format!(
+    let is_bounded = |it: &StreamName| layout.shard_of_type(it.aggregate_type()).is_some();
+    match others.iter().find(|it| !layout.keeps_together(first, it)) {
+        Some(other) if is_bounded(first) || is_bounded(other) => {
+            Err(InvalidTransaction::CrossPartition(format!(
+                "{first} and {other} share no boundary, and a type in `cluster.boundaries` can share a \
+             transaction only with the types of its boundary, whatever the ids"
+            )))
+        }
+        Some(other) => Err(InvalidTransaction::CrossPartition(format!(
             "{first} and {other} share no partition, which a transaction needs with several shards: \
              give the ids the same text before a `!`, as in `acme!a-1` and `acme!a-2`; or use a saga; \
              or run one shard, with `cluster.shards = 1` and, for existing data, \
              `phalanx restore --shards 1`"
         ))),
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
 

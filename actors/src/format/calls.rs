@@ -7,11 +7,13 @@
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
+use super::codec::{self, CodecError};
 use super::effects::{
     self, Action, Delivery, Fill, JsonCommand, PendingEffect, Reply, StoredEffect,
 };
 use super::lasting::Cause;
-use super::record::Record;
+use super::record::{FLAG_EFFECTS, Record};
+use crate::api::layout::Layout;
 use crate::api::names::{InvalidId, StreamName, hash_name};
 
 /// The hidden type that stores the outcomes of calls.
@@ -19,13 +21,89 @@ pub const CALL_TYPE: &str = "_call";
 
 /// The target of one source's calls with this name, which therefore share a lane.
 ///
-/// Its id is `name.<the source's shard hash>-<the hash of the source's name>`.
+/// Its id is `name.<the source's shard hash>-<the hash of the source's name>`. If the source is in a boundary, the
+/// boundary's number replaces the shard hash before the call is stored.
 ///
 /// # Errors
 /// When the name cannot be part of an id.
 pub fn target(name: &str, source: &StreamName) -> Result<StreamName, InvalidId> {
     let (place, hash) = (source.shard_hash(), hash_name(source.as_str().as_bytes()));
     StreamName::new(CALL_TYPE, &format!("{name}.{place:016x}-{hash:016x}"))
+}
+
+/// Renames the target of a call, so that `layout` puts it into the shard of `source`. The name keeps its length.
+/// Returns whether it has changed, which no other kind of stream does.
+fn place_target(target: &mut StreamName, source: &StreamName, layout: &Layout) -> bool {
+    let placed = || {
+        let (old, new) = (
+            source_hash(target.as_str().as_bytes())?,
+            layout.key_of(source),
+        );
+        let (name, hashes) = target.id().rsplit_once('.').filter(|_| old != new)?;
+        let id = format!("{name}.{new:016x}{}", hashes.get(16..)?);
+        StreamName::new(CALL_TYPE, &id).ok()
+    };
+    let Some(placed) = placed() else {
+        return false;
+    };
+    *target = placed;
+    true
+}
+
+/// Puts the calls among the effects of `source` into its shard. Returns whether one has changed.
+pub(crate) fn place(effects: &mut [StoredEffect], source: &StreamName, layout: &Layout) -> bool {
+    let mut is_changed = false;
+    for effect in effects {
+        if let Action::Deliver(delivery) = &mut effect.action {
+            is_changed |= place_target(&mut delivery.target, source, layout);
+        }
+    }
+    is_changed
+}
+
+/// A record that makes a call or holds its outcome, with the target that the call has in `layout`. `None` if the
+/// record needs no change. The keys of a call do not depend on its target.
+///
+/// # Errors
+/// When the record is damaged.
+pub fn relocated(record: &Record, layout: &Layout) -> Result<Option<Record>, CodecError> {
+    if record.flags & FLAG_EFFECTS == 0 {
+        return Ok(None);
+    }
+    let (mut stream, mut section) = (record.stream.clone(), effects::section(record)?);
+    let mut is_changed = place(&mut section.effects, &stream, layout);
+    let home = section
+        .receipt
+        .as_mut()
+        .map_or(&mut stream, |it| &mut it.target);
+    if let Some(cause) = &section.cause
+        && let Some(caller) = source(home, cause)
+    {
+        is_changed |= place_target(home, &caller, layout);
+    }
+    if !is_changed {
+        return Ok(None);
+    }
+    // No length changes, so both parts are overwritten in place. The name precedes the events, and the section
+    // follows them, so neither search can end inside an event.
+    let old_name = record.stream.as_str().as_bytes();
+    let old_section = codec::to_bytes(&effects::section(record)?)?;
+    let new_section = codec::to_bytes(&section)?;
+    let mut bytes = record.bytes.to_vec();
+    let name_at = bytes.windows(old_name.len()).position(|it| it == old_name);
+    let section_at = bytes
+        .windows(old_section.len())
+        .rposition(|it| it == old_section.as_slice());
+    let len = bytes.len();
+    for (at, new) in [
+        (name_at, stream.as_str().as_bytes()),
+        (section_at, new_section.as_slice()),
+    ] {
+        let part = at.and_then(|at| bytes.get_mut(at..at + new.len()));
+        part.ok_or(CodecError::Short { len })?.copy_from_slice(new);
+    }
+    codec::finish(&mut bytes);
+    Record::from_stored(bytes.into()).map(Some)
 }
 
 /// The shard hash of a call's [`target`], given as `type NUL id`; `None` for any other stream.

@@ -1,7 +1,7 @@
 //! Records that replicate the retry or skip of a dead letter to the whole cluster. Format 4.
 //!
-//! Each is an event of a hidden stream whose id is the aggregate's shard hash, so it follows that aggregate's
-//! events in their shard, at every shard count. Every build of the view reads it there, and repeats the action if
+//! Each is an event of a hidden stream whose id is the aggregate's shard hash or boundary number, so it follows that
+//! aggregate's events in their shard, at every shard count. Every build of the view reads it there, and repeats the action if
 //! it has that dead letter.
 
 use schemars::JsonSchema;
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{Record, RecordView};
 use crate::api::aggregate::{Aggregate, Context};
+use crate::api::layout::Layout;
 use crate::api::names::StreamName;
 use crate::replay::fold;
 
@@ -64,8 +65,8 @@ impl Retry {
 
     /// The stream that records it.
     #[must_use]
-    pub fn log_stream(&self) -> StreamName {
-        let id = format!("{:016x}", self.stream.shard_hash());
+    pub fn log_stream(&self, layout: &Layout) -> StreamName {
+        let id = format!("{:016x}", layout.key_of(&self.stream));
         StreamName::new(RETRIES_TYPE, &id).expect("a valid id")
     }
 }
@@ -126,7 +127,12 @@ mod tests {
     #[test]
     fn a_retry_is_in_its_aggregates_shard_at_every_count() {
         for retry in ["a", "b", "acme!a-1"].map(skip_in) {
-            assert!((1..100).all(|n| retry.log_stream().shard(n) == retry.stream.shard(n)));
+            let bounded =
+                |n| Layout::with_boundaries(n, [("b".to_owned(), ["t".to_owned()].into())].into());
+            for layout in (1..100).flat_map(|n| [Layout::new(n), bounded(n)]) {
+                let log = retry.log_stream(&layout);
+                assert_eq!(layout.shard_of(&log), layout.shard_of(&retry.stream));
+            }
         }
     }
 

@@ -6,8 +6,12 @@
 //!
 //! For a target with a partition, the id is `<the partition's hash>-<the hash of the target's name>.<rest>`. The
 //! first hash selects the shard, and the second separates the partition's aggregates.
+//!
+//! A boundary moves a target, but not its schedules: clients hold their ids, and the keys of their commands contain
+//! them. The schedules of one target still share a shard, which keeps them in order.
 
-use crate::api::names::{StreamName, hash_name};
+use crate::api::layout::Layout;
+use crate::api::names::{ShardId, StreamName, hash_name};
 
 /// The hidden type of scheduled commands.
 pub const SCHEDULE_TYPE: &str = "_schedule";
@@ -27,6 +31,13 @@ pub fn beside(target: &StreamName, rest: &str) -> String {
         Some(_) => format!("{:016x}-{hash:016x}.{rest}", target.shard_hash()),
         None => format!("{hash:016x}-{rest}"),
     }
+}
+
+/// The shard of the schedules of `target`, if a boundary has put the target into another one.
+#[must_use]
+pub fn separate_shard(target: &StreamName, layout: &Layout) -> Option<ShardId> {
+    let own = layout.shard_of_type(target.aggregate_type())?;
+    Some(target.shard(layout.shards())).filter(|shard| *shard != own)
 }
 
 /// The name prefix shared by all schedules of one target; `None` for other streams and format 2 schedules.

@@ -13,6 +13,7 @@ use super::module::{Code, InvalidModule, VariantSchemas, check_rejections, descr
 use super::names::intern;
 use super::request::{Invalid, Request, ScriptError, Sent};
 use super::rules::read_object;
+use crate::api::layout::Layout;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure};
 use crate::api::transaction::members::{self, InvalidTransaction};
@@ -102,7 +103,7 @@ impl TransactionCode {
         self: &Arc<Self>,
         types: &TypeRegistry,
         body: &[u8],
-        shards: u32,
+        layout: &Layout,
     ) -> Result<Prepared, InvalidTransaction> {
         let transaction = self.description.name;
         let value = read_object(body).map_err(malformed)?;
@@ -127,12 +128,12 @@ impl TransactionCode {
             named
                 .participants
                 .retain(|it| types.get(&it.r#type).is_some());
-            return match self.resolve(types, named.participants, shards) {
+            return match self.resolve(types, named.participants, layout) {
                 Ok((streams, _)) => Ok(Prepared::new(streams, Err(violation))),
                 Err(_) => Err(violation.into()),
             };
         }
-        let (streams, participants) = self.resolve(types, named.participants, shards)?;
+        let (streams, participants) = self.resolve(types, named.participants, layout)?;
         let this = Arc::clone(self);
         let decide: Decide = Box::new(move |tx: &mut Tx<'_>| this.decide(tx, &participants, &body));
         Ok(Prepared::new(streams, Ok(decide)))
@@ -142,7 +143,7 @@ impl TransactionCode {
         &self,
         types: &TypeRegistry,
         targets: Vec<Target>,
-        shards: u32,
+        layout: &Layout,
     ) -> Result<(Vec<StreamName>, Vec<Participant>), InvalidTransaction> {
         // Duplicates count too, because each entry gets a copy of its state.
         if targets.len() > MAX_ITEMS {
@@ -163,7 +164,7 @@ impl TransactionCode {
                 kind,
             });
         }
-        Ok((distinct.finish(shards)?, participants))
+        Ok((distinct.finish(layout)?, participants))
     }
 
     fn decide(

@@ -26,6 +26,7 @@ use super::shard::ShardHandle;
 use super::shard_term::Services;
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
 use super::unique::Claims;
+use crate::api::layout::Layout;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
@@ -50,6 +51,7 @@ struct Inner {
     types: Arc<TypeRegistry>,
     /// Keeps alive the registries that [`CommandModel::types`] has returned.
     lent_types: boxcar::Vec<Arc<TypeRegistry>>,
+    layout: Layout,
     shards: Vec<ShardHandle>,
     services: Arc<Services>,
     stopping: AtomicBool,
@@ -71,13 +73,14 @@ impl CommandModel {
         crate::replay::metrics::register();
         let types = Arc::new(types);
         services.types.get_or_init(|| Arc::clone(&types));
-        services
-            .shards
-            .get_or_init(|| u32::try_from(shards.len()).unwrap_or(u32::MAX));
+        let count = u32::try_from(shards.len()).unwrap_or(u32::MAX);
+        let layout = Layout::with_boundaries(count, services.boundaries.clone());
+        services.layout.get_or_init(|| layout.clone());
         Self(Arc::new(Inner {
             node_id,
             types,
             lent_types: boxcar::Vec::new(),
+            layout,
             shards,
             services,
             stopping: AtomicBool::new(false),
@@ -216,6 +219,13 @@ impl CommandModel {
     #[must_use]
     pub fn shards(&self) -> u32 {
         u32::try_from(self.0.shards.len()).unwrap_or(u32::MAX)
+    }
+
+    /// The shard count and the boundaries of the cluster.
+    #[must_use]
+    #[inline]
+    pub fn layout(&self) -> &Layout {
+        &self.0.layout
     }
 
     /// Requests in flight.

@@ -26,6 +26,7 @@ use super::state_cache::{CachedState, Partition, StateCache};
 use super::types::TypeRegistry;
 use super::types::decider::Decider;
 use super::unique::Claims;
+use crate::api::layout::{Boundaries, Layout};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
 use crate::modules::{Revisions, not_installed};
@@ -85,7 +86,9 @@ pub struct Services {
     pub(crate) revisions: Arc<Revisions>,
     /// Weak, because it holds the command model.
     pub(crate) claims: OnceLock<Weak<dyn Claims>>,
-    pub(crate) shards: OnceLock<u32>,
+    pub(crate) boundaries: Boundaries,
+    /// Set by the command model, which knows the shard count.
+    pub(crate) layout: OnceLock<Layout>,
     pub(crate) max_effects: AtomicUsize,
     pub(crate) restricts_replays: AtomicBool,
 }
@@ -136,10 +139,19 @@ impl Services {
             types: OnceLock::new(),
             revisions: Arc::default(),
             claims: OnceLock::new(),
-            shards: OnceLock::new(),
+            boundaries: Boundaries::new(),
+            layout: OnceLock::new(),
             max_effects: AtomicUsize::new(usize::MAX),
             restricts_replays: AtomicBool::new(false),
         }
+    }
+
+    /// Sets the cluster's boundaries. There are none by default.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_boundaries(mut self, boundaries: Boundaries) -> Self {
+        self.boundaries = boundaries;
+        self
     }
 
     /// Enables a cache of this size for passivated states. There is none by default.
@@ -191,9 +203,9 @@ impl Services {
         deployed.or_else(|| self.types.get().cloned())
     }
 
-    /// The number of shards of the cluster.
-    pub(crate) fn shards(&self) -> u32 {
-        self.shards.get().copied().unwrap_or(1)
+    pub(crate) fn layout(&self) -> &Layout {
+        static ONE_SHARD: Layout = Layout::new(1);
+        self.layout.get().unwrap_or(&ONE_SHARD)
     }
 
     /// The most effects that one command may have.

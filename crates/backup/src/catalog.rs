@@ -5,6 +5,7 @@
 
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
+use phalanx_actors::layout::Layout;
 
 use super::error::BackupError;
 use super::manifest::Manifest;
@@ -31,13 +32,13 @@ pub(super) struct Listed {
 }
 
 impl Listed {
-    /// The manifest, or a substitute for a lost one if the timeline has exactly `shards` shard folders.
+    /// The manifest, or a substitute for a lost one if the timeline has exactly the shard folders of `layout`.
     pub(super) async fn manifest_or_assumed(
         self,
         store: &Store,
-        shards: u32,
+        layout: &Layout,
     ) -> Result<Manifest, BackupError> {
-        let timeline = self.timeline;
+        let (timeline, shards) = (self.timeline, layout.shards());
         let has_folder = async |shard| {
             let folder = ShardFolder {
                 store: store.clone(),
@@ -51,7 +52,7 @@ impl Listed {
         if !is_lost || !has_folder(shards.saturating_sub(1)).await? || has_folder(shards).await? {
             return self.manifest;
         }
-        Ok(Manifest::new("", shards, timeline))
+        Ok(Manifest::new("", layout, timeline))
     }
 }
 

@@ -246,7 +246,7 @@ impl Cut {
         let folder = ShardFolder {
             store: store.clone(),
             timeline: self.manifest.timeline,
-            shard: stream.shard(self.manifest.shards),
+            shard: stream.shard_in(&self.manifest.layout()),
         };
         let mut reader = ShardReader::open(folder, ReadAhead::shared_by(1)).await?;
         let mut records = Vec::new();

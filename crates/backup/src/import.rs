@@ -16,6 +16,7 @@ use jiff::{SignedDuration, Timestamp};
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::modules::{self, Content};
 use phalanx_actors::format::record::{CommandMetadata, Record};
+use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{InvalidId, StreamName};
 use phalanx_actors::replay::import::{ForeignEvent, StreamImport};
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -173,7 +174,7 @@ struct Importer<'a> {
     streams: HashMap<StreamName, Stream>,
     seen: Seen,
     order: FileOrder,
-    shards: u32,
+    layout: &'a Layout,
     now: Timestamp,
     summary: Imported,
 }
@@ -183,26 +184,27 @@ struct Importer<'a> {
 pub async fn import(
     reader: impl AsyncRead + Unpin,
     settings: &Settings,
+    layout: &Layout,
     types: &TypeRegistry,
     code: Vec<(StreamName, Content)>,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Imported, ImportError> {
-    let shards = settings.cluster.shards;
+    let shards = layout.shards();
     let max_bytes = (settings.transport.max_message_bytes).saturating_sub(MESSAGE_OVERHEAD_BYTES);
-    let mut directory = NewDirectory::create(settings, shards)?;
+    let mut directory = NewDirectory::create(settings, layout)?;
     let mut importer = Importer {
         types,
         streams: HashMap::new(),
         seen: Seen::default(),
         order: FileOrder::new(shards),
-        shards,
+        layout,
         now: Timestamp::now(),
         summary: Imported::default(),
     };
     for (stream, content) in code {
         // Date the code before every event, so a restore to any time includes it.
         let (shard, draft) = (
-            stream.shard(shards),
+            stream.shard_in(layout),
             modules::first_record(&stream, content, 0),
         );
         let record = Record::from_stored(draft?.finish(directory.last_position(shard) + 1))?;
@@ -223,14 +225,17 @@ pub async fn import(
             }
             Next::End => break,
         };
-        let next_position = |stream: &StreamName| directory.last_position(stream.shard(shards)) + 1;
+        let next_position =
+            |stream: &StreamName| directory.last_position(stream.shard_in(layout)) + 1;
         let Some(record) = importer.record(&event, next_position).map_err(bad)? else {
             continue;
         };
         if record.bytes.len() > max_bytes {
             return Err(bad(SyntaxError::TooLarge(max_bytes).into()));
         }
-        directory.push(record.stream.shard(shards), record).await?;
+        directory
+            .push(record.stream.shard_in(layout), record)
+            .await?;
     }
     if importer.streams.is_empty() {
         return Err(ImportError::Empty);
@@ -290,7 +295,7 @@ impl Importer<'_> {
         let given_us = given.unwrap_or(self.now).as_microsecond();
         let is_retimed = given_us < stream.newest_given_us;
         stream.newest_given_us = stream.newest_given_us.max(given_us);
-        let shard = name.shard(self.shards);
+        let shard = name.shard_in(self.layout);
         let time_us = self.order.place(stream.newest_given_us, shard);
         stream.last_time_us = stream.last_time_us.max(time_us);
         self.summary.nudged += u64::from(time_us > stream.newest_given_us);

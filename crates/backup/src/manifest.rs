@@ -1,6 +1,7 @@
 //! The manifest, which identifies the cluster that owns a timeline's folder.
 
 use jiff::Timestamp;
+use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::replay::ports::Feed;
 use phalanx_base::timeline;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ pub(super) struct Manifest {
     pub(super) format: u32,
     pub(super) cluster: String,
     pub(super) shards: u32,
+    #[serde(default, skip_serializing_if = "Boundaries::is_empty")]
+    pub(super) boundaries: Boundaries,
     pub(super) timeline: u64,
     /// When the timeline branched off; `None` for timeline 0 and for an import, which branch off nothing.
     pub(super) started: Option<Timestamp>,
@@ -27,15 +30,23 @@ pub(super) struct Manifest {
 }
 
 impl Manifest {
-    pub(super) fn new(cluster: &str, shards: u32, timeline: u64) -> Self {
+    pub(super) fn new(cluster: &str, layout: &Layout, timeline: u64) -> Self {
         Self {
-            format: FORMAT,
+            format: match layout.has_boundaries() {
+                true => objects::BOUNDARIES_FORMAT,
+                false => FORMAT,
+            },
             cluster: cluster.to_owned(),
-            shards,
+            shards: layout.shards(),
+            boundaries: layout.boundaries().clone(),
             timeline,
             started: None,
             imported: None,
         }
+    }
+
+    pub(super) fn layout(&self) -> Layout {
+        Layout::with_boundaries(self.shards, self.boundaries.clone())
     }
 
     pub(super) fn name(timeline: u64) -> String {
@@ -47,7 +58,7 @@ impl Manifest {
         let object = store.locate(&name);
         match objects::read::<Self>(store, &name).await? {
             None => Err(BackupError::Missing { object }),
-            Some(Self { format: found, .. }) if found > objects::COMPRESSED_FORMAT => {
+            Some(Self { format: found, .. }) if found > objects::BOUNDARIES_FORMAT => {
                 Err(BackupError::Newer { object, found })
             }
             // Its folder was renamed.
@@ -87,12 +98,12 @@ pub(super) async fn claim(
     folder: &ShardFolder,
     feed: &dyn Feed,
     cluster: &str,
-    shards: u32,
+    layout: &Layout,
 ) -> Result<(), BackupError> {
     let (store, timeline) = (&folder.store, folder.timeline);
     let name = Manifest::name(timeline);
     if !store.exists(&name).await? {
-        let mut manifest = Manifest::new(cluster, shards, timeline);
+        let mut manifest = Manifest::new(cluster, layout, timeline);
         if timeline > 0 {
             let gap = timeline::record_at(feed, folder.shard, timeline - 1).await?;
             let time = (gap.as_ref()).and_then(|gap| Timestamp::from_microsecond(gap.time_us).ok());
@@ -107,7 +118,7 @@ pub(super) async fn claim(
         store.create(&name, objects::seal(&manifest)).await?;
     }
     let manifest = Manifest::read(store, timeline).await?;
-    if (manifest.cluster.as_str(), manifest.shards) != (cluster, shards) {
+    if manifest.cluster != cluster || manifest.layout() != *layout {
         let object = store.locate(&name);
         return Err(BackupError::Foreign { object });
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::layout::Layout;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Journal as _, JournalError, SystemClock};
 use phalanx_base::settings::Settings;
@@ -110,7 +111,7 @@ impl Pending {
 
 impl NewDirectory {
     /// Locks `node.data_dir`, which must be empty or absent.
-    pub fn create(settings: &Settings, shards: u32) -> Result<Self, DirectoryError> {
+    pub fn create(settings: &Settings, layout: &Layout) -> Result<Self, DirectoryError> {
         if !settings.cluster.bootstrap {
             return Err(DirectoryError::NotFounder);
         }
@@ -119,7 +120,7 @@ impl NewDirectory {
         }
         unfounded::clear(&settings.node.data_dir)?;
         let staging = Staging::create(&settings.node.data_dir)?;
-        let node = settings.node.id;
+        let (node, shards) = (settings.node.id, layout.shards());
         let identity = Identity {
             cluster_name: settings.cluster.name.clone(),
             node_id: node,
@@ -138,7 +139,12 @@ impl NewDirectory {
             fatal: FatalHook::new(move |error| drop(failed.send_replace(Some(error.clone())))),
             ..JournalOptions::new(staging.path(), identity)
         };
-        let journal = Journal::open(&options, Storage::RocksDb, Arc::new(SystemClock::default()))?;
+        let journal = Journal::open_with(
+            &options,
+            Some(layout.boundaries()),
+            Storage::RocksDb,
+            Arc::new(SystemClock::default()),
+        )?;
         let mut directory = Self {
             shards: Vec::new(),
             journal,

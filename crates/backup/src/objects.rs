@@ -42,8 +42,10 @@ use super::store::Store;
 
 /// The format of a timeline that may have packs, partitions, transactions and erasures.
 pub(super) const PACKS_FORMAT: u32 = 2;
-/// The format of a timeline that may have compressed objects, and the newest that this release reads.
+/// The format of a timeline that may have compressed objects.
 pub(super) const COMPRESSED_FORMAT: u32 = 3;
+/// The format of a timeline with boundaries, and the newest that this release reads.
+pub(super) const BOUNDARIES_FORMAT: u32 = 4;
 pub(super) const TIMELINE_PREFIX: &str = "timeline-";
 
 /// The known end of a shard's backup.

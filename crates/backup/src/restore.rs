@@ -1,15 +1,15 @@
 //! Fills an empty data directory from a backup, as a single-node cluster on a new timeline.
 //!
 //! ```text
-//! same shard count:  | the cut, at its positions | gap | erasures | pauses | new events
+//! same layout:       | the cut, at its positions | gap | erasures | pauses | new events
 //! another one:       | gap over all old positions | the cut, rehashed | gap | erasures | pauses | new events
 //! ```
 //!
-//! With the same shard count, short gaps replace omitted records, so later records keep their positions. Effects and
+//! With the same layout, short gaps replace omitted records, so later records keep their positions. Effects and
 //! subscriptions start paused, because the original cluster may still be running.
 //!
-//! A group stays together under every count, unless its aggregates share no partition, which only a cluster
-//! of one shard allows. Then its header is dropped, and each member goes to its own shard.
+//! A group stays together if the new layout would allow its transaction.
+//! Otherwise its header is dropped, and each member goes to its own shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,10 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
 use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
-use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Draft, Record};
+use phalanx_actors::format::retries::Retry;
+use phalanx_actors::format::{calls, group};
+use phalanx_actors::layout::{Boundaries, Layout, describe};
 use phalanx_actors::names::{InvalidId, ShardId, StreamName};
 use phalanx_base::settings::Settings;
 use phalanx_base::timeline::{self, TimelineName};
@@ -41,8 +43,10 @@ pub struct RestoreOptions {
     pub target: Target,
     /// The timeline to read; needed only if several fit.
     pub timeline: Option<u64>,
-    /// The new shard count, if it is to change.
+    /// The new shard count, if the layout is to change.
     pub shards: Option<u32>,
+    /// The new cluster's boundaries. Without `shards`, they must be the backup's.
+    pub boundaries: Boundaries,
     /// Whether a missing or damaged object truncates its shard instead of failing the restore.
     pub allow_loss: bool,
     /// Whether aggregates that are erased, but not purged, come back.
@@ -62,6 +66,20 @@ pub enum RestoreError {
          the count with --shards {configured}"
     )]
     Shards { stored: u32, configured: u32 },
+    #[error(
+        "the backup has the boundaries {stored} and cluster.boundaries is {configured}; set it to the \
+         backup's, or change them with --shards {shards}"
+    )]
+    Boundaries {
+        stored: String,
+        configured: String,
+        shards: u32,
+    },
+    #[error(
+        "the backup's manifest is lost, and {0} is not in the shard that these settings give it; set \
+         cluster.boundaries as in the original cluster"
+    )]
+    Misplaced(StreamName),
     #[error("failed to carry the subscriptions over: {0}")]
     Subscriptions(#[from] CarryoverError),
     #[error(transparent)]
@@ -77,6 +95,9 @@ pub struct Restored {
     pub timeline: u64,
     pub drill: bool,
     pub shards: u32,
+    /// Whether the layout has changed, and with it every position.
+    #[serde(skip)]
+    pub is_rehashed: bool,
     pub events: u64,
     /// The time of the backup's newest event, if that is before the target's time.
     pub ends_at: Option<Timestamp>,
@@ -84,7 +105,7 @@ pub struct Restored {
     pub cut: Vec<ShardCut>,
     /// Empty if everything up to the target is there.
     pub left_out: Vec<LeftOut>,
-    /// Transactions without a common partition, which the new shard count has turned into single commands.
+    /// Transactions without a common partition or boundary, which the new layout has turned into single commands.
     pub split_transactions: u64,
     /// Records that views with shared rows now get before their former predecessor: both share a timestamp, as in a
     /// transaction or import, and resharding has separated them. Timestamps are kept because published message ids
@@ -111,8 +132,11 @@ pub async fn restore(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored, RestoreError> {
     let listed = catalog::choose(store, &options.target, options.timeline).await?;
+    let is_assumed = listed.manifest.is_err();
     let manifest = if options.allow_loss {
-        (listed.manifest_or_assumed(store, settings.cluster.shards)).await?
+        let configured =
+            Layout::with_boundaries(settings.cluster.shards, options.boundaries.clone());
+        (listed.manifest_or_assumed(store, &configured)).await?
     } else {
         listed.manifest?
     };
@@ -120,11 +144,9 @@ pub async fn restore(
     if options.allow_loss {
         cut.allow_loss();
     }
-    let (stored, configured) = (cut.manifest.shards, settings.cluster.shards);
-    if options.shards.is_none() && stored != configured {
-        return Err(RestoreError::Shards { stored, configured });
-    }
-    let shards = options.shards.unwrap_or(stored);
+    let old = cut.manifest.layout();
+    let layout = new_layout(&old, settings.cluster.shards, options)?;
+    let (shards, is_rehashed) = (layout.shards(), layout != old);
     let mut erased = ErasedAggregates::new(Box::pin(cut.erasures(store)).await?);
     if options.undo_erasures {
         let undone = Box::pin(erased.undo(store, &cut.manifest)).await?;
@@ -132,8 +154,8 @@ pub async fn restore(
     } else {
         Box::pin(erased.find_final(store, &cut.manifest)).await?;
     }
-    let mut log = NewLog::new(NewDirectory::create(settings, shards)?, shards)?;
-    if shards != stored {
+    let mut log = NewLog::new(NewDirectory::create(settings, &layout)?, layout.clone())?;
+    if is_rehashed {
         log.skip_beyond(cut.highest(), None).await?;
     }
     let mut subscriptions = Carryover::new(&settings.node.data_dir);
@@ -142,7 +164,7 @@ pub async fn restore(
         position: 0,
         time: None,
     };
-    let mut ends: Vec<ShardCut> = (0..stored).map(empty).collect();
+    let mut ends: Vec<ShardCut> = (0..old.shards()).map(empty).collect();
     let mut ties = Ties::default();
     while let Some((shard, records)) = cut.next(progress).await? {
         for record in records {
@@ -154,11 +176,17 @@ pub async fn restore(
                     end.time = Timestamp::from_microsecond(record.time_us).ok();
                 }
             }
-            if shards == stored {
-                log.copy(shard, record).await?;
-            } else {
-                ties.note(&record, shard, shards, cut.manifest.timeline);
+            if is_rehashed {
+                ties.note(&record, shard, &layout, cut.manifest.timeline);
+                let record = log.follow_aggregate(record)?;
                 log.rehash(shard, &record, &mut subscriptions).await?;
+            } else if is_assumed
+                && visible_events(&record) > 0
+                && layout.shard_of(&record.stream) != shard
+            {
+                return Err(RestoreError::Misplaced(record.stream));
+            } else {
+                log.copy(shard, record).await?;
             }
         }
     }
@@ -171,7 +199,7 @@ pub async fn restore(
     let timeline = log.skip_beyond(highest, erased.undone_until_us()).await?;
     Box::pin(log.keep_erased(&erased)).await?;
     let now_us = log.now.as_microsecond();
-    for (shard, draft) in subscriptions.finish(stored, shards, now_us)? {
+    for (shard, draft) in subscriptions.finish(&old, &layout, now_us)? {
         log.append(shard, draft).await?;
     }
     for shard in 0..shards {
@@ -188,6 +216,7 @@ pub async fn restore(
         timeline,
         drill: options.drill,
         shards,
+        is_rehashed,
         events,
         ends_at: (cut.events_read().1)
             .filter(|newest| matches!(&options.target, Target::Time(time) if newest < time)),
@@ -199,7 +228,26 @@ pub async fn restore(
     })
 }
 
-/// Counts the records of equal times whose order a new shard count reverses.
+/// The layout to restore into. It may differ from the backup's only if a shard count is asked for.
+fn new_layout(
+    old: &Layout,
+    configured: u32,
+    options: &RestoreOptions,
+) -> Result<Layout, RestoreError> {
+    let stored = old.shards();
+    match options.shards {
+        Some(shards) => Ok(Layout::with_boundaries(shards, options.boundaries.clone())),
+        None if stored != configured => Err(RestoreError::Shards { stored, configured }),
+        None if *old.boundaries() != options.boundaries => Err(RestoreError::Boundaries {
+            stored: describe(old.boundaries()),
+            configured: describe(&options.boundaries),
+            shards: stored,
+        }),
+        None => Ok(old.clone()),
+    }
+}
+
+/// Counts the records of equal times whose order a new layout reverses.
 #[derive(Default)]
 struct Ties {
     /// The last record's time, and its old and new shard.
@@ -209,11 +257,11 @@ struct Ties {
 
 impl Ties {
     /// `timeline` is the first position that was neither imported nor restored.
-    fn note(&mut self, record: &Record, old: ShardId, shards: u32, timeline: u64) {
+    fn note(&mut self, record: &Record, old: ShardId, layout: &Layout, timeline: u64) {
         if visible_events(record) == 0 {
             return;
         }
-        let new = record.stream.shard(shards);
+        let new = record.stream.shard_in(layout);
         if let Some((time_us, last_old, last_new)) = self.last.replace((record.time_us, old, new)) {
             // Leaders of two shards may decide in the same microsecond, in no order.
             let was_ordered = last_old == old || record.first_position < timeline;
@@ -222,23 +270,24 @@ impl Ties {
     }
 }
 
-/// Whether a record is the header of a transaction whose aggregates some shard count would separate.
-fn is_unpartitioned_header(record: &Record) -> Result<bool, CodecError> {
+/// Whether a record is the header of a transaction that `layout` does not allow.
+fn is_split_header(record: &Record, layout: &Layout) -> Result<bool, CodecError> {
     let participants = group::participants(record)?;
-    let mut hashes = participants.iter().map(StreamName::shard_hash);
-    let first = hashes.next();
-    Ok(hashes.any(|hash| Some(hash) != first))
+    let mut pairs = participants.iter().zip(participants.iter().skip(1));
+    Ok(pairs.any(|(a, b)| !layout.keeps_together(a, b)))
 }
 
 /// Writes the logs of the restored cluster.
 struct NewLog {
     directory: NewDirectory,
-    shards: u32,
+    layout: Layout,
     now: Timestamp,
     /// The stream of the effect bookkeeping that this restore writes. Its id is new to the log.
     bookkeeping: StreamName,
     /// That stream's last sequence number in each shard.
     sequences: BTreeMap<ShardId, u64>,
+    /// The last sequence number of each stream of retries. Boundaries merge and split these streams.
+    retries: BTreeMap<StreamName, u64>,
     members: Option<StreamName>,
     /// Shards with an omitted record before a copied one.
     incomplete: BTreeSet<ShardId>,
@@ -246,15 +295,16 @@ struct NewLog {
 }
 
 impl NewLog {
-    fn new(directory: NewDirectory, shards: u32) -> Result<Self, InvalidId> {
+    fn new(directory: NewDirectory, layout: Layout) -> Result<Self, InvalidId> {
         let now = Timestamp::now();
         let id = format!("restore-{}", now.as_microsecond());
         Ok(Self {
             directory,
-            shards,
+            layout,
             now,
             bookkeeping: StreamName::new(BOOKKEEPING_TYPE, &id)?,
             sequences: BTreeMap::new(),
+            retries: BTreeMap::new(),
             members: Members::stream(),
             incomplete: BTreeSet::new(),
             split_transactions: 0,
@@ -283,7 +333,18 @@ impl NewLog {
         Ok(self.directory.push(shard, record).await?)
     }
 
-    /// Appends a record to the shard that it belongs to under the new count.
+    /// Renames the hidden streams of calls and retries, whose ids select the shard of their aggregate.
+    fn follow_aggregate(&mut self, record: Record) -> Result<Record, CodecError> {
+        let Some(retry) = Retry::of(&record) else {
+            return Ok(calls::relocated(&record, &self.layout)?.unwrap_or(record));
+        };
+        let stream = retry.log_stream(&self.layout);
+        let sequence = self.retries.entry(stream.clone()).or_default();
+        *sequence += 1;
+        rewrite::renamed(&record, stream.id(), *sequence)
+    }
+
+    /// Appends a record to the shard that it belongs to in the new layout.
     async fn rehash(
         &mut self,
         old_shard: ShardId,
@@ -301,7 +362,7 @@ impl NewLog {
         {
             return Ok(());
         }
-        if self.shards > 1 && is_unpartitioned_header(record)? {
+        if is_split_header(record, &self.layout)? {
             self.split_transactions += 1;
             return Ok(());
         }
@@ -311,7 +372,7 @@ impl NewLog {
             let updates = effects::section(record)?.updates;
             return self.split_updates(record.time_us, updates).await;
         }
-        let shard = home.shard(self.shards);
+        let shard = home.shard_in(&self.layout);
         let position = self.directory.last_position(shard) + 1;
         subscriptions.moved(old_shard, record, shard, position)?;
         let mut moved = rewrite::moved(record, position);
@@ -327,8 +388,9 @@ impl NewLog {
     async fn keep_erased(&mut self, erased: &ErasedAggregates) -> Result<(), RestoreError> {
         let now_us = self.now.as_microsecond();
         for record in erased.records(now_us) {
-            let record = record?;
-            let shard = record.stream.shard(self.shards);
+            // The calls of a tombstone may come from a timeline with other boundaries.
+            let record = self.follow_aggregate(record?)?;
+            let shard = record.stream.shard_in(&self.layout);
             let moved = rewrite::moved(&record, self.directory.last_position(shard) + 1);
             self.directory.push(shard, moved).await?;
         }
@@ -348,7 +410,7 @@ impl NewLog {
         for update in updates {
             let shard = match &update {
                 Update::Settle(id) | Update::Park(id, _) | Update::Unpark(id) => {
-                    id.source.shard(self.shards)
+                    id.source.shard_in(&self.layout)
                 }
                 Update::Pause(_) => continue,
             };
@@ -391,9 +453,9 @@ impl NewLog {
         highest: u64,
         undone_until_us: Option<i64>,
     ) -> Result<u64, RestoreError> {
-        let ends = (0..self.shards).map(|shard| self.directory.last_position(shard));
+        let ends = (0..self.layout.shards()).map(|shard| self.directory.last_position(shard));
         let start = timeline::choose_start(ends.fold(highest, u64::max));
-        for shard in 0..self.shards {
+        for shard in 0..self.layout.shards() {
             let last = self.directory.last_position(shard);
             let gaps = match undone_until_us {
                 Some(until_us) => timeline::undo_gap_records(last, start, self.now, until_us),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::format::{erasure, group};
+use phalanx_actors::layout::Layout;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 use phalanx_base::timeline;
 use phalanx_base::util::blocking;
@@ -48,9 +49,9 @@ impl Shipper {
         folder: ShardFolder,
         feed: Arc<dyn Feed>,
         cluster: &str,
-        shards: u32,
+        layout: &Layout,
     ) -> Result<Self, BackupError> {
-        claim(&folder, &*feed, cluster, shards).await?;
+        claim(&folder, &*feed, cluster, layout).await?;
         let noted = match folder.head().await {
             // The head is only a hint here, and is rewritten below.
             Err(BackupError::Damaged { .. }) => None,

@@ -135,7 +135,7 @@ async fn check_erasures(
         unnoted.remove(stream);
     }
     if let Some(stream) = unnoted.first() {
-        let shard = store.locate(&folder(stream.shard(manifest.shards)).name());
+        let shard = store.locate(&folder(stream.shard_in(&manifest.layout())).name());
         problems.push(format!(
             "the folder `erased` lacks {} tombstones, so a restore to an earlier point brings their aggregates \
              back. For {stream}, move {shard} away while the cluster runs, and its leader copies it again",

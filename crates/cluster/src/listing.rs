@@ -85,7 +85,7 @@ pub async fn last_sequence(
         after: None,
         limit: 1,
     };
-    let shard = stream.shard(router.shards());
+    let shard = stream.shard_in(router.layout());
     let found = router.ask(shard, |reply| Call(search, reply), within);
     let found = found.await?.pop().filter(|(name, _)| name == stream);
     Ok(found.map(|(_, last)| last))

@@ -36,6 +36,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use phalanx_actors::CommandModel;
+use phalanx_actors::layout::Layout;
 use phalanx_actors::modules::Revisions;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
@@ -225,6 +226,13 @@ impl Router {
         self.0.model.shards()
     }
 
+    /// The shard count and the boundaries of the cluster.
+    #[must_use]
+    #[inline]
+    pub fn layout(&self) -> &Layout {
+        self.0.model.layout()
+    }
+
     /// See [`CommandModel::released_position`].
     #[must_use]
     pub fn released_position(&self, shard: ShardId) -> u64 {
@@ -257,7 +265,7 @@ impl Router {
             );
         };
         let span = Span::from_now(within);
-        let shard = stream.shard(model.shards());
+        let shard = stream.shard_in(model.layout());
         if cluster.is_here(model.node_id(), shard, false) {
             let result = tokio::select! {
                 biased;
@@ -427,7 +435,7 @@ impl Router {
         tokio::select! {
             biased;
             result = self.here(stream, operation, term) => cluster.limit_response(result?),
-            failure = cluster.cut_off(stream.shard(self.shards())) => Err(failure.into()),
+            failure = cluster.cut_off(stream.shard_in(self.layout())) => Err(failure.into()),
         }
     }
 

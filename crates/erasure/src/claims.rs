@@ -116,7 +116,7 @@ async fn next_page(
     cursor.after = page.next;
     let mut by_shard: BTreeMap<ShardId, Vec<HeldClaim>> = BTreeMap::new();
     for held in page.held {
-        let shard = held.owner.shard(router.shards());
+        let shard = held.owner.shard_in(router.layout());
         by_shard.entry(shard).or_default().push(held);
     }
     let calls = by_shard.into_iter().map(|(shard, held)| {

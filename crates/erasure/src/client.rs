@@ -27,7 +27,7 @@ pub async fn status(
 ) -> Result<Option<Status>, Failure> {
     let deadline = Instant::now() + within;
     router.require_format(3, "this").await?;
-    let shard = stream.shard(router.shards());
+    let shard = stream.shard_in(router.layout());
     let locate = |reply| Call::Locate(stream.clone(), reply);
     let records = match router.ask(shard, locate, left(deadline)).await? {
         Located::NotErased => return Ok(None),

@@ -118,7 +118,7 @@ impl Pass {
                 .erased_types
                 .contains(held.owner.aggregate_type())
             {
-                let shard = held.owner.shard(router.shards());
+                let shard = held.owner.shard_in(router.layout());
                 by_shard.entry(shard).or_default().push(held);
             }
         }

@@ -1,8 +1,8 @@
 //! Erases the schedules of erased aggregates, which hold the bodies of commands and their outcomes.
 //!
 //! A format 3 schedule is in its target's shard, and is found by id prefix. A format 2 schedule may be in any
-//! shard, so every leader is called. Leaders with such schedules return their purge record, on which the
-//! target's record depends.
+//! shard, and a boundary separates a target from its schedules, so every leader is called. Leaders with such
+//! schedules return their purge record, on which the target's record depends.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -99,7 +99,8 @@ pub(super) async fn erase_all(
             continue;
         }
         for target in &targets {
-            erase_colocated(service, shard, target).await?;
+            let schedules = find_by_id(&service.journal, shard, target).await?;
+            erase_each(service, &schedules).await?;
         }
         let age = since.elapsed();
         let call = |reply| Call::PurgeSchedules {
@@ -121,14 +122,14 @@ pub(super) async fn erase_all(
 }
 
 /// Answers [`Call::PurgeSchedules`].
-pub(super) async fn purge_format_2(
+pub(super) async fn purge_foreign(
     service: &Service,
     leadership: &Leadership,
     targets: &[StreamName],
     age: Duration,
 ) -> Result<Option<u64>, Failure> {
     let (shard, requested) = (leadership.shard(), Instant::now().checked_sub(age));
-    let schedules = {
+    let mut schedules = {
         let mut kept = service.scan(shard)?.lock().await;
         // Drop a scan older than the purge: a node that has not seen the format gate open still creates such schedules.
         kept.take_if(|scan| Some(scan.began) < requested);
@@ -142,6 +143,11 @@ pub(super) async fn purge_format_2(
         }
         schedules
     };
+    for target in targets {
+        if schedule_id::separate_shard(target, service.router.layout()) == Some(shard) {
+            schedules.extend(Box::pin(find_by_id(&service.journal, shard, target)).await?);
+        }
+    }
     if !schedules.is_empty() {
         // Store the flag first: a retry after a failover no longer finds the erased schedules.
         let start = RequestCommand::Start {
@@ -159,24 +165,23 @@ pub(super) async fn purge_format_2(
     Ok(service.journal.last_purge(shard).map(|it| it.position))
 }
 
-async fn erase_colocated(
-    service: &Service,
+/// The format 3 schedules of `target` in this shard that are not erased.
+async fn find_by_id(
+    journal: &Journal,
     shard: ShardId,
     target: &StreamName,
-) -> Result<(), Failure> {
-    let (journal, mut after) = (&service.journal, None);
+) -> Result<Vec<StreamName>, Failure> {
+    let (mut schedules, mut after) = (Vec::new(), None);
     loop {
         let page = list(journal, shard, schedule_id::beside(target, ""), after).await?;
-        let mut schedules = Vec::new();
         for schedule in &page {
             // The id holds only a hash of the target.
             if target_of(journal, shard, schedule).await?.as_ref() == Some(target) {
                 schedules.push(schedule.clone());
             }
         }
-        erase_each(service, &schedules).await?;
         if page.len() < PAGE_SCHEDULES {
-            return Ok(());
+            return Ok(schedules);
         }
         after = page.last().cloned();
     }

@@ -157,7 +157,7 @@ impl Service {
                 age,
                 reply,
             } => {
-                let purged = schedules::purge_format_2(self, leadership, &targets, age);
+                let purged = schedules::purge_foreign(self, leadership, &targets, age);
                 reply.with(Box::pin(purged).await?)
             }
             Call::Summarize(log, reply) => reply.with(pages.summarize(log).await?),

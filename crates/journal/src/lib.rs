@@ -45,6 +45,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Clock, JournalError};
 use phalanx_actors::runtime::tasks::Tasks;
@@ -102,6 +103,7 @@ struct Inner {
     pool: ReadPool,
     purger: Mutex<Purger>,
     incarnation: Uuid,
+    layout: Layout,
     format: FormatVersion,
     directory: Option<Directory>,
 }
@@ -123,16 +125,28 @@ impl Journal {
         storage: Storage,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, OpenError> {
+        Self::open_with(options, None, storage, clock)
+    }
+
+    /// As [`Self::open`]. A new directory gets these `boundaries`, and a formatted one must have them. With `None`,
+    /// it keeps those that it has.
+    #[doc(hidden)]
+    pub fn open_with(
+        options: &JournalOptions,
+        boundaries: Option<&Boundaries>,
+        storage: Storage,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self, OpenError> {
         let lifetime = options.idempotency_retention;
         let clock = Arc::new(ExpiryClock::new(clock, lifetime));
         if options.waits_for_clocks {
             clock.set_lead(Duration::ZERO, true);
         }
         let mut opened = match storage {
-            Storage::RocksDb => open::open_rocks(options, &(Arc::clone(&clock) as _))?,
-            Storage::Memory(disk) => open::open_memory(options, &disk)?,
+            Storage::RocksDb => open::open_rocks(options, boundaries, &(Arc::clone(&clock) as _))?,
+            Storage::Memory(disk) => open::open_memory(options, boundaries, &disk)?,
         };
-        let incarnation = opened.incarnation;
+        let (incarnation, layout) = (opened.incarnation, opened.layout.clone());
         let directory = opened.directory.take();
         let shared = Arc::new(open::build(options, opened, clock)?);
         let mut threads = Vec::new();
@@ -170,6 +184,7 @@ impl Journal {
             pool: ReadPool::default(),
             purger: Mutex::default(),
             incarnation,
+            layout,
             format: FormatVersion::of(directory.as_ref()),
             directory,
         })))
@@ -179,6 +194,13 @@ impl Journal {
     #[must_use]
     pub fn incarnation(&self) -> Uuid {
         self.0.incarnation
+    }
+
+    /// The shard count and the boundaries that the directory was formatted with.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn layout(&self) -> &Layout {
+        &self.0.layout
     }
 
     /// Whether a shard may be served.

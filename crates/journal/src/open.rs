@@ -19,6 +19,7 @@ mod start_over;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::builds::Builds;
 use phalanx_actors::replay::ports::{Clock, JournalError};
@@ -55,6 +56,7 @@ pub(crate) struct Opened {
     pub(crate) disk: Box<dyn Disk>,
     pub(crate) marks: Marks,
     pub(crate) incarnation: Uuid,
+    pub(crate) layout: Layout,
     pub(crate) builds: Builds,
     /// Dropped last: it holds the lock.
     pub(crate) directory: Option<Directory>,
@@ -63,14 +65,16 @@ pub(crate) struct Opened {
 /// Opens a data directory with RocksDB in it.
 pub(crate) fn open_rocks(
     options: &JournalOptions,
+    boundaries: Option<&Boundaries>,
     clock: &Arc<dyn Clock>,
 ) -> Result<Opened, OpenError> {
-    let mut directory = Directory::open(&options.data_dir, &options.identity)?;
+    let mut directory = Directory::open(&options.data_dir, &options.identity, boundaries)?;
     let disk = open_or_set_aside(options, &mut directory, clock)?;
     Ok(Opened {
         disk: Box::new(disk),
         marks: directory.marks.clone(),
         incarnation: directory.format.incarnation(),
+        layout: directory.format.layout(),
         builds: builds::record(&options.data_dir),
         directory: Some(directory),
     })
@@ -115,6 +119,7 @@ fn open_or_set_aside(
 /// Opens a simulated disk.
 pub(crate) fn open_memory(
     options: &JournalOptions,
+    boundaries: Option<&Boundaries>,
     disk: &MemoryDisk,
 ) -> Result<Opened, OpenError> {
     let data_dir = &options.data_dir;
@@ -128,10 +133,10 @@ pub(crate) fn open_memory(
         shards: format!("0 to {}", options.identity.shards.saturating_sub(1)),
         reason: error.to_string(),
     };
-    let make = || Format::new(&options.identity, Uuid::new_v4()).seal();
+    let make = || Format::new(&options.identity, boundaries, Uuid::new_v4()).seal();
     let format = disk.format(make).and_then(|bytes| Format::open(&bytes));
     let format = format.map_err(damaged)?;
-    format.check(&options.identity, data_dir)?;
+    format.check(&options.identity, boundaries, data_dir)?;
     let [a, b] = disk.marks();
     let marks = if a.is_empty() && b.is_empty() {
         Marks::new(options.identity.shards)
@@ -142,6 +147,7 @@ pub(crate) fn open_memory(
         disk: Box::new(handle),
         marks,
         incarnation: format.incarnation(),
+        layout: format.layout(),
         builds: Builds::ONE,
         directory: None,
     })

@@ -312,7 +312,7 @@ impl Modules {
         match self
             .router
             .ask(
-                head_stream().shard(self.router.shards()),
+                head_stream().shard_in(self.router.layout()),
                 call,
                 STATUS_TIMEOUT,
             )

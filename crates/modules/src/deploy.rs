@@ -383,7 +383,7 @@ impl Modules {
             compatibility::warnings(before, &next),
             found.warnings,
             Vec::from_iter(has_backlog.then(|| CHECK_BACKLOG.to_owned())),
-            Vec::from_iter(partition_warning(&next, versions, self.router.shards())),
+            Vec::from_iter(partition_warning(&next, versions, self.router.layout())),
         ]
         .concat();
         // Several shards may report the same warning.

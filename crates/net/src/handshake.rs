@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use phalanx_actors::format::codec::{self, CodecError};
+use phalanx_actors::layout::Boundaries;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -170,6 +171,8 @@ impl AnnouncedSettings {
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) me: Introduction,
+    /// The cluster's name and, if it has boundaries, `+` and their checksum. Every release refuses another name.
+    cluster: String,
     timeline: Timeline,
     pub(crate) security: Security,
     pub(crate) pins: KnownPeers,
@@ -218,7 +221,7 @@ impl Identity {
     fn introduce(&self) -> Introduction {
         Introduction {
             // In the name, so that older releases refuse another timeline too.
-            cluster: self.timeline.qualify(&self.me.cluster),
+            cluster: self.timeline.qualify(&self.cluster),
             protocol_min: self.protocol_min(),
             ..self.me.clone()
         }
@@ -234,6 +237,7 @@ impl Identity {
             format_version: Arc::default(),
             announced: AnnouncedSettings::default(),
             others: RwLock::default(),
+            cluster: me.cluster.clone(),
             me,
             timeline: Timeline::default(),
             security,
@@ -254,6 +258,20 @@ impl Identity {
     /// The same node with these settings.
     pub(crate) fn with_announced_settings(self, announced: AnnouncedSettings) -> Self {
         Self { announced, ..self }
+    }
+
+    /// The same node in a cluster with these boundaries.
+    pub(crate) fn with_boundaries(mut self, boundaries: &Boundaries) -> Self {
+        let mut checksum = 0;
+        for (name, types) in boundaries {
+            for kind in types {
+                checksum = crc32c::crc32c_append(checksum, format!("{name}={kind},").as_bytes());
+            }
+        }
+        if !boundaries.is_empty() {
+            self.cluster = format!("{}+{checksum:08x}", self.me.cluster);
+        }
+        self
     }
 
     /// The same node on this timeline.
@@ -482,12 +500,12 @@ impl Identity {
 
     fn check(&self, other: &Introduction) -> Result<u32, Refusal> {
         let (node, me) = (other.node, self.me.node);
-        if timeline::split_name(&other.cluster).0 != self.me.cluster {
+        if timeline::split_name(&other.cluster).0 != self.cluster {
             return Err(Refusal::Cluster {
                 node,
                 me,
                 theirs: other.cluster.clone(),
-                ours: self.me.cluster.clone(),
+                ours: self.cluster.clone(),
             });
         }
         let newest = other.protocol_max.min(self.me.protocol_max);
@@ -534,7 +552,7 @@ impl Identity {
             node,
             me,
             theirs: other.cluster.clone(),
-            ours: self.timeline.qualify(&self.me.cluster),
+            ours: self.timeline.qualify(&self.cluster),
         })
     }
 

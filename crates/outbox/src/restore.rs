@@ -2,7 +2,8 @@
 //! running, and with checkpoints that fit the restored shards.
 //!
 //! Invariant: a restored subscription delivers exactly the restored events after its old checkpoints and dead letters,
-//! except those covered by an [`Ahead`]. Omitting an `Ahead` costs only duplicates.
+//! except those covered by an [`Ahead`]. Omitting an `Ahead` costs only duplicates, and so may resharding a
+//! backup that has boundaries.
 
 mod cursors;
 mod moves;
@@ -18,6 +19,7 @@ use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::record::{
     Draft, FLAG_CREATED, FLAG_GENERATED_KEY, Record, RecordHead, RecordTrailer,
 };
+use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{ShardId, StreamName};
 
 use self::cursors::{Cursor, Resharding};
@@ -133,7 +135,7 @@ impl Carryover {
         Ok(())
     }
 
-    /// With another shard count: notes where a record is written.
+    /// With another layout: notes where a record is written.
     /// Records of [`STREAM_TYPE`] must be left out of the new shards.
     pub fn moved(
         &mut self,
@@ -162,10 +164,11 @@ impl Carryover {
     /// The records to append to the shards; none if there never was a subscription.
     pub fn finish(
         mut self,
-        old_shards: u32,
-        new_shards: u32,
+        old_layout: &Layout,
+        new_layout: &Layout,
         time_us: i64,
     ) -> Result<Vec<(ShardId, Draft)>, CarryoverError> {
+        let (old_shards, new_shards) = (old_layout.shards(), new_layout.shards());
         if self.old.values().all(|old| old.generation == 0) {
             return Ok(Vec::new());
         }
@@ -181,7 +184,7 @@ impl Carryover {
             };
             cursors.push((0..old_shards).map(of_shard).collect::<Result<_, _>>()?);
         }
-        if old_shards != new_shards {
+        if old_layout != new_layout {
             cursors = reshard(cursors, self.moves, new_shards)?;
             self.old.clear();
         }

@@ -38,6 +38,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::projection::{DEFAULT_STORE, ProjectionDefinition, ProjectionRegistry};
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::replay::ports::{Clock, Feed, Journal, Streams};
@@ -174,6 +175,8 @@ pub struct NodeOptions {
     pub engines: usize,
     /// Without one, a retry or a skip holds only for one build.
     pub recorder: Option<Arc<dyn RetryRecorder>>,
+    /// The boundaries of the cluster.
+    pub boundaries: Boundaries,
 }
 
 impl Default for NodeOptions {
@@ -188,6 +191,7 @@ impl Default for NodeOptions {
             rebuild_buffer_bytes: 256 << 20,
             engines: usize::MAX,
             recorder: None,
+            boundaries: Boundaries::new(),
         }
     }
 }
@@ -342,6 +346,7 @@ impl Projections {
             lock_demand,
             missing: Arc::clone(&options.missing_shards),
             shards: options.shards,
+            layout: Layout::with_boundaries(options.shards, node.boundaries),
             supervisor,
             tasks: tasks.clone(),
         }));

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use phalanx_actors::layout::Layout;
 use phalanx_backup::{Imported, Progress};
 
 use super::offline;
@@ -41,7 +42,10 @@ impl Arguments {
 
     fn import(self, node: NodeBuilder) -> Result<ExitCode, ExitCode> {
         let (types, modules) = super::code::load(node, None, &self.modules)?;
-        let mut settings = offline::load_settings(self.config.as_deref())?;
+        let loaded = offline::load_all_settings(self.config.as_deref())?;
+        let mut settings = loaded.settings;
+        let layout =
+            Layout::with_boundaries(settings.cluster.shards, loaded.extra.cluster.boundaries);
         if let Some(data_dir) = self.data_dir {
             settings.node.data_dir = data_dir;
         }
@@ -65,6 +69,7 @@ impl Arguments {
         let imported = offline::run(phalanx_backup::import(
             input,
             &settings,
+            &layout,
             types.get(),
             modules.streams(),
             &mut show,

@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
     config: Option<PathBuf>,
     #[command(flatten)]
     target: TargetArguments,
-    /// Change the number of shards
+    /// Change the number of shards, and take the boundaries from cluster.boundaries
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     shards: Option<u32>,
     /// End a shard at a missing or damaged object instead of failing; the rest of that shard is lost
@@ -60,6 +60,7 @@ impl Arguments {
             target: self.target.target(),
             timeline: self.target.timeline,
             shards: self.shards,
+            boundaries: extra.cluster.boundaries.clone(),
             allow_loss: self.allow_loss,
             undo_erasures: self.undo_erasures,
             drill: self.drill,
@@ -79,15 +80,16 @@ impl Arguments {
             cli::settings::warn(&format!(
                 "transactions without a common partition were split into single commands: {}. Their events \
                  are kept, but their idempotency keys are not, and with {} shards such a transaction gets \
-                 400 cross-partition",
-                restored.split_transactions, restored.shards
+                 400 cross-partition. To keep them whole, run `phalanx cluster plan --shards {}` on the original \
+                 cluster, and restore again with the [cluster.boundaries] that it prints",
+                restored.split_transactions, restored.shards, restored.shards
             ));
         }
         if restored.reordered > 0 {
             cli::settings::warn(&format!(
                 "events that views with shared rows now get before an event of the same time that they followed, \
                  as in a transaction or an import: {}. If a view depends on that order, restore with the backup's \
-                 shard count, or export and import, which keeps it",
+                 shard count and boundaries, or export and import, which keeps it",
                 restored.reordered
             ));
         }
@@ -234,7 +236,7 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
     if *shards != settings.cluster.shards {
         writeln!(text, "- set cluster.shards = {shards}").ok();
     }
-    if restored.cut.len() != *shards as usize {
+    if restored.is_rehashed {
         text += "- every position has changed: consumers of /v1/events must drop their ids, and share \
                  the new shards\n";
     }

@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::shard_of;
 use serde::Deserialize;
 
@@ -29,11 +30,15 @@ pub(crate) struct Directory {
     nodes: Vec<u64>,
     /// By shard: the URL index of its latest known leader. Empty unless the route is `leader`.
     followed: Vec<AtomicUsize>,
+    /// The shard of all aggregates, if their type is in a boundary.
+    boundary_shard: Option<u32>,
 }
 
 #[derive(Debug, Deserialize)]
 struct Member {
     node: u64,
+    #[serde(default)]
+    boundaries: Boundaries,
 }
 
 #[derive(Debug, Deserialize)]
@@ -53,13 +58,17 @@ impl Directory {
         if args.route == Route::Any {
             return Ok(None);
         }
-        let nodes: Vec<u64> = args
+        let mut members: Vec<Member> = args
             .urls
             .iter()
-            .map(|url| Ok(get::<Member>(url, "/v1/cluster", args.timeout)?.node))
+            .map(|url| get::<Member>(url, "/v1/cluster", args.timeout))
             .collect::<Result<_, BenchError>>()?;
-        let leaders = leaders(args)?;
-        Self::new(args.route, &nodes, leaders).map(Some)
+        let nodes: Vec<u64> = members.iter().map(|it| it.node).collect();
+        let mut directory = Self::new(args.route, &nodes, leaders(args)?)?;
+        let boundaries = members.pop().map(|it| it.boundaries).unwrap_or_default();
+        let layout = Layout::with_boundaries(directory.shards(), boundaries);
+        directory.boundary_shard = layout.shard_of_type(&args.aggregate_type);
+        Ok(Some(directory))
     }
 
     fn new(route: Route, nodes: &[u64], leaders: Vec<u64>) -> Result<Self, BenchError> {
@@ -90,6 +99,7 @@ impl Directory {
             leaders,
             nodes: nodes.to_vec(),
             followed,
+            boundary_shard: None,
         })
     }
 
@@ -177,6 +187,9 @@ impl TargetPicker {
         let Some(directory) = directory else {
             return self.own;
         };
+        if let Some(shard) = directory.boundary_shard {
+            return directory.place(shard, random);
+        }
         let digits = self.name.len() - NUMBER_DIGITS..;
         put_decimal(self.name.get_mut(digits), number);
         directory.place(shard_of(&self.name, directory.shards()), random)

@@ -88,7 +88,7 @@ impl NodeBuilder {
         let inboxes = Inboxes::new(types.inboxes(), &extra.inboxes)?;
         let clock = start_clock(&settings);
         let backup_store = Store::configured(&settings.backup)?;
-        let journal = open_journal(&settings, Arc::clone(&clock) as _).await?;
+        let journal = open_journal(&settings, &extra, Arc::clone(&clock) as _).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
         let store = backup_store.as_ref();
         let joining = Launch::join(&settings, &extra, types, journal, clock, store);
@@ -293,6 +293,7 @@ impl<'a> Launch<'a> {
                 recorder: Some(Arc::new(read_side::recorder::Recorder(
                     self.core.router.clone(),
                 ))),
+                boundaries: self.journal.layout().boundaries().clone(),
                 ..NodeOptions::default()
             },
             router: self.core.router.clone(),
@@ -511,12 +512,22 @@ pub(crate) fn journal_options(settings: &Settings) -> JournalOptions {
     }
 }
 
-async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Journal, NodeError> {
+async fn open_journal(
+    settings: &Settings,
+    extra: &ExtraSettings,
+    clock: Arc<dyn Clock>,
+) -> Result<Journal, NodeError> {
     ballast::release_if_needed(&settings.node.data_dir);
     let options = journal_options(settings);
+    let boundaries = extra.cluster.boundaries.clone();
     let settings = settings.clone();
     let open = move || {
-        let journal = Journal::open(&options, Storage::RocksDb, Arc::clone(&clock))?;
+        let journal = Journal::open_with(
+            &options,
+            Some(&boundaries),
+            Storage::RocksDb,
+            Arc::clone(&clock),
+        )?;
         if !other_clusters::may_start_over(&settings, &journal) {
             return Ok(journal);
         }

@@ -81,7 +81,7 @@ impl Snapshotter {
                 self.failed.clear();
             }
             for (stream, sequence) in self.model.unverified().list() {
-                self.refresh(stream.shard(self.model.shards()), stream, sequence)
+                self.refresh(stream.shard_in(self.model.layout()), stream, sequence)
                     .await;
             }
             let due = self.journal.due_snapshots().take();

@@ -22,7 +22,10 @@ impl RetryRecorder for Recorder {
                 return Ok(false);
             }
             // A repeat after an unknown outcome does no harm.
-            let (stream, command) = (retry.log_stream(), RetryEvent::Retried(retry.clone()));
+            let (stream, command) = (
+                retry.log_stream(self.0.layout()),
+                RetryEvent::Retried(retry.clone()),
+            );
             match self
                 .0
                 .send(&stream, &command, Precondition::Any, TIMEOUT)

@@ -15,7 +15,7 @@ use super::{BackupSite, files, fund, phalanx, split};
 
 const TENANTS: [&str; 3] = ["acme", "globex", "initech"];
 
-fn move_money(from: &str, to: &str, amount_cents: i64) -> Request {
+pub(super) fn move_money(from: &str, to: &str, amount_cents: i64) -> Request {
     let body = json!({"from": from, "to": to, "amount_cents": amount_cents});
     Request::post("/v1/transactions/MoveMoney", body.to_string()).key(&format!("m-{amount_cents}"))
 }
@@ -37,7 +37,7 @@ fn results(mut reply: Value) -> Value {
     reply["results"].take()
 }
 
-fn verify(setup: &NodeSetup) {
+pub(super) fn verify(setup: &NodeSetup) {
     phalanx(&["verify", "--data-dir", setup.data_dir.to_str().unwrap()]).ok();
 }
 

@@ -92,7 +92,29 @@ fn an_erasure_that_can_never_succeed_is_not_scheduled() {
 
 #[test]
 fn the_schedules_of_an_erased_aggregate_are_hidden_and_then_purged() {
-    let fixture = Fixture::new();
+    hides_and_purges_schedules(&Fixture::new());
+}
+
+#[test]
+fn so_are_the_schedules_that_a_boundary_separates_from_their_aggregate() {
+    // The only boundary is in shard 0.
+    let is_apart = |shards: &u64| {
+        ["a", "b"]
+            .iter()
+            .all(|id| client::shard_of("account", id, *shards) != 0)
+    };
+    let shards = (2..64).find(is_apart).unwrap();
+    let fixture = Fixture::with(|setup| {
+        setup
+            .set("CLUSTER__SHARDS", shards)
+            .set("CLUSTER__BOUNDARIES__BANK", "account")
+    });
+    hides_and_purges_schedules(&fixture);
+    // It has nothing but a schedule without a key.
+    client::store(&mut fixture.node.client(), &erase("account/b", ""));
+}
+
+fn hides_and_purges_schedules(fixture: &Fixture) {
     let mut http = fixture.node.client();
     closed_account(&mut http, "a");
     let deposit = |id: &str, delay: &str| {

@@ -342,6 +342,38 @@ fn a_pending_call_keeps_its_key_across_a_restore() {
 }
 
 #[test]
+fn restored_and_new_calls_are_in_the_shard_of_their_sources_boundary() {
+    let (store, home) = (temp_dir(), temp_dir());
+    let url = file_url(&store.path().join("store"));
+    let mut shop = Shop::start("", &format!("[backup]\nurl = '{url}'\n"));
+    shop.check_out("a", &["503 Down"]);
+    point(&mut shop.node.client(), "pending");
+    shop.node.kill();
+
+    let section = format!(
+        "[endpoints.payments]\nurl = 'http://{}'\n",
+        shop.provider.address
+    );
+    let setup = two_shards(NodeSetup::new(home.path()))
+        .set("CLUSTER__BOUNDARIES__SHOP", "cart")
+        .with_config(&section);
+    restore(&setup, &url, &["--shards", "2"]).ok();
+    shop.node = setup.start();
+    shop.check_out("b", &[CHARGED]);
+    for id in ["a", "b"] {
+        let effects = shop
+            .node
+            .get(&format!("/v1/aggregates/cart/{id}/effects"))
+            .to_string();
+        assert!(effects.contains("charge.0000000000000000-"), "{effects}");
+    }
+    resume_effects(&mut shop.node.client());
+    for id in ["a", "b"] {
+        shop.wait_reply(id, json!({"receipt": "ch_1"}));
+    }
+}
+
+#[test]
 fn an_endpoint_with_a_private_certificate_needs_its_ca_file() {
     let (home, provider) = (temp_dir(), Site::start("https"));
     provider.serve(&provider.url("charge"), &json!({"id": "ch_1"}));

@@ -1,4 +1,5 @@
 use super::*;
+use crate::api::layout::Layout;
 use crate::format::codec::HEADER_LEN;
 use crate::format::effects::{Delivery, JsonCommand, Timer};
 use crate::format::group::{Header, Item};
@@ -229,6 +230,21 @@ fn the_outcomes_of_calls_go_with_their_source() {
     for record in [events_of(&target, "a"), receipt(&target, "a")] {
         assert_eq!(without(&record, "b"), None);
         assert_forgotten(&redacted(&record, "a"));
+    }
+}
+
+#[test]
+fn the_outcomes_of_calls_follow_their_source_into_a_boundary_and_back() {
+    let boundaries = [("b".to_owned(), ["patient".to_owned()].into())].into();
+    let (plain, bounded) = (Layout::new(1009), Layout::with_boundaries(1009, boundaries));
+    let target = calls::target("charge", &patient("a")).unwrap();
+    for original in [events_of(&target, "a"), receipt(&target, "a")] {
+        for record in [redacted(&original, "a"), original] {
+            assert_eq!(calls::relocated(&record, &plain).unwrap(), None);
+            let moved = calls::relocated(&record, &bounded).unwrap().unwrap();
+            assert_eq!(bounded.shard_of(&effects::home_stream(&moved).unwrap()), 0);
+            assert_eq!(calls::relocated(&moved, &plain).unwrap(), Some(record));
+        }
     }
 }
 

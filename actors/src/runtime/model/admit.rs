@@ -199,7 +199,7 @@ impl CommandModel {
     }
 
     fn handle(&self, stream: &StreamName) -> Result<&ShardHandle, Failure> {
-        self.shard(stream.shard(self.shards()))
+        self.shard(self.layout().shard_of(stream))
             .ok_or_else(|| Failure::new(FailureKind::Internal, "a shard without a handle"))
     }
 }

@@ -96,7 +96,7 @@ fn as_answer(home: &StreamName, unstored: TransactionAnswer) -> Answer {
             None => rejected(&code, "its own rules have rejected it"),
         },
         TransactionAnswer::Aborted { answer, .. } => answer,
-        // Its sender has passed this check, so the code or the number of shards has changed since.
+        // Its sender has passed this check, so the code or the layout has changed since.
         TransactionAnswer::Invalid(InvalidTransaction::CrossPartition(_)) => rejected(
             transactions::CROSS_PARTITION_CODE,
             "its aggregates no longer share a partition",

@@ -31,7 +31,7 @@ impl CommandModel {
             let (name, body) = (transaction.name(), &transaction.request.body);
             let answer = match self
                 .current_types()
-                .prepare_transaction(name, body, self.shards())
+                .prepare_transaction(name, body, self.layout())
             {
                 Ok(prepared) => {
                     self.run_transaction(term, transaction, prepared, None)
@@ -56,7 +56,8 @@ impl CommandModel {
             true => self.revisions().turn().await,
             false => None,
         };
-        self.current_types().participants(name, body, self.shards())
+        self.current_types()
+            .participants_in(name, body, self.layout())
     }
 
     fn needs_module(&self, transaction: &str) -> bool {
@@ -75,7 +76,7 @@ impl CommandModel {
             let (revision, body) = (self.revisions().number(), &transaction.request.body);
             let prepared =
                 self.current_types()
-                    .prepare_transaction(Some(name), body, self.shards());
+                    .prepare_transaction(Some(name), body, self.layout());
             drop(turn);
             let answer = match prepared {
                 Ok(prepared) => {
@@ -135,7 +136,7 @@ impl CommandModel {
             if known.is_none() {
                 streams.to_mut().push(home.stream.clone());
             }
-            if let Err(invalid) = check_partition(&streams, self.shards()) {
+            if let Err(invalid) = check_partition(&streams, self.layout()) {
                 let number = revision.unwrap_or_default();
                 return self.refuse_transaction(invalid, number, revision.is_some());
             }

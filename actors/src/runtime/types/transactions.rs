@@ -14,6 +14,7 @@ use super::description::text;
 use super::erased::malformed;
 use super::validation::CommandSchemas;
 use super::{ErasedType, PROBLEM_FIELDS, SchemaError, TypeRegistry, VariantDescription, variants};
+use crate::api::layout::Layout;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure};
 use crate::api::transaction::members::{
@@ -255,10 +256,21 @@ impl TypeRegistry {
         body: &[u8],
         shards: u32,
     ) -> Result<Vec<StreamName>, InvalidTransaction> {
+        self.participants_in(name, body, &Layout::new(shards))
+    }
+
+    /// [`Self::participants`] in a cluster that may have boundaries.
+    #[doc(hidden)]
+    pub fn participants_in(
+        &self,
+        name: Option<&str>,
+        body: &[u8],
+        layout: &Layout,
+    ) -> Result<Vec<StreamName>, InvalidTransaction> {
         match name.map(|name| self.registered(name)).transpose()? {
-            Some(Named::Rust(known)) => Ok(self.parse_transaction(known, body, shards)?.0),
-            Some(Named::Module(code)) => Ok(code.prepare(self, body, shards)?.streams),
-            None => self.list_participants(body, shards),
+            Some(Named::Rust(known)) => Ok(self.parse_transaction(known, body, layout)?.0),
+            Some(Named::Module(code)) => Ok(code.prepare(self, body, layout)?.streams),
+            None => self.list_participants(body, layout),
         }
     }
 
@@ -273,9 +285,9 @@ impl TypeRegistry {
         name: &str,
         body: &str,
         owner: Option<&StreamName>,
-        shards: u32,
+        layout: &Layout,
     ) -> Result<StreamName, InvalidTransaction> {
-        let prepared = self.prepare_transaction(Some(name), body.as_bytes(), shards)?;
+        let prepared = self.prepare_transaction(Some(name), body.as_bytes(), layout)?;
         if let Err(aborted) = &prepared.decide
             && let Answer::Failed(violation) = &aborted.answer
         {
@@ -283,7 +295,7 @@ impl TypeRegistry {
         }
         let mut streams = Vec::from_iter(owner.cloned());
         streams.extend(prepared.streams);
-        check_partition(&streams, shards)?;
+        check_partition(&streams, layout)?;
         Ok(streams.swap_remove(0))
     }
 
@@ -293,7 +305,7 @@ impl TypeRegistry {
     /// The failure that sending it would give.
     #[doc(hidden)]
     pub fn check_transaction(&self, name: &str, body: &str) -> Result<(), Failure> {
-        let home = self.transaction_home(name, body, None, 1);
+        let home = self.transaction_home(name, body, None, &Layout::new(1));
         home.map(drop).map_err(InvalidTransaction::into_failure)
     }
 
@@ -302,16 +314,16 @@ impl TypeRegistry {
         &self,
         name: Option<&str>,
         body: &[u8],
-        shards: u32,
+        layout: &Layout,
     ) -> Result<Prepared, InvalidTransaction> {
         let Some(name) = name else {
-            return self.prepare_list(body, shards);
+            return self.prepare_list(body, layout);
         };
         let known = match self.registered(name)? {
             Named::Rust(known) => known,
-            Named::Module(code) => return code.prepare(self, body, shards),
+            Named::Module(code) => return code.prepare(self, body, layout),
         };
-        let (streams, decide) = self.parse_transaction(known, body, shards)?;
+        let (streams, decide) = self.parse_transaction(known, body, layout)?;
         let decide = match known.check_schema(body) {
             Ok(()) => Ok(decide),
             Err(failure) => Err(Aborted::whole(Answer::Failed(failure))),
@@ -343,13 +355,13 @@ impl TypeRegistry {
         &self,
         known: &Registered,
         body: &[u8],
-        shards: u32,
+        layout: &Layout,
     ) -> Result<(Vec<StreamName>, Decide), InvalidTransaction> {
         let mut all = Participants::new();
         let decide = guarded(|| Ok((known.parse)(body, &mut all)))
             .map_err(|panic| panicked(&panic))?
             .map_err(malformed)?;
-        let streams = all.finish(shards)?;
+        let streams = all.finish(layout)?;
         let mut types = streams.iter().map(StreamName::aggregate_type);
         if let Some(unknown) = types.find(|name| !self.types.contains_key(*name)) {
             let name = known.description.name;

@@ -9,6 +9,7 @@ use super::unique::NamedValue;
 use super::{Instances, Pending, World, not_added};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::Reactor;
+use crate::api::layout::Layout;
 use crate::api::names::StreamName;
 use crate::api::request::Answer;
 use crate::api::transaction::members::{Aborted, AnyCommand, Ended, Members, rejected};
@@ -90,12 +91,12 @@ impl World {
         transaction: &T,
         owner: Option<&StreamName>,
     ) -> Vec<StreamName> {
-        let shards = if self.has_one_shard { 1 } else { u32::MAX };
+        let layout = Layout::new(if self.has_one_shard { 1 } else { u32::MAX });
         let mut all = Participants::new();
         transaction.participants(&mut all);
-        let checked = all.finish(shards).and_then(|streams| {
+        let checked = all.finish(&layout).and_then(|streams| {
             let with_owner = Vec::from_iter(streams.iter().chain(owner).cloned());
-            check_partition(&with_owner, shards).map(|()| streams)
+            check_partition(&with_owner, &layout).map(|()| streams)
         });
         match checked {
             Ok(streams) => streams,

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use jiff::Timestamp;
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
+use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::StreamName;
 use phalanx_base::settings::{BackupSettings, Settings};
 use phalanx_journal::{Journal, LogPayload};
@@ -102,7 +103,7 @@ impl Backup {
         backup
             .put(&backup.folder.head_name(), objects::seal(&head))
             .await;
-        let manifest = objects::seal(&Manifest::new("c", 1, 0));
+        let manifest = objects::seal(&Manifest::new("c", &Layout::new(1), 0));
         backup.put(&Manifest::name(0), manifest).await;
         backup
     }
@@ -204,6 +205,7 @@ async fn no_entry_of_a_restored_log_ends_inside_a_group() {
             target: Target::Newest,
             timeline: None,
             shards: Some(shards),
+            boundaries: Boundaries::new(),
             allow_loss: false,
             undo_erasures: false,
             drill: false,
@@ -230,7 +232,7 @@ async fn no_entry_of_a_restored_log_ends_inside_a_group() {
 
 /// Makes a data directory of one shard.
 async fn write(settings: &Settings, records: &[Record]) -> Result<(), DirectoryError> {
-    let mut directory = NewDirectory::create(settings, 1)?;
+    let mut directory = NewDirectory::create(settings, &Layout::new(1))?;
     for record in records {
         directory.push(0, record.clone()).await?;
     }

@@ -10,6 +10,7 @@ use phalanx_actors::format::effects::{
 };
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
+use phalanx_actors::layout::Layout;
 use phalanx_actors::names::StreamName;
 use phalanx_base::settings::BackupSettings;
 use phalanx_base::timeline;
@@ -49,7 +50,7 @@ impl Shard {
         let mut settings = BackupSettings::default();
         settings.url = format!("file://{}", directory.path().display());
         let store = Store::open(&settings).unwrap();
-        let manifest = objects::seal(&Manifest::new("c", 1, 0));
+        let manifest = objects::seal(&Manifest::new("c", &Layout::new(1), 0));
         store.replace(&Manifest::name(0), manifest).await.unwrap();
         let folder = ShardFolder {
             store,
@@ -310,7 +311,7 @@ async fn only_erasures_that_no_purge_record_lists_are_undone() {
     let mut shard = Shard::with_purge_record().await;
     shard.erase("bob").await;
     let mut erased = ErasedAggregates::new(shard.erasures(0).await);
-    let manifest = Manifest::new("c", 1, 0);
+    let manifest = Manifest::new("c", &Layout::new(1), 0);
     let undone = erased.undo(&shard.folder.store, &manifest).await.unwrap();
     assert_eq!(Vec::from_iter(undone), [person("bob")]);
     assert_eq!(erased.undone_until_us(), Some(7));

@@ -161,8 +161,8 @@ impl Worker {
         }
         self.choose_encoding().await;
         let (folder, feed) = (self.folder(slot.shard), Arc::clone(&slot.feed));
-        let shards = self.leaders.router.shards();
-        let shipper = Shipper::resume(folder, feed, &self.cluster, shards).await?;
+        let layout = self.leaders.router.layout();
+        let shipper = Shipper::resume(folder, feed, &self.cluster, layout).await?;
         self.used_directory.note(&self.store).await;
         let position = shipper.position();
         let before = slot.last_progress().stored;

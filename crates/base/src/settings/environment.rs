@@ -29,6 +29,7 @@ pub(crate) fn read(
     let mut keys = schema.keys();
     let names = overrides.iter().chain(&others);
     keys.extend(names.filter_map(|(name, _)| store_keys(name)).flatten());
+    keys.extend(overrides.iter().filter_map(|(name, _)| boundary_key(name)));
     let mut layer = Layer::default();
     for (name, _) in &others {
         let meant = key_meant_by(name, schema, &keys).map(|key| variable_of(&key));
@@ -62,6 +63,12 @@ fn store_keys(variable: &str) -> Option<[String; 2]> {
     let rest = variable.strip_prefix("PHALANX")?.trim_start_matches('_');
     let (name, _) = rest.strip_prefix("STORES__")?.rsplit_once("__")?;
     Some(["url", "nodes"].map(|key| format!("stores.{}.{key}", name.to_lowercase())))
+}
+
+/// The key of the boundary that a variable names.
+fn boundary_key(variable: &str) -> Option<String> {
+    let name = variable.strip_prefix("PHALANX__CLUSTER__BOUNDARIES__")?;
+    Some(format!("cluster.boundaries.{}", name.to_lowercase()))
 }
 
 fn take(key: &str, value: OsString, origin: Origin, schema: &Schema, layer: &mut Layer) {

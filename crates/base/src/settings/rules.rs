@@ -171,6 +171,7 @@ pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
     let mut found = Vec::new();
     ranges(extra, &mut found);
     stores::check(extra, &mut found);
+    cluster::check_boundaries(&extra.cluster.boundaries, &mut found);
     sinks::check_endpoints(extra, &mut found);
     for (name, call) in &extra.calls {
         for (key, value, least, most) in [

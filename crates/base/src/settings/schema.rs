@@ -56,6 +56,10 @@ impl Schema {
         let extra = ExtraSettings::default();
         let mut extra_example = extra.clone();
         extra_example.cluster.leader_zones.push(String::new());
+        extra_example
+            .cluster
+            .boundaries
+            .insert(ANY_NAME.to_owned(), [String::new()].into());
         let secret_files = vec!["x".into()];
         let inbox = InboxSettings {
             signature: Some(super::SignatureScheme::Standard),
@@ -142,10 +146,10 @@ pub(crate) fn variable_of(key: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", key.to_uppercase().replace('.', "__"))
 }
 
-/// The value of a dotted key; [`ANY_NAME`] stands for any section.
+/// The value of a dotted key; [`ANY_NAME`] stands for any name.
 pub(crate) fn value_at<'a>(dict: &'a Dict, key: &str) -> Option<&'a Value> {
     match key.split_once('.') {
-        None => dict.get(key),
+        None => dict.get(key).or_else(|| dict.get(ANY_NAME)),
         Some((section, rest)) => {
             let section = dict.get(section).or_else(|| dict.get(ANY_NAME))?;
             value_at(section.as_dict()?, rest)

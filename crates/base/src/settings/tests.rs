@@ -196,3 +196,25 @@ fn the_files_of_a_loopback_cluster_differ_from_the_defaults_where_they_must_only
         assert_eq!(own, defaults);
     }
 }
+
+#[test]
+fn a_boundary_lists_visible_types_that_no_other_has() {
+    let load = |second: &str| {
+        let variables = [("A", "course,student"), ("B", second)].map(|(name, types)| {
+            (
+                format!("PHALANX__CLUSTER__BOUNDARIES__{name}").into(),
+                types.into(),
+            )
+        });
+        LoadedSettings::load_with(None, variables)
+    };
+    assert_eq!(load("room").unwrap().extra.cluster.boundaries["a"].len(), 2);
+    for (types, words) in [
+        ("course", "already in the boundary `a`"),
+        ("_members", "not starting with _"),
+        ("[]", "at least one"),
+    ] {
+        let error = load(types).unwrap_err().to_string();
+        assert!(error.contains(words), "{error}");
+    }
+}

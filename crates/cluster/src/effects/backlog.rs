@@ -23,6 +23,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
 use phalanx_actors::format::schedule_id;
+use phalanx_actors::layout::Layout;
 use phalanx_actors::names::ShardId;
 use phalanx_journal::queue_key;
 
@@ -73,7 +74,7 @@ struct Turn {
 }
 
 impl Entry {
-    pub(super) fn of(effect: &PendingEffect, shards: u32) -> Self {
+    pub(super) fn of(effect: &PendingEffect, layout: &Layout) -> Self {
         let (source, delivery) = (&effect.id.source, &effect.delivery);
         let sender = schedule_id::group(source).unwrap_or(source.as_str());
         let timer = delivery.timer.as_ref();
@@ -86,7 +87,7 @@ impl Entry {
             depth: effect.depth,
             destination: match delivery.call_name() {
                 Some(name) => (CALLS_SHARD, hash(name)),
-                None => (delivery.target.shard(shards), hash(target_type)),
+                None => (delivery.target.shard_in(layout), hash(target_type)),
             },
             turn: Turn {
                 lane: hash((sender, target)),
@@ -177,7 +178,7 @@ impl Queue {
 #[derive(Debug)]
 pub(super) struct Backlog {
     shard: ShardId,
-    shards: u32,
+    layout: Layout,
     max_in_flight: usize,
     capacity: usize,
     known: HashSet<EffectId>,
@@ -189,10 +190,10 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn new(shard: ShardId, shards: u32, max_in_flight: usize) -> Self {
+    pub(super) fn new(shard: ShardId, layout: Layout, max_in_flight: usize) -> Self {
         Self {
             shard,
-            shards,
+            layout,
             max_in_flight,
             capacity: CAPACITY.max(max_in_flight),
             known: HashSet::new(),
@@ -215,7 +216,7 @@ impl Backlog {
             if self.known.contains(&effect.id) {
                 continue;
             }
-            let (entry, is_full) = (Entry::of(effect, self.shards), self.is_full());
+            let (entry, is_full) = (Entry::of(effect, &self.layout), self.is_full());
             let queue = self.queues.entry(entry.destination).or_default();
             let has_room = !is_full || queue.entries < RESERVED_ENTRIES;
             let is_taken = has_room && queue.skipped_from.is_none();

@@ -231,7 +231,7 @@ async fn has_current_code(name: &str, Outcomes { router, target, .. }: &Outcomes
         return true;
     }
     let marked = router
-        .marked_revision(target.shard(router.shards()), ATTEMPT_TIMEOUT)
+        .marked_revision(target.shard_in(router.layout()), ATTEMPT_TIMEOUT)
         .await;
     marked.is_ok_and(|revision| router.revisions().has(revision))
 }

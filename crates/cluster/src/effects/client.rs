@@ -112,7 +112,7 @@ impl EffectsClient<'_> {
         let shards = match listing {
             Listing::Of(source) => {
                 self.router.check_id(source)?;
-                let shard = source.shard(self.router.shards());
+                let shard = source.shard_in(self.router.layout());
                 shard..shard + 1
             }
             Listing::Pending | Listing::Parked => cursor.shard..self.router.shards(),
@@ -148,7 +148,7 @@ impl EffectsClient<'_> {
 
     pub async fn resolve(&self, id: EffectId, resolution: Resolution) -> Result<Resolved, Failure> {
         self.router.check_id(&id.source)?;
-        let shard = id.source.shard(self.router.shards());
+        let shard = id.source.shard_in(self.router.layout());
         let call = |reply| Call::Resolve(id, resolution, reply);
         self.router.ask(shard, call, self.within).await
     }
@@ -166,7 +166,7 @@ impl EffectsClient<'_> {
     /// the effect may have an outcome and still be parked.
     pub async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
         self.router.require_format(3, "this").await?;
-        let shard = id.source.shard(self.router.shards());
+        let shard = id.source.shard_in(self.router.layout());
         let call = |reply| Call::Reject(id, reply);
         self.router.ask(shard, call, self.within).await
     }

@@ -31,7 +31,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// This many non-transient failures park the effect.
 const ATTEMPTS_BEFORE_PARKING: u32 = 5;
 /// The timeout of each request in [`Deliverer::probe`].
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The rejection of an effect that an operator has given up.
 const GIVEN_UP: &str = "given-up";
 
@@ -93,7 +93,7 @@ impl Deliverer {
     pub(super) async fn marked_revision(&self, effect: &PendingEffect) -> u64 {
         let router = &self.router;
         let marked =
-            |it: &StreamName| router.marked_revision(it.shard(router.shards()), PROBE_TIMEOUT);
+            |it: &StreamName| router.marked_revision(it.shard_in(router.layout()), PROBE_TIMEOUT);
         let source = marked(&effect.id.source).await.unwrap_or(0);
         source.min(marked(&effect.delivery.target).await.unwrap_or(0))
     }

@@ -121,9 +121,12 @@ impl<'a> Dispatcher<'a> {
         leadership: &'a Leadership,
         gauges: &'a ShardGauges,
     ) -> Self {
-        let (shard, shards) = (leadership.shard(), effects.deliverer.router.shards());
+        let (shard, layout) = (
+            leadership.shard(),
+            effects.deliverer.router.layout().clone(),
+        );
         let reader = || Reader {
-            backlog: Backlog::new(shard, shards, effects.max_in_flight),
+            backlog: Backlog::new(shard, layout, effects.max_in_flight),
             head: Vec::new(),
             is_behind: false,
         };

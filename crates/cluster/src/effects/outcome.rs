@@ -11,6 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use phalanx_actors::format::effects::{self, Change, PendingEffect};
 use phalanx_actors::format::record::{Record, hash_key};
 use phalanx_actors::format::{erasure, group};
+use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed as _, Journal as _, JournalError};
 use phalanx_actors::request::{Accepted, Failure, FailureKind};
@@ -161,7 +162,7 @@ pub struct SagaOutcome {
 /// A walk through the steps of one saga.
 struct Walk<'a> {
     addressed: &'a StreamName,
-    shards: u32,
+    layout: &'a Layout,
     outcome: SagaOutcome,
     is_complete: bool,
     next: Vec<Sent>,
@@ -173,11 +174,11 @@ impl<'a> Walk<'a> {
         addressed: &'a StreamName,
         sequence_number: u64,
         position: Position,
-        shards: u32,
+        layout: &'a Layout,
     ) -> Self {
         Self {
             addressed,
-            shards,
+            layout,
             outcome: SagaOutcome {
                 sequence_number,
                 events: BTreeMap::new(),
@@ -245,7 +246,7 @@ impl<'a> Walk<'a> {
         let outcome = &mut self.outcome;
         // No view shows a hidden aggregate.
         if !stream.aggregate_type().starts_with('_') {
-            let last = outcome.positions.entry(stream.shard(self.shards));
+            let last = outcome.positions.entry(stream.shard_in(self.layout));
             let last = last.or_default();
             *last = position.max(*last);
         }
@@ -261,12 +262,12 @@ impl<'a> Walk<'a> {
 /// waited for.
 pub async fn settlement(client: EffectsClient<'_>, accepted: &Accepted) -> Settlement {
     let (addressed, deadline) = (&accepted.stream, Instant::now() + client.within);
-    let shards = client.router.shards();
+    let layout = client.router.layout();
     let mut walk = Walk::new(
         addressed,
         accepted.sequence_number,
         accepted.position,
-        shards,
+        layout,
     );
     if !accepted.events.is_empty() {
         let first = Step::Event(addressed.clone(), accepted.sequence_number);
@@ -296,7 +297,7 @@ async fn ask(
     deadline: Instant,
 ) -> Result<Result<Report, Course>, Failure> {
     let stream = step.stream();
-    let shard = stream.shard(client.router.shards());
+    let shard = stream.shard_in(client.router.layout());
     let names_events = step.is_of_effect() && stream == addressed;
     let left = deadline.saturating_duration_since(Instant::now());
     let inspect = |reply| Call::Inspect(step.clone(), left, names_events, reply);
@@ -428,6 +429,7 @@ mod tests {
     use super::*;
 
     fn walk(addressed: &StreamName) -> Walk<'_> {
+        static LAYOUT: Layout = Layout::new(4);
         Walk::new(
             addressed,
             1,
@@ -435,7 +437,7 @@ mod tests {
                 shard: 0,
                 number: 1,
             },
-            4,
+            &LAYOUT,
         )
     }
 

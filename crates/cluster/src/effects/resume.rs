@@ -108,7 +108,7 @@ async fn has_newer_code(
     if deliverer.router.revisions().number() <= failed || !deliverer.involves_module(effect) {
         return false;
     }
-    let shard = effect.delivery.target.shard(deliverer.router.shards());
+    let shard = effect.delivery.target.shard_in(deliverer.router.layout());
     let revision = match marked.get(&shard) {
         Some(revision) => *revision,
         None => deliverer.marked_revision(effect).await,
@@ -128,7 +128,7 @@ async fn is_deployed(
     let probe_key = hash((
         effect.id.source.aggregate_type(),
         target.aggregate_type(),
-        target.shard(deliverer.router.shards()),
+        target.shard_in(deliverer.router.layout()),
         &effect.delivery.command.name,
     ));
     if failing.contains(&probe_key) {

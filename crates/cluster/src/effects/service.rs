@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join;
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{PendingEffect, Update};
-use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Clock, JournalError};
 use phalanx_actors::request::Failure;
@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 
 use super::calls::Calls;
 use super::client::{Call, Listing, Page, unreadable};
-use super::delivery::Deliverer;
+use super::delivery::{Deliverer, PROBE_TIMEOUT, is_transient};
 use super::dispatcher::Dispatcher;
 use super::metrics::{EffectMetrics, ShardGauges};
 use super::outcome::{self, Course};
@@ -32,6 +32,7 @@ use crate::routing::calls::{Replying, ServiceCall as _, internal};
 use crate::routing::{LeaderService, Router};
 
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const ERASED_REASON: &str = "not shown, because the aggregate is erased";
 
 /// The dependencies of effect delivery.
 #[derive(Debug)]
@@ -256,15 +257,36 @@ impl Effects {
         });
         let erasures = erasures.await?;
         for (effect, erasure) in effects.iter_mut().zip(erasures) {
-            if erasure.is_some() {
+            let hidden = match erasure {
+                Some(_) => Some(ERASED_REASON),
+                None => Box::pin(self.why_schedule_is_hidden(effect)).await,
+            };
+            if let Some(why) = hidden {
                 effect.delivery.command.body.clear();
                 effect.correlation_id.clear();
                 if let Some(reason) = &mut effect.parked {
-                    "not shown, because the aggregate is erased".clone_into(reason);
+                    why.clone_into(reason);
                 }
             }
         }
         Ok(effects)
+    }
+
+    /// For a scheduled command whose target a boundary has put into another shard, asks that shard's leader.
+    async fn why_schedule_is_hidden(&self, effect: &PendingEffect) -> Option<&'static str> {
+        if effect.id.source.aggregate_type() != SCHEDULE_TYPE {
+            return None;
+        }
+        let (router, target) = (&self.deliverer.router, &effect.delivery.target);
+        schedule_id::separate_shard(target, router.layout())?;
+        let (answer, _) = Box::pin(router.read_fresh(target, PROBE_TIMEOUT)).await;
+        match answer {
+            Err(error) if error.is_erased() => Some(ERASED_REASON),
+            Err(error) if is_transient(error.kind()) => {
+                Some("not shown, because the aggregate cannot be read now and may be erased")
+            }
+            Ok(_) | Err(_) => None,
+        }
     }
 }
 

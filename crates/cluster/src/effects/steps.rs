@@ -246,7 +246,7 @@ async fn look_up(
 }
 
 async fn ask(client: EffectsClient<'_>, step: Step) -> Result<Stored, Failure> {
-    let shard = step.stream().shard(client.router.shards());
+    let shard = step.stream().shard_in(client.router.layout());
     let call = |reply| Call::Steps(step, reply);
     client.router.ask(shard, call, client.within).await
 }

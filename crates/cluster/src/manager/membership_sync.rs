@@ -154,7 +154,7 @@ impl MembershipSync {
         let mine = self
             .node
             .leaders
-            .is_leader(stream.shard(router.shards()), self.node.membership.me);
+            .is_leader(stream.shard_in(router.layout()), self.node.membership.me);
         if nodes.is_empty() || !mine {
             return;
         }

@@ -92,7 +92,7 @@ impl Rebalancer {
         if !self
             .node
             .leaders
-            .is_leader(stream.shard(router.shards()), me)
+            .is_leader(stream.shard_in(router.layout()), me)
         {
             return Round::NotLeader;
         }

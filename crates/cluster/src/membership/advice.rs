@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use phalanx_actors::layout::Boundaries;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_net::NodeId;
 use phalanx_net::status::{ClusterView, MemberRole, MemberState, MemberView};
@@ -18,12 +19,19 @@ pub struct ClusterStatus {
     /// What an operator could improve, such as too few shards for the members. None of it is a fault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advice: Vec<String>,
+    /// The aggregate types of each boundary, as in `cluster.boundaries`.
+    #[serde(default, skip_serializing_if = "Boundaries::is_empty")]
+    pub boundaries: Boundaries,
 }
 
 impl ClusterStatus {
     pub fn new(view: ClusterView, replication_factor: usize) -> Self {
         let advice = Vec::from_iter(too_few_shards(&view, replication_factor));
-        Self { view, advice }
+        Self {
+            view,
+            advice,
+            boundaries: Boundaries::new(),
+        }
     }
 
     /// The answer, with each member's `zone`. The released [`MemberView`] cannot gain that field.

@@ -135,7 +135,7 @@ impl<'a> ForwardingAttempts<'a> {
         operation: OperationRef<'a>,
         span: Span,
     ) -> Self {
-        let shard = stream.shard(router.shards());
+        let shard = stream.shard_in(router.layout());
         Self {
             router,
             cluster,

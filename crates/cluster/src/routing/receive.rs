@@ -72,7 +72,7 @@ impl Router {
             return self.encode(&Err(error));
         }
         let deadline = Instant::now() + header.time_left;
-        let shard = header.stream.shard(self.shards());
+        let shard = header.stream.shard_in(self.layout());
         let mut route = self.route(cluster, from, shard, &header, &received);
         if matches!(route, Route::Soon) {
             Box::pin(self.wait_until_serving(cluster, shard, &header, &received)).await;
@@ -230,7 +230,7 @@ impl Router {
                 return self.encode(&result);
             }
         };
-        let shard = header.stream.shard(self.shards());
+        let shard = header.stream.shard_in(self.layout());
         let header = RequestHeader {
             hops: header.hops.saturating_sub(1),
             time_left: left,

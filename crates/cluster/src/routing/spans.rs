@@ -55,7 +55,7 @@ impl Router {
         if !aggregate_type.starts_with('_') {
             span.set("phalanx.aggregate.id", stream.id().to_owned());
         }
-        span.set("phalanx.shard", i64::from(stream.shard(self.shards())));
+        span.set("phalanx.shard", i64::from(stream.shard_in(self.layout())));
         write.request_mut().traceparent = Some(span.context().to_string().into());
         Some(span)
     }

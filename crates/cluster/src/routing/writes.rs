@@ -171,7 +171,7 @@ impl Router {
         let span = Span::from_now(within);
         let has_own_key = write.request().idempotency_key.is_some();
         write.identify(model);
-        let shard = stream.shard(model.shards());
+        let shard = stream.shard_in(model.layout());
         let mut unknown_in = None;
         if let Some(term) = model.serving_term(shard)
             && cluster.is_here(model.node_id(), shard, write.operation().stores())

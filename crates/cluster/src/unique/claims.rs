@@ -119,7 +119,7 @@ impl Claim {
         for id in &self.holders {
             let aggregate = StreamName::new(code.aggregate_type, id).map_err(internal)?;
             if !exempt.contains(&aggregate) {
-                let (shard, claim) = (aggregate.shard(router.shards()), stream.clone());
+                let (shard, claim) = (aggregate.shard_in(router.layout()), stream.clone());
                 calls.push(router.ask(
                     shard,
                     |reply| Call::Holds {

@@ -50,7 +50,7 @@ pub async fn status(router: &Router, within: Duration) -> Result<Vec<UniqueStatu
     }
     router
         .ask(
-            progress::stream().shard(router.shards()),
+            progress::stream().shard_in(router.layout()),
             Call::Status,
             within,
         )

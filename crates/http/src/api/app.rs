@@ -241,7 +241,7 @@ impl App {
         }
         let openapi = openapi::document(&types, &views, &self.callers, &self.public_url);
         let documents = Documents {
-            types: types::render_all(&types, self.router.shards()).into(),
+            types: types::render_all(&types, self.router.layout()).into(),
             openapi: openapi.to_string().into(),
         };
         *self.documents.lock() = Some((revision, documents.clone()));

@@ -97,7 +97,8 @@ codes! {
     CrossPartition "cross-partition" BAD_REQUEST false NotApplied
         "The aggregates of the transaction have no common partition"
         "A transaction over several aggregates needs the same text before the `!` of all their ids, as in \
-         `acme!a-1` and `acme!a-2`. Only a cluster of one shard takes any ids."
+         `acme!a-1` and `acme!a-2`. A cluster of one shard takes any ids. So does a boundary, whose types \
+         cannot share a transaction with other types."
         "Give aggregates that change together ids of one partition, or use a saga across partitions. Or run one shard: \
          set `cluster.shards = 1`, and move existing data there with `phalanx restore --shards 1`.";
     InvalidHeader "invalid-header" BAD_REQUEST false NotApplied

@@ -188,7 +188,7 @@ impl LocalApi {
                 return Err(unless_behind(app, since, problem).await);
             }
         }
-        let shard = stream.shard(app.router.shards());
+        let shard = stream.shard_in(app.router.layout());
         let after = after.iter().copied().find(|it| it.shard == shard);
         let limit = app.limits.request_timeout();
         let read = timeout(limit, state::fresh(app, stream, None, after)).await;

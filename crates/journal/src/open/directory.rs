@@ -1,6 +1,6 @@
 //! Locks, formats and identifies the data directory, and creates the mark file.
 //!
-//! Rejects a directory that is in use, that belongs to another cluster, node or shard count, or
+//! Rejects a directory that is in use, that belongs to another cluster, node or layout, or
 //! that has data but no format file.
 //!
 //! Invariant: formatting writes the format file and its backup last, so a directory has either a
@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
+use phalanx_actors::layout::{self, Boundaries, Layout};
 use phalanx_base::util::files::{is_ignored_entry, read_or_backup, replace_with_backup, restore};
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,8 @@ use crate::format::types::{Identity, OpenError};
 pub(super) const FORMAT_VERSION: u32 = 5;
 /// The format of a new directory, which may join a cluster of an earlier release. See `format_version`.
 pub(super) const INITIAL_FORMAT_VERSION: u32 = 1;
+/// The format of a new directory with boundaries, whose streams an earlier release would look for in other shards.
+const FORMAT_WITH_BOUNDARIES: u32 = 5;
 const SCHEMA: u16 = 1;
 const LOCK: &str = "lock";
 pub(super) const FORMAT: &str = "format";
@@ -43,17 +46,58 @@ const FORMAT_DRAFT: &str = "format.new";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Format {
     version: u32,
-    cluster_name: String,
+    cluster: Cluster,
     node_id: u64,
     shards: u32,
     incarnation: [u8; 16],
 }
 
+/// Stored as one text: the name and, if there are boundaries, a line with their JSON. Earlier releases would take a
+/// file with one more field for damaged, and not get as far as its version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+struct Cluster {
+    name: String,
+    boundaries: Boundaries,
+}
+
+impl From<Cluster> for String {
+    fn from(Cluster { name, boundaries }: Cluster) -> Self {
+        match boundaries.is_empty() {
+            true => name,
+            false => format!("{name}\n{}", serde_json::json!(boundaries)),
+        }
+    }
+}
+
+impl TryFrom<String> for Cluster {
+    type Error = serde_json::Error;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let (name, boundaries) = text.split_once('\n').unwrap_or((&text, "{}"));
+        Ok(Self {
+            name: name.to_owned(),
+            boundaries: serde_json::from_str(boundaries)?,
+        })
+    }
+}
+
 impl Format {
-    pub(crate) fn new(identity: &Identity, incarnation: Uuid) -> Self {
+    pub(crate) fn new(
+        identity: &Identity,
+        boundaries: Option<&Boundaries>,
+        incarnation: Uuid,
+    ) -> Self {
+        let boundaries = boundaries.cloned().unwrap_or_default();
         Self {
-            version: INITIAL_FORMAT_VERSION,
-            cluster_name: identity.cluster_name.clone(),
+            version: match boundaries.is_empty() {
+                true => INITIAL_FORMAT_VERSION,
+                false => FORMAT_WITH_BOUNDARIES,
+            },
+            cluster: Cluster {
+                name: identity.cluster_name.clone(),
+                boundaries,
+            },
             node_id: identity.node_id,
             shards: identity.shards,
             incarnation: incarnation.into_bytes(),
@@ -62,10 +106,14 @@ impl Format {
 
     pub(crate) fn identity(&self) -> Identity {
         Identity {
-            cluster_name: self.cluster_name.clone(),
+            cluster_name: self.cluster.name.clone(),
             node_id: self.node_id,
             shards: self.shards,
         }
+    }
+
+    pub(crate) fn layout(&self) -> Layout {
+        Layout::with_boundaries(self.shards, self.cluster.boundaries.clone())
     }
 
     pub(crate) fn incarnation(&self) -> Uuid {
@@ -89,8 +137,13 @@ impl Format {
         codec::unseal(ValueType::Format, bytes)
     }
 
-    /// Rejects a newer format or a different identity.
-    pub(crate) fn check(&self, identity: &Identity, data_dir: &Path) -> Result<(), OpenError> {
+    /// Rejects a newer format, a different identity, or other boundaries than those given.
+    pub(crate) fn check(
+        &self,
+        identity: &Identity,
+        boundaries: Option<&Boundaries>,
+        data_dir: &Path,
+    ) -> Result<(), OpenError> {
         let mismatch = |key, stored: String, configured: String| OpenError::Mismatch {
             key,
             stored,
@@ -107,7 +160,7 @@ impl Format {
         let pairs = [
             (
                 "cluster.name",
-                format!("{:?}", self.cluster_name),
+                format!("{:?}", self.cluster.name),
                 format!("{:?}", identity.cluster_name),
             ),
             (
@@ -119,6 +172,11 @@ impl Format {
                 "cluster.shards",
                 self.shards.to_string(),
                 identity.shards.to_string(),
+            ),
+            (
+                "cluster.boundaries",
+                layout::describe(&self.cluster.boundaries),
+                layout::describe(boundaries.unwrap_or(&self.cluster.boundaries)),
             ),
         ];
         for (key, stored, configured) in pairs {
@@ -141,18 +199,24 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// Locks a directory, and formats it if it is new.
-    pub(crate) fn open(path: &Path, identity: &Identity) -> Result<Self, OpenError> {
+    pub(crate) fn open(
+        path: &Path,
+        identity: &Identity,
+        boundaries: Option<&Boundaries>,
+    ) -> Result<Self, OpenError> {
         fs::create_dir_all(path).map_err(|error| io(path, error))?;
         let lock = lock(path)?;
         let format = match read_or_backup(&path.join(FORMAT), Format::open) {
             Ok(bytes) => {
                 let format = Format::open(&bytes)
                     .map_err(|error| damaged(&path.join(FORMAT), identity, &error))?;
-                format.check(identity, path)?;
+                format.check(identity, boundaries, path)?;
                 restore(&path.join(FORMAT), &bytes);
                 format
             }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => format(path, identity)?,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                format(path, identity, boundaries)?
+            }
             Err(error) => return Err(io(&path.join(FORMAT), error)),
         };
         let file = path.join(mark::FILE_NAME);
@@ -192,7 +256,7 @@ impl Directory {
         let format = Format::open(&bytes);
         let format = format.map_err(|error| damaged(&path.join(FORMAT), &unknown, &error))?;
         let identity = format.identity();
-        format.check(&identity, path)?;
+        format.check(&identity, None, path)?;
         let file = path.join(mark::FILE_NAME);
         let bytes = fs::read(&file).map_err(|error| io(&file, error))?;
         let marks = mark::load(mark::split(&bytes, identity.shards), identity.shards)
@@ -288,13 +352,17 @@ fn take(dir: &Path, path: PathBuf, mut file: File, how: FlockOperation) -> Resul
 }
 
 /// Formats an empty directory.
-fn format(dir: &Path, identity: &Identity) -> Result<Format, OpenError> {
+fn format(
+    dir: &Path,
+    identity: &Identity,
+    boundaries: Option<&Boundaries>,
+) -> Result<Format, OpenError> {
     refuse_foreign(dir)?;
     let encode = |error: CodecError| OpenError::Io {
         path: dir.to_owned(),
         source: Arc::new(error),
     };
-    let format = Format::new(identity, Uuid::new_v4());
+    let format = Format::new(identity, boundaries, Uuid::new_v4());
     let marks = mark::initial_file(identity.shards).map_err(encode)?;
     write_synced(&dir.join(mark::FILE_NAME), &marks)?;
     let target = dir.join(FORMAT);

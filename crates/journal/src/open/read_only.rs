@@ -62,6 +62,7 @@ impl Journal {
             disk: Box::new(Overlay::new(disk)),
             marks: directory.marks.clone(),
             incarnation: directory.format.incarnation(),
+            layout: directory.format.layout(),
             builds: super::builds::read(data_dir),
             directory: None,
         };
@@ -78,6 +79,7 @@ impl Journal {
             pool: ReadPool::default(),
             purger: Mutex::default(),
             incarnation,
+            layout: directory.format.layout(),
             format: FormatVersion::of(Some(&directory)),
             directory: Some(directory),
         };

@@ -14,15 +14,19 @@ use crate::format::disk::{Scan, Table};
 use crate::format::rows;
 
 impl Journal {
-    /// Whether the stream has a co-located schedule, in any state.
+    /// Whether the stream has a format 3 schedule, in any state. If a boundary separates the two, this needs a local
+    /// replica of the other shard, so a new schedule also leaves a receipt at such a target.
     pub(super) fn has_schedule(
         &self,
         shard: ShardId,
         stream: &StreamName,
     ) -> Result<bool, JournalError> {
         let prefix = schedule_id::beside(stream, "");
-        let found = self.list_streams(shard, SCHEDULE_TYPE, &prefix, None, 1)?;
-        Ok(!found.is_empty())
+        let first_in = |shard| self.list_streams(shard, SCHEDULE_TYPE, &prefix, None, 1);
+        Ok(match schedule_id::separate_shard(stream, self.layout()) {
+            Some(other) => first_in(other).is_ok_and(|found| !found.is_empty()),
+            None => !first_in(shard)?.is_empty(),
+        })
     }
 
     /// The receipt of an erasure does not count, or a second cascade would erase an id that was never used.

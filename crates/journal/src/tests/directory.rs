@@ -1,8 +1,13 @@
 //! The data directory's identity and lock.
 
 use std::fs;
+use std::sync::Arc;
 
-use super::super::{Identity, JournalOptions, OpenError};
+use phalanx_actors::format::codec::{self, ValueType};
+use phalanx_actors::layout::Boundaries;
+use phalanx_actors::replay::ports::SystemClock;
+
+use super::super::{Identity, Journal, JournalOptions, OpenError, Storage};
 use super::kit::{self, Bench, SHARDS, append, history};
 
 fn with(bench: &Bench, change: impl FnOnce(&mut Identity)) -> OpenError {
@@ -139,4 +144,26 @@ fn a_newer_format_is_refused() {
         matches!(refused, OpenError::Newer { found: 6, .. }),
         "{refused}"
     );
+}
+
+#[test]
+fn a_directory_keeps_its_boundaries_and_is_too_new_for_earlier_releases() {
+    let bench = Bench::rocks();
+    let open = |boundaries: &Boundaries| {
+        let (options, clock) = (
+            kit::options(&bench.path()),
+            Arc::new(SystemClock::default()),
+        );
+        Journal::open_with(&options, Some(boundaries), Storage::RocksDb, clock)
+    };
+    let boundaries = Boundaries::from([("b".to_owned(), ["course".to_owned()].into())]);
+    drop(open(&boundaries).unwrap());
+    let refused = open(&Boundaries::new()).unwrap_err().to_string();
+    assert!(refused.contains(r#"with {b = ["course"]}"#), "{refused}");
+    assert_eq!(bench.open().layout().boundaries(), &boundaries);
+
+    let bytes = fs::read(bench.path().join("format")).unwrap();
+    let released: (u32, String, u64, u32, [u8; 16]) =
+        codec::unseal(ValueType::Format, &bytes).unwrap();
+    assert_eq!(released.0, 5);
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use phalanx_actors::layout::Layout;
 use phalanx_actors::modules::{Conflict, Revision};
 use phalanx_actors::request::Failure;
 use phalanx_cluster::routing::calls::Limit;
@@ -93,7 +94,7 @@ fn check_claims(deployment: &Deployment, active: &Revision, next: &Revision) -> 
 pub(super) fn partition_warning(
     next: &Installed,
     versions: &[NewVersion],
-    shards: u32,
+    layout: &Layout,
 ) -> Option<String> {
     let names: Vec<String> = next
         .manifests()
@@ -101,10 +102,15 @@ pub(super) fn partition_warning(
         .flat_map(|(_, it)| &it.transactions)
         .map(|it| format!("`{}`", it.body.name))
         .collect();
+    let shards = layout.shards();
+    let exception = match layout.has_boundaries() {
+        true => ", and types outside `cluster.boundaries`, or else types of one boundary",
+        false => "",
+    };
     (shards > 1 && !names.is_empty()).then(|| {
         format!(
             "this cluster has {shards} shards, so the ids in a transaction ({}) need a common partition, \
-             as in `acme!a-1` and `acme!a-2`; others get 400 `cross-partition`",
+             as in `acme!a-1` and `acme!a-2`{exception}; others get 400 `cross-partition`",
             names.join(", ")
         )
     })

@@ -49,7 +49,8 @@ pub enum Refusal {
     /// Another cluster.
     #[error(
         "node {node} belongs to the cluster {theirs:?}, and node {me} to {ours:?}; \
-         cluster.name must be the same, or the address of a peer is wrong{}",
+         cluster.name must be the same, or the address of a peer is wrong{}{}",
+        boundaries_hint(theirs, ours),
         timeline_hint(theirs, ours)
     )]
     Cluster {
@@ -181,6 +182,13 @@ pub enum Refusal {
         /// Why.
         reason: String,
     },
+}
+
+fn boundaries_hint(theirs: &str, ours: &str) -> &'static str {
+    if !theirs.contains('+') && !ours.contains('+') {
+        return "";
+    }
+    ". The text after `+` is a checksum of cluster.boundaries, which must be the same on every node"
 }
 
 fn timeline_hint(theirs: &str, ours: &str) -> &'static str {

@@ -189,3 +189,20 @@ fn a_version_that_was_not_to_be_chosen_is_refused() {
     identity.reached(2, &welcome(2), 2).unwrap();
     assert_eq!(identity.peer_protocols.read().get(&2), Some(&2));
 }
+
+#[test]
+fn a_peer_must_have_the_same_boundaries() {
+    let dir = tempfile::tempdir().unwrap();
+    let with = |kind: &str| {
+        let boundaries = Boundaries::from([("b".to_owned(), [kind.to_owned()].into())]);
+        identity(dir.path()).with_boundaries(&boundaries)
+    };
+    let nodes = [identity(dir.path()), with("course"), with("student")];
+    for (a, own) in nodes.iter().enumerate() {
+        for (b, other) in nodes.iter().enumerate() {
+            let refusal = own.check(&other.introduce()).err();
+            let names_key = refusal.map(|it| it.to_string().contains("cluster.boundaries"));
+            assert_eq!(names_key, (a != b).then_some(true));
+        }
+    }
+}

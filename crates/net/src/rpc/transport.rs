@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use phalanx_actors::layout::Boundaries;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::runtime::tasks::Tasks;
 use tokio::net::TcpListener;
@@ -301,16 +302,23 @@ impl Transport {
     /// # Errors
     /// When the stored peer incarnations cannot be read.
     pub fn start(who: TransportIdentity, options: TransportOptions) -> io::Result<Self> {
-        Self::start_gated(who, options, Arc::default(), Timeline::default())
+        Self::start_gated(
+            who,
+            options,
+            Arc::default(),
+            Timeline::default(),
+            &Boundaries::new(),
+        )
     }
 
     /// As [`Self::start`]. Peers that cannot read the data format in `format_version` are refused.
-    /// So are peers on another timeline.
+    /// So are peers on another timeline or with other boundaries.
     pub fn start_gated(
         who: TransportIdentity,
         options: TransportOptions,
         format_version: Arc<std::sync::atomic::AtomicU32>,
         timeline: Timeline,
+        boundaries: &Boundaries,
     ) -> io::Result<Self> {
         let (protocol_min, protocol_max) = protocol_range();
         let me = Introduction {
@@ -324,6 +332,7 @@ impl Transport {
         let pins = KnownPeers::open(&who.data_dir)?;
         let mut identity = Identity::new(me, who.process, who.security, pins)
             .with_announced_settings(AnnouncedSettings::new(who.lease, who.copies))
+            .with_boundaries(boundaries)
             .on_timeline(timeline);
         identity.format_version = format_version;
         let transport = Self(Arc::new(Inner {

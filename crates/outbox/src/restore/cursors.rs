@@ -3,7 +3,7 @@
 //! A new shard interleaves old ones that were delivered to different extents, which one checkpoint cannot express. Its
 //! checkpoint precedes the first undelivered event, and [`Delivered`] covers the delivered events after that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_actors::names::StreamName;
 
@@ -28,12 +28,15 @@ pub(super) struct Resharding {
     new: Vec<Cursor>,
     /// Whether each new shard has an undelivered event, which pins its checkpoint.
     owes: Vec<bool>,
+    /// The groups with an undelivered event, by new shard. With boundaries, a group may span old shards, so a delivered
+    /// event can follow such an event. It is then delivered again.
+    owing_groups: BTreeSet<(usize, u64)>,
 }
 
 impl Resharding {
     /// `old` has a cursor for each old shard.
     pub(super) fn new(mut old: Vec<Cursor>, new_shards: u32) -> Self {
-        // A group's aggregates must share their old shard, and their group from any earlier resharding.
+        // A group's aggregates should share their old shard, and their group from any earlier resharding.
         let mut groups = old.len() as u64;
         for cursor in &mut old {
             match least_common_multiple(groups, cursor.delivered.groups.max(1)) {
@@ -48,6 +51,7 @@ impl Resharding {
             old,
             new: vec![empty; new_shards as usize],
             owes: vec![false; new_shards as usize],
+            owing_groups: BTreeSet::new(),
         }
     }
 
@@ -65,11 +69,15 @@ impl Resharding {
         let passed = old.checkpoint.max(old.delivered.until(moved.hash));
         let settled = (passed + 1).saturating_sub(moved.old_position).min(events);
         let last_settled = moved.new_position + settled - 1;
+        let group = (shard, moved.hash % new.delivered.groups.max(1));
         if !*owes {
             new.checkpoint = last_settled;
             *owes = settled < events;
-        } else if settled > 0 {
+        } else if settled > 0 && !self.owing_groups.contains(&group) {
             new.delivered.raise(moved.hash, last_settled);
+        }
+        if settled < events {
+            self.owing_groups.insert(group);
         }
         let positions = moved.old_position..moved.old_position + events;
         for (old_position, (stream, ahead)) in old.ahead.range(positions.clone()) {
@@ -100,8 +108,6 @@ fn least_common_multiple(a: u64, b: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
 
@@ -131,6 +137,25 @@ mod tests {
             owed.extend(undelivered.map(|index| (record, index)));
         }
         owed
+    }
+
+    #[test]
+    fn a_delivered_event_of_a_boundary_hides_no_owed_event_of_its_group() {
+        let mut old = vec![Cursor::default(); 2];
+        old[0].checkpoint = 1;
+        let mut resharding = Resharding::new(old, 1);
+        // Both hash to old shard 1, but a boundary had put the second into shard 0.
+        for (old_shard, new_position) in [(1, 1), (0, 2)] {
+            resharding.follow(Move {
+                old_shard,
+                old_position: 1,
+                new_shard: 0,
+                new_position,
+                events: 1,
+                hash: 1,
+            });
+        }
+        assert!(owed(&[(1, 1), (1, 1)], &resharding.finish()).contains(&(0, 0)));
     }
 
     #[test]

@@ -292,7 +292,7 @@ impl Sampler<'_> {
         mut from: u64,
         most: usize,
     ) -> Result<Records, SampleError> {
-        let shard = stream.shard(self.shared.shards);
+        let shard = stream.shard_in(&self.shared.layout);
         let reached = self.build.progress(shard).map_or(0, |it| it.reached());
         let until = reached.max(self.build.horizon().get(shard));
         let (mut records, mut bytes) = (Vec::new(), 0);

@@ -148,7 +148,7 @@ impl Views {
                 part.owners.clear();
             }
             for owner in &set_aside {
-                if owner.shard(self.0.shards) == shard {
+                if owner.shard_in(&self.0.layout) == shard {
                     part.owners.entry(owner.clone()).or_default();
                 }
             }

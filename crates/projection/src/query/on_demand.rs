@@ -200,7 +200,7 @@ impl Views {
         fresh: &Freshness,
         lag: Lag,
     ) -> Result<Position, ViewError> {
-        let (feed, shard) = (&*self.0.feed, stream.shard(self.0.shards));
+        let (feed, shard) = (&*self.0.feed, stream.shard_in(&self.0.layout));
         let deadline = Instant::now() + fresh.wait;
         let mut ends = self.0.on_demand.ends.subscribe();
         let end = async {

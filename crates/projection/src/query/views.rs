@@ -85,6 +85,7 @@ pub(crate) struct Shared {
     /// The number of shards whose events are currently unavailable.
     pub(crate) missing: Arc<AtomicUsize>,
     pub(crate) shards: u32,
+    pub(crate) layout: phalanx_actors::layout::Layout,
     pub(crate) tasks: Tasks,
     pub(crate) supervisor: ractor::ActorRef<crate::pipeline::supervisor::SupervisorMessage>,
 }

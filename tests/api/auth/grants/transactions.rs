@@ -70,10 +70,19 @@ fn a_named_transaction_needs_its_permission_and_no_other() {
 
 #[test]
 fn conditions_confine_a_named_transaction_to_a_partition_on_one_shard() {
+    confines_to_a_partition("CLUSTER__SHARDS", "1");
+}
+
+#[test]
+fn conditions_confine_a_named_transaction_to_a_partition_in_a_boundary() {
+    confines_to_a_partition("CLUSTER__BOUNDARIES__BANK", "account");
+}
+
+fn confines_to_a_partition(setting: &str, value: &str) {
     let role = "[roles.payer]\nallow = [\"transaction:MoveMoney?from={subject}\"]\n";
     let tokens = [block("bank!ada", "payer"), block("cy", "payer")];
     let policy = with_root(&format!("{role}{}", tokens.concat()));
-    let secured = Secured::with_policy(&policy, |setup| setup.set("CLUSTER__SHARDS", 1));
+    let secured = Secured::with_policy(&policy, |setup| setup.set(setting, value));
     open_accounts(&secured, &["bank!ada", "bank!bob", "acme!a", "cy", "di"]);
     for (from, to) in [("bank!ada", "acme!a"), ("bank!ada", "di"), ("cy", "acme!a")] {
         let before = count_events(&secured, to);

@@ -3,6 +3,7 @@
 use crate::api::effects::EffectError;
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
+use crate::format::calls;
 use crate::format::effects::{Action, Delivery, StoredEffect, cron};
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::variant::brief;
@@ -44,6 +45,10 @@ pub(super) fn checked_effects(
     })?;
     if !effects.is_empty() {
         term.services().require_format(2, "this")?;
+        let layout = term.services().layout();
+        if layout.has_boundaries() {
+            calls::place(&mut effects, source, layout);
+        }
         if term.services().journal.accepts_format_5() {
             cron::mark_continuing(&mut effects);
         }
@@ -92,7 +97,7 @@ fn choose_home(term: &ShardTerm, delivery: &mut Delivery) -> Result<(), EffectEr
             name,
             &delivery.command.body,
             owner,
-            term.services().shards(),
+            term.services().layout(),
         );
         let home = home.map_err(|invalid| explain(name, invalid.into_failure()))?;
         delivery.target = home;

@@ -5,6 +5,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{Decide, Prepared};
+use crate::api::layout::Layout;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure};
 use crate::api::transaction::members::{Aborted, AnyCommand, InvalidTransaction, malformed};
@@ -110,20 +111,20 @@ impl TypeRegistry {
     pub(super) fn list_participants(
         &self,
         body: &[u8],
-        shards: u32,
+        layout: &Layout,
     ) -> Result<Vec<StreamName>, InvalidTransaction> {
         let mut all = Participants::new();
         for (index, item) in list_items(body)?.into_iter().enumerate() {
             self.type_of_item(index, &item.stream)?;
             all.insert(item.stream)?;
         }
-        all.finish(shards)
+        all.finish(layout)
     }
 
     pub(super) fn prepare_list(
         &self,
         body: &[u8],
-        shards: u32,
+        layout: &Layout,
     ) -> Result<Prepared, InvalidTransaction> {
         let (mut all, mut steps, mut violation) = (Participants::new(), Vec::new(), None);
         for (index, item) in list_items(body)?.into_iter().enumerate() {
@@ -150,7 +151,7 @@ impl TypeRegistry {
         }
         let decide: Decide = Box::new(move |tx: &mut Tx<'_>| run(steps, tx).map_err(Abort::from));
         Ok(Prepared {
-            streams: all.finish(shards)?,
+            streams: all.finish(layout)?,
             decide: violation.map_or(Ok(decide), Err),
             schemas: None,
         })

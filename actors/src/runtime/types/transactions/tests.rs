@@ -169,7 +169,7 @@ fn failed(failure: &Failure) -> String {
 
 /// The steps that passed, or the reason why nothing is stored.
 fn run(name: Option<&str>, body: &[u8]) -> String {
-    let prepared = match types().prepare_transaction(name, body, 8) {
+    let prepared = match types().prepare_transaction(name, body, &Layout::new(8)) {
         Ok(prepared) => prepared,
         Err(InvalidTransaction::Unknown(_)) => return "unknown".to_owned(),
         Err(InvalidTransaction::CrossPartition(_)) => return "cross-partition".to_owned(),
@@ -319,7 +319,9 @@ fn a_sent_command_must_fit_its_schema_only_where_commands_are_validated() {
     types.register::<Counter>().unwrap();
     types.register_transaction::<Script>().unwrap();
     let body = br#"{"ids":["p!a"],"then":"exceed"}"#;
-    let prepared = types.prepare_transaction(Some("Script"), body, 8).unwrap();
+    let prepared = types
+        .prepare_transaction(Some("Script"), body, &Layout::new(8))
+        .unwrap();
     let mut counters = Counters(vec![(0, 0)], Vec::new());
     prepared.decide(&mut counters).unwrap();
     assert_eq!(counters.1, ["0 Add: 2", "0 Add: 1003"]);

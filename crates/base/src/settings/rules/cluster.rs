@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use phalanx_actors::layout::Boundaries;
+
 use super::{Violation, is_name};
 use crate::settings::{ClusterSettings, Peer, Settings};
 use crate::util::interfaces;
@@ -21,6 +23,35 @@ pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     listeners(settings.http.listen, cluster.listen, found);
     advertised(cluster, found);
     peers(settings, found);
+}
+
+/// Adds every broken rule of `[cluster.boundaries]`. A type need not be deployed yet.
+pub(crate) fn check_boundaries(boundaries: &Boundaries, found: &mut Vec<Violation>) {
+    const FORM: &str = "1 to 64 characters of a-z 0-9 _, not starting with _";
+    let is_valid = |text: &str| {
+        !text.starts_with('_') && is_name(text, |it| matches!(it, 'a'..='z' | '0'..='9' | '_'))
+    };
+    let mut owners = HashMap::new();
+    for (name, types) in boundaries {
+        let key = format!("cluster.boundaries.{name}");
+        let mut refuse =
+            |rule: &str| found.push(Violation::new(&[&key], format!("`{key}` {rule}")));
+        if !is_valid(name) {
+            refuse(&format!("must have a name of {FORM}"));
+        }
+        if types.is_empty() {
+            refuse("must list at least one aggregate type");
+        }
+        for kind in types {
+            if !is_valid(kind) {
+                refuse(&format!("lists {kind:?}, but a type must have {FORM}"));
+            } else if let Some(other) = owners.insert(kind, name) {
+                refuse(&format!(
+                    "lists {kind:?}, which is already in the boundary `{other}`; merge the two"
+                ));
+            }
+        }
+    }
 }
 
 /// Two listeners cannot share a port on one address; a wildcard covers every address.

@@ -5,6 +5,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use phalanx_actors::layout::Boundaries;
 use serde::{Deserialize, Serialize};
 
 /// Membership, sharding and replication.
@@ -117,6 +118,11 @@ pub struct ExtraClusterSettings {
     ///
     /// Default none: all zones are equal.
     pub leader_zones: Vec<String>,
+    /// `[cluster.boundaries]`: named sets of aggregate types. All aggregates of one set lie in one shard, and can
+    /// share a transaction. Like `cluster.shards`, it is the same on all members and fixed at the first start.
+    ///
+    /// Default none.
+    pub boundaries: Boundaries,
 }
 
 /// Another member of the cluster; both keys must be given.

@@ -25,7 +25,7 @@ impl Shard {
     fn new(capacity: usize) -> Self {
         let backlog = Backlog {
             capacity,
-            ..Backlog::new(0, SHARDS, MAX_IN_FLIGHT)
+            ..Backlog::new(0, Layout::new(SHARDS), MAX_IN_FLIGHT)
         };
         Self {
             backlog,

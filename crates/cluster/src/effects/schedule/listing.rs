@@ -107,13 +107,15 @@ pub async fn list(
     Ok((page.into_iter().flatten().collect(), next))
 }
 
-/// Omits a format 2 schedule whose target is erased. The schedule's leader can check that only within its own
-/// shard.
+/// Omits a schedule whose target is erased. The schedule's leader can check that only within its own shard, which
+/// leaves format 2 schedules and targets in a boundary.
 async fn unless_erased(
     client: EffectsClient<'_>,
     scheduled: Scheduled,
 ) -> Result<Option<Scheduled>, Failure> {
-    if schedule_id::group(&scheduled.schedule).is_some() {
+    if schedule_id::group(&scheduled.schedule).is_some()
+        && schedule_id::separate_shard(&scheduled.target, client.router.layout()).is_none()
+    {
         return Ok(Some(scheduled));
     }
     let (answer, _) = Box::pin(client.router.read_fresh(&scheduled.target, client.within)).await;

@@ -133,17 +133,18 @@ pub(crate) fn require_transaction(
     let need = Need::Transaction(name);
     let verdict = decide(app, parts, need, body);
     if matches!(verdict, Verdict::Allowed) {
-        // With several shards, every transaction is already limited to one partition.
-        if app.router.shards() == 1 && !may(app, parts, need) {
+        // In any other layout, every transaction is already limited to one partition.
+        let layout = app.router.layout();
+        if (layout.shards() == 1 || layout.has_boundaries()) && !may(app, parts, need) {
             return require_one_partition(app, parts, name, body);
         }
         return Ok(());
     }
     require(app, parts, Need::SomeTransaction(name))?;
     if matches!(verdict, Verdict::Unreadable) {
-        let (types, shards) = (app.router.current_types(), app.router.shards());
+        let (types, layout) = (app.router.current_types(), app.router.layout());
         types
-            .participants(Some(name), body, shards)
+            .participants_in(Some(name), body, layout)
             .map_err(Problem::from)?;
     }
     Err(unmet(app, parts, need, "transaction"))
@@ -156,8 +157,8 @@ fn require_one_partition(
     name: &str,
     body: &[u8],
 ) -> Result<(), Box<Problem>> {
-    let (types, shards) = (app.router.current_types(), app.router.shards());
-    let participants = types.participants(Some(name), body, shards);
+    let (types, layout) = (app.router.current_types(), app.router.layout());
+    let participants = types.participants_in(Some(name), body, layout);
     let participants = participants.map_err(Problem::from)?;
     let first = participants.first().and_then(StreamName::partition);
     if participants.iter().all(|it| it.partition() == first) {

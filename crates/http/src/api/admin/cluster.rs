@@ -100,6 +100,9 @@ async fn members(State(app): AppState, _: NoQuery) -> Answered {
     let (view, of_zones) = tokio::join!(app.manager.cluster(), app.manager.zone_advice());
     let mut status = ClusterStatus::new(view, app.manager.replication_factor());
     status.advice.extend(of_zones);
+    status
+        .boundaries
+        .clone_from(app.router.layout().boundaries());
     rendered(&status.with_zones(&app.manager.zones()))
 }
 

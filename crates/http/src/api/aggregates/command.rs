@@ -185,10 +185,10 @@ impl Command {
             let detail = "If-Match takes one entity tag on a scheduled command";
             return Err(Problem::header("If-Match", detail).into());
         }
-        let shard = self.stream.shard(app.router.shards());
+        let shard = self.stream.shard_in(app.router.layout());
         let mut reply =
-            scheduled::create(app, parts, self.stream, self.envelope.request, when).await?;
-        route_hint::add(app, Some(shard), &mut reply);
+            scheduled::create(app, parts, self.stream.clone(), self.envelope.request, when).await?;
+        route_hint::add_for(app, &self.stream, shard, &mut reply);
         Ok(reply)
     }
 
@@ -427,7 +427,7 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     if let Some(applied) = applied_preference(prefer, std::slice::from_ref(accepted)) {
         headers.insert(PREFERENCE_APPLIED, applied);
     }
-    route_hint::add(app, Some(accepted.position.shard), &mut reply);
+    route_hint::add_for(app, &accepted.stream, accepted.position.shard, &mut reply);
     reply
 }
 

@@ -5,7 +5,7 @@
 
 use bytes::{BufMut, BytesMut};
 use http::{HeaderName, HeaderValue};
-use phalanx_actors::names::ShardId;
+use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_base::settings::values::roles::Role;
 
 use crate::api::app::App;
@@ -16,6 +16,18 @@ const ROUTE: HeaderName = HeaderName::from_static("phalanx-route");
 
 /// Names this node, if it takes commands, and the leader of `shard`, if one is known.
 pub(crate) fn add(app: &App, shard: Option<ShardId>, reply: &mut Reply) {
+    write(app, shard, false, reply);
+}
+
+/// As [`add`], and tells whether the type of `stream` alone has chosen its `shard`, as in a boundary.
+pub(crate) fn add_for(app: &App, stream: &StreamName, shard: ShardId, reply: &mut Reply) {
+    let layout = app.router.layout();
+    let is_by_type =
+        layout.has_boundaries() && layout.shard_of_type(stream.aggregate_type()).is_some();
+    write(app, Some(shard), is_by_type, reply);
+}
+
+fn write(app: &App, shard: Option<ShardId>, is_by_type: bool, reply: &mut Reply) {
     if !app.router.has_peers() || !app.roles.contains(&Role::Gateway) {
         return;
     }
@@ -32,6 +44,9 @@ pub(crate) fn add(app: &App, shard: Option<ShardId>, reply: &mut Reply) {
         put_number(&mut out, u64::from(shard));
         out.put_slice(b", shards=");
         put_number(&mut out, u64::from(app.router.shards()));
+        if is_by_type {
+            out.put_slice(b", by=type");
+        }
     }
     if let Ok(value) = HeaderValue::from_maybe_shared(out.freeze()) {
         reply.headers_mut().insert(ROUTE, value);

@@ -173,7 +173,7 @@ pub(crate) async fn answer(
         headers.if_none_match = None;
     }
     let mut reply = render_state(node, &view, &headers)?;
-    route_hint::add(app, Some(view.position.shard), &mut reply);
+    route_hint::add_for(app, &view.stream, view.position.shard, &mut reply);
     if is_presented {
         let never_stored = HeaderValue::from_static(audience::NEVER_STORED);
         reply.headers_mut().insert(CACHE_CONTROL, never_stored);
@@ -203,7 +203,7 @@ fn justify(
             "a position has the form shard:number, as in 12:90817",
         )
     })?;
-    if position.shard != stream.shard(app.router.shards()) {
+    if position.shard != stream.shard_in(app.router.layout()) {
         return Err(Problem::query(
             "after",
             "the position does not belong to this aggregate's shard",

@@ -322,7 +322,10 @@ async fn run(
         Some(until) => Some(settle(app, &results, until).await),
     };
     let mut reply = render_results(position, &results, settlements.as_deref());
-    route_hint::add(app, Some(position.shard), &mut reply);
+    match results.first() {
+        Some(first) => route_hint::add_for(app, &first.stream, position.shard, &mut reply),
+        None => route_hint::add(app, Some(position.shard), &mut reply),
+    }
     if replayed {
         let replay = HeaderValue::from_static("true");
         reply.headers_mut().insert(IDEMPOTENT_REPLAY, replay);

@@ -2,6 +2,7 @@
 
 use axum::extract::State;
 use http::StatusCode;
+use phalanx_actors::layout::Layout;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry, VariantDescription};
 use serde_json::{Value, json};
 
@@ -23,7 +24,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .shared_body()
             .reply_schema(
                 200,
-                "`types` and `transactions`, each with its JSON Schemas, and the number of `shards`.",
+                "`types` and `transactions`, each with its JSON Schemas, the number of `shards`, and any `boundaries`.",
                 any_object(),
             )
             .problems(&[400]),
@@ -86,7 +87,7 @@ async fn event_schema(
 }
 
 /// Renders `/v1/types`.
-pub(crate) fn render_all(registry: &TypeRegistry, shards: u32) -> String {
+pub(crate) fn render_all(registry: &TypeRegistry, layout: &Layout) -> String {
     let types: Vec<Value> = registry.iter().map(|it| describe(registry, it)).collect();
     let transactions = registry.transactions().map(|transaction| {
         json!({
@@ -97,7 +98,11 @@ pub(crate) fn render_all(registry: &TypeRegistry, shards: u32) -> String {
         })
     });
     let transactions: Vec<Value> = transactions.collect();
-    json!({"types": types, "transactions": transactions, "shards": shards}).to_string()
+    let mut all = json!({"types": types, "transactions": transactions, "shards": layout.shards()});
+    if layout.has_boundaries() {
+        all["boundaries"] = json!(layout.boundaries());
+    }
+    all.to_string()
 }
 
 fn describe(registry: &TypeRegistry, description: &TypeDescription) -> Value {

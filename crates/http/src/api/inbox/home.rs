@@ -26,7 +26,7 @@ pub(super) async fn find(
             return Ok(home);
         }
         let types = router.current_types();
-        let home = types.transaction_home(transaction, &sent.command.body, None, router.shards());
+        let home = types.transaction_home(transaction, &sent.command.body, None, router.layout());
         let home = home.map_err(Problem::from)?;
         let command = InboxCommand::claim_for(&home);
         let claimed = router.send(&claim, &command, Precondition::Any, within);

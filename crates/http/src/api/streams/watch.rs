@@ -89,7 +89,7 @@ async fn answer(
     let known = options.last_event_id.as_ref().map(parse_id).transpose()?;
     let checksums = options.checkpoints;
     let hub = app.hub.as_ref().ok_or_else(no_feed)?;
-    let shard = stream.shard(app.router.shards());
+    let shard = stream.shard_in(app.router.layout());
     if is_unreadable(&app, shard).await {
         return Err(Box::new(no_reachable_replica(&[shard])));
     }
@@ -354,7 +354,7 @@ impl Watcher {
 
     /// A heartbeat; `None` if no replica of the shard is reachable, so that the client tries another node.
     async fn beat(&self) -> Option<Bytes> {
-        let shard = self.stream.shard(self.app.router.shards());
+        let shard = self.stream.shard_in(self.app.router.layout());
         let here = !is_unreadable(&self.app, shard).await;
         here.then(|| sse::heartbeat(None, false))
     }

@@ -49,10 +49,11 @@ pub(super) async fn schedule_id(
         true => schedule_id::beside(target, &format_2_id),
         false => format_2_id,
     };
-    match key {
-        Some(_) => reserve(app, target, request, id, is_format_3).await,
-        None => refuse_erased(app, target).await.map(|()| id),
+    // An id without events can be erased only if its own shard knows that something is stored for it.
+    if key.is_some() || schedule_id::separate_shard(target, app.router.layout()).is_some() {
+        return reserve(app, target, request, id, is_format_3).await;
     }
+    refuse_erased(app, target).await.map(|()| id)
 }
 
 /// Whether the request's key names a schedule that exists. It reserves nothing.
@@ -98,6 +99,7 @@ async fn reserve(
         precondition: Precondition::Any,
         representation: false,
         traceparent: None,
+        idempotency_key: request.idempotency_key.clone().or_else(|| Some(id.clone())),
         ..request.clone()
     });
     let (envelope, within) = (envelope.lasting(None, None), app.limits.answer_within());

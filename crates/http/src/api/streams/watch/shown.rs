@@ -84,7 +84,7 @@ impl Shown {
         self.check_at = Instant::now() + self.backoff.next();
         let (revision, shard) = (
             code_revision(app, stream),
-            stream.shard(app.router.shards()),
+            stream.shard_in(app.router.layout()),
         );
         let marked = app
             .router
