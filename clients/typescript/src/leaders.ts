@@ -13,14 +13,20 @@ const PROBE_INTERVAL_MS = 10_000;
 /** The key of a request whose shard is known only if the cluster has just one. */
 export const ANY_SHARD = "";
 
-/** What decides an aggregate's shard: its partition, or else its type and id. */
+/** What decides an aggregate's shard: its type and id. */
 export function shardKeyOf(aggregate: { type: string; id: string } | undefined): string {
-  return aggregate ? (/^[^!]*!/.exec(aggregate.id)?.[0] ?? `${aggregate.type}/${aggregate.id}`) : ANY_SHARD;
+  return aggregate ? `${aggregate.type}/${aggregate.id}` : ANY_SHARD;
+}
+
+/** The part of a key that counts in a boundary, and the part that counts elsewhere: the partition, or else all. */
+function partsOf(key: string): [byType: string, byId: string] {
+  const type = key.slice(0, key.indexOf("/") + 1);
+  return [type, /^[^!]*!/.exec(key.slice(type.length))?.[0] ?? key];
 }
 
 export class Leaders {
   readonly #settings: Settings;
-  /** By key, least recently used first. */
+  /** By part of a key, least recently used first. */
   readonly #shards = new Map<string, string>();
   /** Node names by shard. */
   readonly #leaders = new Map<string, string>();
@@ -35,7 +41,8 @@ export class Leaders {
 
   urlFor(key: string | undefined): string | undefined {
     if (key === undefined) return undefined;
-    const shard = this.#hasOneShard ? "0" : this.#shards.get(key);
+    const [byType, byId] = partsOf(key);
+    const shard = this.#hasOneShard ? "0" : (this.#shards.get(byType) ?? this.#shards.get(byId));
     return this.#urlOf(shard && this.#leaders.get(shard));
   }
 
@@ -43,7 +50,7 @@ export class Leaders {
   learn(key: string | undefined, url: string, response: Response): void {
     const { urls, followLeaders } = this.#settings;
     if (key === undefined || !followLeaders || urls.length === 1) return;
-    const { node, leader, shard, shards } = hintOf(response);
+    const { node, leader, shard, shards, by } = hintOf(response);
     // A balancer, or a node that was replaced.
     if ((this.#nodes.get(url) ?? node) !== node) return this.avoid(url);
     if (!leader || !shard) return;
@@ -51,8 +58,10 @@ export class Leaders {
     this.#leaders.set(shard, leader);
     if (!this.#hasOneShard) {
       if (key === ANY_SHARD) return;
-      this.#shards.delete(key);
-      this.#shards.set(key, shard);
+      const [byType, byId] = partsOf(key);
+      this.#shards.delete(byType);
+      if (by !== "type") this.#shards.delete(byId);
+      this.#shards.set(by === "type" ? byType : byId, shard);
       if (this.#shards.size > MAX_KEYS) this.#shards.delete(this.#shards.keys().next().value ?? key);
     }
     if (leader === node || this.#urlOf(leader)) return;
@@ -94,7 +103,7 @@ export class Leaders {
   }
 }
 
-function hintOf(response: Response): Partial<Record<"node" | "leader" | "shard" | "shards", string>> {
+function hintOf(response: Response): Partial<Record<"node" | "leader" | "shard" | "shards" | "by", string>> {
   const members = (response.headers.get("Phalanx-Route") ?? "").matchAll(/(\w+)=([^\s,;]+)/g);
   return Object.fromEntries(Array.from(members, (member) => member.slice(1)));
 }

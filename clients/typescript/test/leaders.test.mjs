@@ -42,6 +42,11 @@ test("with one shard, all but views goes to the leader, and probes carry no toke
   assert.deepEqual(it.probes, ["2", "3"]);
 });
 
+test("in a boundary, the type decides, and says nothing of the partition", async (t) => {
+  const it = cluster(t, "8, by=type");
+  assert.equal(await it.ports("a!1", "b", (db) => db.aggregate("order", "a!1").send("Place")), "131");
+});
+
 test("with several shards, known ids and partitions do, and one reply moves a whole shard", async (t) => {
   const it = cluster(t, 8);
   assert.equal(await it.ports("a", read, "a!1", "a!2", (db) => db.transaction([item("a!3")]), named, named, batch), "13133111");

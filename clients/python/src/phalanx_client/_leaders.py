@@ -26,9 +26,15 @@ ANY_SHARD = ""
 
 
 def shard_key_of(aggregate: AggregateName) -> str:
-    """What decides an aggregate's shard: its partition, or else its type and id."""
-    partition, mark, _ = aggregate[1].partition("!")
-    return partition + mark if mark else f"{aggregate[0]}/{aggregate[1]}"
+    """What decides an aggregate's shard: its type and id."""
+    return f"{aggregate[0]}/{aggregate[1]}"
+
+
+def _parts_of(key: str) -> tuple[str, str]:
+    """The part of a key that counts in a boundary, and the part that counts elsewhere: the partition, or else all."""
+    kind, slash, rest = key.partition("/")
+    partition, mark, _ = rest.partition("!")
+    return kind + slash, partition + mark if mark else key
 
 
 def _hint_of(response: httpx.Response) -> dict[str, str]:
@@ -42,7 +48,7 @@ class Leaders:
         self._io = io
         self._urls = urls
         self._is_enabled = is_enabled and len(urls) > 1
-        # By key, least recently used first.
+        # By part of a key, least recently used first.
         self._shards: OrderedDict[str, str] = OrderedDict()
         # Names by shard.
         self._leaders: dict[str, str] = {}
@@ -53,14 +59,16 @@ class Leaders:
     def node_for(self, key: str | None, fallback: int) -> int:
         if key is None:
             return fallback
-        leader = self._leaders.get("0" if self._has_one_shard else self._shards.get(key, ""))
+        by_type, by_id = _parts_of(key)
+        shard = self._shards.get(by_type) or self._shards.get(by_id, "")
+        leader = self._leaders.get("0" if self._has_one_shard else shard)
         return next((node for node, name in enumerate(self._names) if name and name == leader), fallback)
 
     def learn(self, key: str | None, node: int, response: httpx.Response) -> None:
         """Takes the hint of a successful reply from `node`."""
         if key is None or not self._is_enabled:
             return
-        name, leader, shard, shards = map(_hint_of(response).get, ("node", "leader", "shard", "shards"))
+        name, leader, shard, shards, by = map(_hint_of(response).get, ("node", "leader", "shard", "shards", "by"))
         if self._names[node] not in (None, name):
             # A balancer, or a node that was replaced.
             self.avoid(node)
@@ -72,8 +80,11 @@ class Leaders:
         if not self._has_one_shard:
             if key == ANY_SHARD:
                 return
-            self._shards.pop(key, None)
-            self._shards[key] = shard
+            by_type, by_id = _parts_of(key)
+            part = by_type if by == "type" else by_id
+            self._shards.pop(by_type, None)
+            self._shards.pop(part, None)
+            self._shards[part] = shard
             if len(self._shards) > _MAX_KEYS:
                 self._shards.popitem(last=False)
         if leader != name and leader not in self._names:
