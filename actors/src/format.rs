@@ -14,6 +14,8 @@ pub mod json_patch;
 pub mod lasting;
 pub mod modules;
 pub(crate) mod payload;
+#[doc(hidden)]
+pub mod phase;
 pub mod record;
 #[doc(hidden)]
 pub mod retries;

@@ -21,6 +21,12 @@ const ERASED_POINTER: &str = "/erased";
 const ERASED_KEY_POINTER: &str = "/erased/key";
 /// Marks [`Failure::module_failed`].
 const MODULE_POINTER: &str = "/module";
+/// Marks [`Failure::sealed`], also between nodes: never change it.
+const SEALED_DETAIL: &str =
+    "this cluster is sealed for a switch to its standby; nothing was stored";
+/// Marks [`Failure::standby`], also between nodes: never change it.
+const STANDBY_DETAIL: &str =
+    "this cluster is a standby that has not been promoted; nothing was stored";
 
 /// A command for an aggregate. Clones share the body.
 #[derive(Debug, Clone)]
@@ -274,6 +280,34 @@ impl Failure {
     #[must_use]
     pub fn is_format_gate(&self) -> bool {
         self.kind == FailureKind::NotReady && self.pointer.is_some()
+    }
+
+    /// The refusal of a sealed shard.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sealed() -> Self {
+        Self::new(FailureKind::NotReady, SEALED_DETAIL)
+    }
+
+    /// Whether it is [`Self::sealed`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_sealed(&self) -> bool {
+        self.kind == FailureKind::NotReady && self.detail == SEALED_DETAIL
+    }
+
+    /// The refusal of a standby's shard.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn standby() -> Self {
+        Self::new(FailureKind::NotReady, STANDBY_DETAIL)
+    }
+
+    /// Whether it is [`Self::standby`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        self.kind == FailureKind::NotReady && self.detail == STANDBY_DETAIL
     }
 
     /// The failure of any request for an erased aggregate.

@@ -353,6 +353,16 @@ impl Draft {
         })
     }
 
+    /// The same record, to be stored at another position.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copy_of(record: &Record) -> Self {
+        Self {
+            bytes: record.bytes.to_vec(),
+            event_count: record.event_count,
+        }
+    }
+
     /// The same record of events, with these [dependencies](super::effects::dependencies).
     pub(crate) fn depending_on(self, positions: Vec<Position>) -> Result<Self, CodecError> {
         let sealed = self.finish(0);

@@ -3,7 +3,7 @@
 use super::effects::{self, Action, Section, StoredEffect, cron, transactions};
 use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordView};
 use super::schedule_id::{SCHEDULE_TYPE, SCHEDULE_WITH_AUTHORITY};
-use super::{calls, erasure, group, modules, retries, schedule_id, unique};
+use super::{calls, erasure, group, modules, phase, retries, schedule_id, unique};
 use crate::api::names::PARTITION_END;
 
 /// The hidden type that holds the shapes of a cluster's events.
@@ -24,7 +24,7 @@ pub fn required(record: &Record) -> u32 {
         && RecordView::open(&record.bytes).is_ok_and(|it| matches!(it.step_id(), Ok(Some(_))));
     let section = effects::section(record).unwrap_or_default();
     if is_command((SCHEDULE_TYPE, SCHEDULE_WITH_AUTHORITY))
-        || [unique::UNIQUE_TYPE, unique::PASSES_TYPE].contains(&kind)
+        || [unique::UNIQUE_TYPE, unique::PASSES_TYPE, phase::PHASE_TYPE].contains(&kind)
         || modules::needs_format_5(record)
         || cron::has_continuing(&section.effects)
         || transactions::has_transaction(&section.effects)

@@ -174,6 +174,13 @@ pub trait Journal: Debug + Send + Sync + 'static {
         Box::pin(async { Ok(false) })
     }
 
+    /// The newest applied record that [changes the shard's phase](crate::format::phase::is_change), indexed or not.
+    /// Every term starts with this call, so it must answer from memory.
+    #[doc(hidden)]
+    fn last_phase_change(&self, _shard: ShardId) -> Option<Record> {
+        None
+    }
+
     /// Whether every member can read format 2: effects, lasting keys and the hidden types that came with them.
     fn accepts_format_2(&self) -> bool {
         true

@@ -1,11 +1,15 @@
 //! What background work on a shard's leader needs: the term, its end, a read barrier, and a way to record purges
 //! and effect updates.
 
+mod phases;
+
 use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::phases::PhaseLog;
 use super::actor::room::{Space, check_room};
 use super::admission::Gauge;
 use super::sequencer::{NewRecord, Reply, closed};
@@ -141,7 +145,7 @@ impl Leadership {
     /// `outcomes` are the positions at which the settled effects had their outcomes.
     ///
     /// # Errors
-    /// When the term has ended, the node is overloaded or the disk is full.
+    /// When the term has ended, the shard takes no commands, the node is overloaded or the disk is full.
     pub async fn update_effects(
         &self,
         updates: Vec<Update>,
@@ -183,6 +187,7 @@ impl Leadership {
         space: Space,
         draft: impl FnOnce(&StreamName, u64, i64) -> Result<Draft, CodecError>,
     ) -> Result<(), Failure> {
+        self.require_serving()?;
         let services = self.term.services();
         let (reply, receiver) = self.reply(bytes)?;
         let time_us = services.clock.now().as_microsecond();
@@ -234,9 +239,7 @@ impl Leadership {
     }
 
     async fn indexed_after(&self, answer: AnswerReceiver) -> Result<(), Failure> {
-        if let Answer::Failed(failure) = answer.await.map_err(|_| closed())? {
-            return Err(failure);
-        }
+        answered(answer).await?;
         self.released_indexed().await
     }
 
@@ -249,6 +252,13 @@ impl Leadership {
         let journal = &self.term.services().journal;
         let indexed = journal.wait_indexed(self.shard(), released).await;
         indexed.map_err(|error| Failure::new(FailureKind::NotReady, error.to_string()))
+    }
+}
+
+async fn answered(answer: AnswerReceiver) -> Result<(), Failure> {
+    match answer.await.map_err(|_| closed())? {
+        Answer::Failed(failure) => Err(failure),
+        _ => Ok(()),
     }
 }
 

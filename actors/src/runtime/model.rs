@@ -22,8 +22,10 @@ use super::audience::Audience;
 use super::envelope::{CommandEnvelope, Lasting};
 use super::leadership::Leadership;
 use super::publications::PublicationRegistry;
+use super::sequencer::closed;
 use super::shard::ShardHandle;
-use super::shard_term::Services;
+use super::shard_term::phase::Access;
+use super::shard_term::{Services, ShardTerm};
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
 use super::unique::Claims;
 use crate::api::layout::Layout;
@@ -358,19 +360,19 @@ impl CommandModel {
         {
             kind = BOOKKEEPING_TYPE;
         }
-        let admitted = match self.admit(kind, &stream, term, bytes).await {
+        let admitted = match self.admit(kind, &stream, term, bytes, Access::Write).await {
             Ok(admitted) => admitted,
             Err(failure) => return Answer::Failed(failure),
         };
         let mut key = self.take_key(&mut request, lasting);
         key.is_internal = is_internal;
         key.request_digest = request_digest;
-        let receiver = admitted.enter(|erased, shard_term, reply| {
+        let (receiver, shard_term) = admitted.enter(|erased, shard_term, reply| {
             erased.command(shard_term, &stream, request, key, reply);
         });
         receiver
             .await
-            .unwrap_or_else(|_| Answer::Failed(unanswered()))
+            .unwrap_or_else(|_| Answer::Failed(dropped(&shard_term)))
     }
 
     /// Takes the request's key, or generates one.
@@ -405,13 +407,13 @@ impl CommandModel {
             return answer;
         }
         let admitted = match self
-            .admit(stream.aggregate_type(), &stream, None, 256)
+            .admit(stream.aggregate_type(), &stream, None, 256, Access::Read)
             .await
         {
             Ok(admitted) => admitted,
             Err(failure) => return Answer::Failed(failure),
         };
-        let receiver = admitted.enter(|erased, shard_term, reply| {
+        let (receiver, _) = admitted.enter(|erased, shard_term, reply| {
             erased.read(shard_term, &stream, audience.cloned(), reply);
         });
         receiver.await.unwrap_or_else(|_| {
@@ -453,7 +455,16 @@ pub fn weight(request: &CommandRequest) -> usize {
     request.body.len() + request.command.len() + 256
 }
 
-/// The failure for a write whose reply was dropped.
+/// The failure for a write whose reply was dropped. A term that ends in order answers every appended record, so the
+/// write was still in its actor's mailbox.
+fn dropped(term: &ShardTerm) -> Failure {
+    match term.sequencer().has_last_record() {
+        true => closed(),
+        false => unanswered(),
+    }
+}
+
+/// The failure for a write that may have been stored.
 fn unanswered() -> Failure {
     Failure::new(
         FailureKind::OutcomeUnknown,

@@ -12,6 +12,9 @@
 //!
 //! One failed proposal closes the sequencer permanently, because all later speculative state is
 //! invalid. The shard's next `ShardTerm` starts from the log.
+//!
+//! A record can also end the term in order, as a phase change does. Everything before it commits and
+//! is answered, everything after it is refused, and its commit closes the sequencer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -106,6 +109,15 @@ struct Inner {
     queue: VecDeque<Record>,
     held: VecDeque<(u64, Held)>,
     closed: bool,
+    /// Whether the term's last record has been appended.
+    has_last_record: bool,
+}
+
+impl Inner {
+    /// An actor whose record was refused has applied it, so answers and snapshots must be refused as well.
+    fn refuses(&self) -> bool {
+        self.closed || self.has_last_record
+    }
 }
 
 /// The FIFO of one `ShardTerm`.
@@ -228,15 +240,27 @@ impl Sequencer {
     pub(crate) fn append_group(
         &self,
         records: impl IntoIterator<Item = NewRecord>,
-        mut accepted: Accepted,
+        accepted: Accepted,
         reply: Reply,
     ) -> Option<(Ticket, Accepted)> {
+        self.append_records(records, accepted, reply, false)
+    }
+
+    /// Appends at least one record, contiguously. With `ends_term`, they are the term's last.
+    pub(crate) fn append_records(
+        &self,
+        records: impl IntoIterator<Item = NewRecord>,
+        mut accepted: Accepted,
+        reply: Reply,
+        ends_term: bool,
+    ) -> Option<(Ticket, Accepted)> {
         let mut inner = self.inner.lock();
-        if inner.closed {
+        if inner.refuses() {
             drop(inner);
             reply.fail(closed());
             return None;
         }
+        inner.has_last_record = ends_term;
         for record in records {
             let first_position = inner.next_position;
             let event_count = record.draft.event_count;
@@ -300,7 +324,7 @@ impl Sequencer {
     /// Saves a snapshot as soon as everything up to `ticket` is committed.
     pub fn snapshot_after(&self, ticket: u64, stream: StreamName, snapshot: Vec<u8>) {
         let mut inner = self.inner.lock();
-        if inner.closed {
+        if inner.refuses() {
             return;
         }
         if ticket > inner.committed {
@@ -321,7 +345,7 @@ impl Sequencer {
         held: fn(Reply, Answer) -> Held,
     ) -> Option<(Reply, Answer)> {
         let mut inner = self.inner.lock();
-        if inner.closed {
+        if inner.refuses() {
             drop(inner);
             reply.fail(closed());
             return None;
@@ -415,7 +439,7 @@ impl Sequencer {
         let last_ticket = *tickets.end();
         let mut reads = Vec::new();
         let mut released = VecDeque::new();
-        let more = {
+        let (more, has_ended) = {
             let mut inner = self.inner.lock();
             if inner.closed {
                 return;
@@ -436,7 +460,8 @@ impl Sequencer {
             released.extend(inner.held.drain(..ready));
             // Under the lock: a task that sees the commit may reply at once, and later reads need this position.
             self.note_released(&released);
-            !inner.queue.is_empty()
+            let has_ended = inner.has_last_record && last_ticket == inner.issued;
+            (!inner.queue.is_empty(), has_ended)
         };
         if more {
             self.wake.notify_one();
@@ -456,6 +481,9 @@ impl Sequencer {
         if !reads.is_empty() {
             self.pass_gate(reads);
         }
+        if has_ended {
+            self.close();
+        }
     }
 
     /// Publishes the newest released position before any of the replies is out.
@@ -471,7 +499,7 @@ impl Sequencer {
 
     /// Whether one answer from committed state may go out at once, under the lease.
     pub(crate) fn passes_gate_now(&self) -> bool {
-        let passes = self.replicator.holds_lease(self.term) && !self.is_closed();
+        let passes = self.replicator.holds_lease(self.term) && !self.inner.lock().refuses();
         if passes {
             self.metrics.gate_answers.record(1.0);
         }
@@ -523,6 +551,11 @@ impl Sequencer {
                 }
             }
         }
+    }
+
+    /// Whether a record that ends the term has been appended.
+    pub(crate) fn has_last_record(&self) -> bool {
+        self.inner.lock().has_last_record
     }
 
     /// Whether the sequencer is closed.

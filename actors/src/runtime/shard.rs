@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use super::admission::Gauge;
 use super::leadership::Leadership;
 use super::sequencer::{Sequencer, SequencerLimits};
+use super::shard_term::phase::TermPhase;
 use super::shard_term::{Services, ShardTerm};
 use super::tasks::Tasks;
 use crate::api::names::ShardId;
@@ -38,7 +39,7 @@ pub enum ShardMessage {
     },
     /// This node does not lead any more.
     StepDown,
-    /// The `ShardTerm` of `term` closed itself after a failed proposal.
+    /// The `ShardTerm` of `term` closed itself after a failed proposal or its last record.
     Closed {
         /// Its term.
         term: u64,
@@ -310,11 +311,27 @@ impl ShardState {
         }
         self.retire();
         self.last_led_term = term;
+        let shard = self.shared.shard;
+        let phase = match TermPhase::load(&self.services, shard, last_position) {
+            Ok(phase) => phase,
+            Err(error) => {
+                let reason = format!("failed to read the phase of shard {shard}: {error}");
+                tracing::error!(shard, %reason, "the shard is refused");
+                *self.shared.refusal.write() = Some(reason);
+                return;
+            }
+        };
+        let mut limits = self.limits;
+        if phase.current.is_standby() {
+            // A copied batch and its mark must commit together, as must the gap and the first phase.
+            limits.batch_commands = usize::MAX;
+            limits.batch_bytes = usize::MAX;
+        }
         let sequencer = Sequencer::new(
             self.shared.shard,
             term,
             last_position,
-            self.limits,
+            limits,
             Arc::clone(&self.replicator),
             Arc::clone(&self.services.journal),
             Arc::clone(&self.services.sequencer_metrics),
@@ -335,6 +352,7 @@ impl ShardState {
             sequencer,
             Arc::clone(&self.services),
             myself.get_cell(),
+            phase,
         );
         *self.shared.serving.write() = Some(shard_term);
         self.shared.began.notify_waiters();

@@ -3,6 +3,7 @@
 //! All speculative state belongs to a `ShardTerm` and never outlives the term. On retirement its
 //! actors stop and pending requests are answered; the next one starts from the log.
 
+pub(crate) mod phase;
 mod spare_actors;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use ractor::{ActorCell, ActorRuntime, MessagingErr};
 use tokio::sync::Notify;
 
+use self::phase::TermPhase;
 use self::spare_actors::SpareActors;
 use super::activations::Activations;
 use super::activations::queue::ActivationQueue;
@@ -29,6 +31,7 @@ use super::unique::Claims;
 use crate::api::layout::{Boundaries, Layout};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
+use crate::format::phase::Mark;
 use crate::modules::{Revisions, not_installed};
 use crate::replay::ports::{Clock, Journal};
 use crate::replay::unverified::Unverified;
@@ -91,6 +94,7 @@ pub struct Services {
     pub(crate) layout: OnceLock<Layout>,
     pub(crate) max_effects: AtomicUsize,
     pub(crate) restricts_replays: AtomicBool,
+    is_standby: bool,
 }
 
 impl Services {
@@ -143,6 +147,7 @@ impl Services {
             layout: OnceLock::new(),
             max_effects: AtomicUsize::new(usize::MAX),
             restricts_replays: AtomicBool::new(false),
+            is_standby: false,
         }
     }
 
@@ -151,6 +156,14 @@ impl Services {
     #[must_use]
     pub fn with_boundaries(mut self, boundaries: Boundaries) -> Self {
         self.boundaries = boundaries;
+        self
+    }
+
+    /// Sets whether a shard with an empty log waits to be founded as a standby's, instead of taking commands.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_standby(mut self, is_standby: bool) -> Self {
+        self.is_standby = is_standby;
         self
     }
 
@@ -266,6 +279,9 @@ pub struct ShardTerm {
     lending: Mutex<()>,
     /// The revision of the shard's marker when the term began, once that has been read.
     pub(crate) marked_revision: OnceLock<u64>,
+    pub(crate) phase: TermPhase,
+    /// The newest mark that this term has read. Locked while a batch is copied.
+    pub(crate) newest_mark: tokio::sync::Mutex<Option<Mark>>,
     began: Instant,
 }
 
@@ -284,6 +300,7 @@ impl ShardTerm {
         sequencer: Arc<Sequencer>,
         services: Arc<Services>,
         supervisor: ActorCell,
+        phase: TermPhase,
     ) -> Arc<Self> {
         Arc::new(Self {
             shard,
@@ -296,6 +313,8 @@ impl ShardTerm {
             bookkeeping: Mutex::default(),
             lending: Mutex::default(),
             marked_revision: OnceLock::new(),
+            phase,
+            newest_mark: tokio::sync::Mutex::default(),
             began: Instant::now(),
         })
     }

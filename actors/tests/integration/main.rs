@@ -18,6 +18,7 @@ mod idempotency;
 mod key_filter;
 mod model;
 mod origin;
+mod phases;
 mod quarantine;
 mod refresh;
 mod release;

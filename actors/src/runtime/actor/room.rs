@@ -13,7 +13,7 @@ use crate::replay::ports::DiskSpace;
 use crate::runtime::shard_term::ShardTerm;
 
 /// The one hidden type that format 1 has.
-const MEMBERS_TYPE: &str = "_members";
+pub(crate) const MEMBERS_TYPE: &str = "_members";
 
 /// What [`Space::Reserve`] leaves free: a quarter of the reserve, and at most this.
 const MAX_FLOOR_BYTES: u64 = 64 << 20;

@@ -13,6 +13,7 @@ use crate::runtime::actor::room::check_partition_gate;
 use crate::runtime::admission::Permit;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard::ShardHandle;
+use crate::runtime::shard_term::phase::Access;
 use crate::runtime::shard_term::{ShardTerm, overloaded};
 use crate::runtime::types::{AnswerReceiver, ErasedType, unknown_type};
 
@@ -30,13 +31,13 @@ pub(super) struct Admitted<'a> {
 }
 
 impl Admitted<'_> {
-    /// Enqueues the request and returns the answer's receiver.
+    /// Enqueues the request and returns the answer's receiver and the term.
     pub(super) fn enter(
         self,
         enter: impl FnOnce(&ErasedType, &Arc<ShardTerm>, Reply),
-    ) -> AnswerReceiver {
+    ) -> (AnswerReceiver, Arc<ShardTerm>) {
         enter(&self.erased, &self.shard_term, self.reply);
-        self.receiver
+        (self.receiver, self.shard_term)
     }
 }
 
@@ -61,9 +62,15 @@ impl CommandModel {
         stream: &StreamName,
         term: Option<u64>,
         bytes: usize,
+        access: Access,
     ) -> Result<Admitted<'_>, Failure> {
-        let erased = self.erased(kind, stream)?;
-        let (shard_term, permit) = self.admit_to_shard(stream, term, bytes)?;
+        let erased = self.erased(kind, stream).map_err(|failure| {
+            // The phase comes first: a standby may lack a type that its source has.
+            let serving = self.serving(stream).ok();
+            let refusal = serving.and_then(|(_, it)| it.phase.admit(stream, access).err());
+            refusal.unwrap_or(failure)
+        })?;
+        let (shard_term, permit) = self.admit_to_shard(stream, term, bytes, access)?;
         let turn = if self.must_queue(&shard_term, stream) {
             // Boxed to keep the common path's future small.
             Some(Box::pin(self.wait_for_room(&shard_term, stream)).await?)
@@ -80,12 +87,14 @@ impl CommandModel {
         })
     }
 
-    /// Takes the permits of the node and of the stream's shard, if this node leads it in `term`.
+    /// Takes the permits of the node and of the stream's shard, if this node leads it in `term` and its phase
+    /// admits the request.
     pub(super) fn admit_to_shard(
         &self,
         stream: &StreamName,
         term: Option<u64>,
         bytes: usize,
+        access: Access,
     ) -> Result<(Arc<ShardTerm>, Permit), Failure> {
         let (handle, shard_term) = self.serving(stream)?;
         if term.is_some_and(|term| term != shard_term.term()) {
@@ -94,6 +103,7 @@ impl CommandModel {
                 "the shard's leader changed; nothing was stored",
             ));
         }
+        shard_term.phase.admit(stream, access)?;
         let services = &self.0.services;
         let permit = services
             .admission

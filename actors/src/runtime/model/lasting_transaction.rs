@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{CommandModel, unanswered, weight};
+use super::{CommandModel, dropped, weight};
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
 use crate::api::transaction::members::{InvalidTransaction, internal};
@@ -15,6 +15,7 @@ use crate::format::erasure::ERASED_CODE;
 use crate::format::lasting::{Receipt, Refusal};
 use crate::runtime::actor::Instruction;
 use crate::runtime::envelope::Lasting;
+use crate::runtime::shard_term::phase::Access;
 use crate::runtime::transaction::{Home, TransactionAnswer, TransactionEnvelope, summary};
 
 impl CommandModel {
@@ -50,7 +51,13 @@ impl CommandModel {
             unstored => Instruction::Answer(Box::new(as_answer(home, unstored))),
         };
         let admitted = match self
-            .admit(home.aggregate_type(), home, term, weight(request))
+            .admit(
+                home.aggregate_type(),
+                home,
+                term,
+                weight(request),
+                Access::Write,
+            )
             .await
         {
             Ok(admitted) => admitted,
@@ -58,12 +65,12 @@ impl CommandModel {
         };
         let mut request = request.clone();
         let key = self.take_key(&mut request, Some(Arc::clone(lasting)));
-        let receiver = admitted.enter(|erased, shard_term, reply| {
+        let (receiver, shard_term) = admitted.enter(|erased, shard_term, reply| {
             erased.instruct(shard_term, home, answer, request, key, reply);
         });
         receiver
             .await
-            .unwrap_or_else(|_| Answer::Failed(unanswered()))
+            .unwrap_or_else(|_| Answer::Failed(dropped(&shard_term)))
     }
 
     fn check_renamed(

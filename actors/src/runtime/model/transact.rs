@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::{CommandModel, unanswered};
+use super::{CommandModel, dropped, unanswered};
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
 use crate::api::transaction::check_partition;
@@ -14,6 +14,7 @@ use crate::runtime::actor::{Lend, TransactionRequest};
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard::ShardHandle;
 use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::shard_term::phase::Access;
 use crate::runtime::transaction::{TransactionAnswer, TransactionEnvelope, TransactionReply};
 use crate::runtime::types::{InvalidTransaction, Prepared};
 
@@ -112,7 +113,10 @@ impl CommandModel {
         };
         if needs_module || lacks_name {
             let mut terms = self.0.shards.iter().filter_map(ShardHandle::serving);
-            terms.try_for_each(|term| term.check_revision())?;
+            terms.try_for_each(|term| {
+                term.phase.require_serving()?;
+                term.check_revision()
+            })?;
             if self.revisions().number() != revision {
                 return Err(not_installed());
             }
@@ -144,7 +148,8 @@ impl CommandModel {
         let Some(home) = streams.first() else {
             return Err(Failure::new(FailureKind::Internal, "no participants"));
         };
-        let (shard_term, permit) = self.admit_to_shard(home, term, transaction.weight())?;
+        let (shard_term, permit) =
+            self.admit_to_shard(home, term, transaction.weight(), Access::Write)?;
         shard_term.services().require_format(3, "a transaction")?;
         if revision.is_some() {
             shard_term.check_revision()?;
@@ -167,8 +172,8 @@ impl CommandModel {
         let request = self.transaction_request(transaction, revision, key_place);
         let messages = Lend::for_all(Arc::clone(&shard_term), request, prepared, reply);
         shard_term.request_loans(&lenders, messages);
-        drop((turns, lenders, shard_term));
-        let released = released.await.map_err(|_| unanswered())?;
+        drop((turns, lenders));
+        let released = released.await.map_err(|_| dropped(&shard_term))?;
         verdict.open(released).ok_or_else(unanswered)
     }
 

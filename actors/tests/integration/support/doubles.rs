@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use phalanx_actors::format::{effects, erasure};
+use phalanx_actors::format::{effects, erasure, phase};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::ports::{
     Batch, BoxFuture, Clock, Journal, JournalError, Proposed, ProposedCallback, Replicator,
@@ -299,6 +299,11 @@ impl Journal for MemoryJournal {
                 _ => current,
             })
         }))
+    }
+
+    fn last_phase_change(&self, _: ShardId) -> Option<Record> {
+        let rows = self.rows.lock();
+        rows.log.iter().rfind(|r| phase::is_change(r)).cloned()
     }
 
     fn accepts_format_3(&self) -> bool {

@@ -38,6 +38,7 @@ pub struct Options {
     pub sequencer: SequencerLimits,
     pub state_cache_bytes: usize,
     pub max_resident_bytes: usize,
+    pub is_standby: bool,
 }
 
 impl Default for Options {
@@ -64,6 +65,7 @@ impl Default for Options {
             },
             state_cache_bytes: 0,
             max_resident_bytes: usize::MAX,
+            is_standby: false,
         }
     }
 }
@@ -117,6 +119,7 @@ impl World {
         );
         let services = Arc::new(
             services
+                .with_standby(options.is_standby)
                 .with_state_cache(options.state_cache_bytes)
                 .with_max_resident_bytes(options.max_resident_bytes),
         );
@@ -152,6 +155,18 @@ impl World {
         self.replicator.set_term(term);
         self.shard.lead(term, self.journal.last_position());
         eventually(|| self.shard.serving().is_some_and(|i| i.term() == term)).await;
+    }
+
+    /// From now on, serves again whenever a term ends by itself, as a Raft group does.
+    pub fn resume_abandoned_terms(&self) {
+        let (shard, journal) = (self.shard.clone(), Arc::clone(&self.journal));
+        let replicator = Arc::clone(&self.replicator);
+        tokio::spawn(async move {
+            loop {
+                shard.abandoned().await;
+                shard.lead_again(replicator.term(), journal.last_position());
+            }
+        });
     }
 
     pub async fn step_down(&self) {

@@ -1,0 +1,266 @@
+//! A shard's phase, which decides what its leader accepts, and the marks that end a standby's copied batches.
+//! Each shard has one hidden stream of each. Format 5.
+//!
+//! These types are stored as JSON and sent in bincode: never rename or reorder their fields or variants.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::api::names::{ShardId, StreamName};
+use crate::format::codec::{self, CodecError};
+use crate::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead, RecordView};
+
+/// The hidden type of phase changes and marks.
+pub const PHASE_TYPE: &str = "_phase";
+
+/// How the name of every [`phase_stream`] begins.
+const PHASE_STREAM_PREFIX: &str = "_phase\0phase.";
+
+/// What a shard's leader accepts. A log without a phase record has the default.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// A standby's empty log. It is never stored.
+    Unfounded,
+    /// The shard copies another cluster's records.
+    Standby(Origin),
+    /// The shard takes commands.
+    Serving {
+        /// The highest seal that is void.
+        seal: u64,
+        /// Set if the cluster began as a standby.
+        promotion: Option<Promotion>,
+    },
+    /// The shard stores only changes of the membership, so that a standby can take over.
+    Sealed {
+        /// The seal's number, from 1.
+        seal: u64,
+        /// Set if the cluster began as a standby.
+        promotion: Option<Promotion>,
+    },
+}
+
+impl Default for Phase {
+    fn default() -> Self {
+        Self::Serving {
+            seal: 0,
+            promotion: None,
+        }
+    }
+}
+
+impl Phase {
+    /// Whether the shard takes commands.
+    #[must_use]
+    #[inline]
+    pub fn is_serving(&self) -> bool {
+        matches!(self, Self::Serving { .. })
+    }
+
+    /// Whether the shard belongs to a standby, founded or not.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        matches!(self, Self::Unfounded | Self::Standby(_))
+    }
+
+    /// The promotion, if the shard has had one.
+    #[must_use]
+    pub fn promotion(&self) -> Option<&Promotion> {
+        match self {
+            Self::Serving { promotion, .. } | Self::Sealed { promotion, .. } => promotion.as_ref(),
+            Self::Unfounded | Self::Standby(_) => None,
+        }
+    }
+
+    /// The phase after a change; `None` if the change does not apply. No change applies twice.
+    #[must_use]
+    pub fn after(&self, change: &PhaseChange) -> Option<Self> {
+        let promotion = self.promotion().cloned();
+        match (self, change) {
+            (Self::Unfounded, PhaseChange::Found { origin, .. }) => Some(Self::Standby(*origin)),
+            (Self::Standby(_), PhaseChange::Promote(promotion)) => Some(Self::Serving {
+                seal: 0,
+                promotion: Some(promotion.clone()),
+            }),
+            (
+                Self::Serving { seal: last, .. } | Self::Sealed { seal: last, .. },
+                &PhaseChange::Seal(seal),
+            ) => (*last < seal).then_some(Self::Sealed { seal, promotion }),
+            (Self::Sealed { seal: last, .. }, &PhaseChange::Unseal(seal)) => {
+                (*last <= seal).then_some(Self::Serving { seal, promotion })
+            }
+            // The seal may still be on its way, and must then be void.
+            (Self::Serving { seal: last, .. }, &PhaseChange::Unseal(seal)) => {
+                (*last < seal).then_some(Self::Serving { seal, promotion })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The cluster that a standby copies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The source's timeline.
+    pub source: u64,
+    /// The source's shard count.
+    pub source_shards: u32,
+    /// A random number that tells two standbys of one name apart.
+    pub instance: u64,
+}
+
+/// A sealed cluster whose whole history this one holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// Its timeline.
+    pub timeline: u64,
+    /// The position of the seal in each of its shards.
+    pub seals: Vec<u64>,
+}
+
+/// How a standby took over. It is the same in all shards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promotion {
+    /// The cluster that was copied.
+    pub origin: Origin,
+    /// When the promotion began, in microseconds since the Unix epoch.
+    pub time_us: i64,
+    /// Oldest first, with the source last. Empty exactly if the source was lost.
+    pub predecessors: Vec<Predecessor>,
+    /// The position of each shard's final mark.
+    pub ends: Vec<u64>,
+    /// What the copy lacks, as sentences for the operator.
+    pub left_out: Vec<String>,
+}
+
+/// A request to change a shard's phase; see [`Phase::after`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PhaseChange {
+    /// Starts a standby's log.
+    Found {
+        /// The standby's timeline, which is also the position of this change.
+        timeline: u64,
+        /// The cluster to copy.
+        origin: Origin,
+    },
+    /// Lets a standby take commands.
+    Promote(Promotion),
+    /// Stops commands under this seal number.
+    Seal(u64),
+    /// Voids all seals up to this number.
+    Unseal(u64),
+}
+
+/// The last record of a copied batch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// Its sequence number.
+    pub number: u64,
+    /// Its position.
+    pub position: u64,
+    /// The progress of the copy, which is opaque here.
+    pub content: Vec<u8>,
+}
+
+/// The events of [`PHASE_TYPE`]. Each record holds one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum PhaseEvent {
+    /// The shard has a new phase.
+    Changed {
+        /// The phase.
+        json: String,
+    },
+    /// A batch was copied.
+    Marked {
+        /// The mark's content.
+        content: Vec<u8>,
+    },
+}
+
+/// The stream of a shard's phase changes.
+fn phase_stream(shard: ShardId, shards: u32) -> Result<StreamName, CodecError> {
+    StreamName::in_shard(PHASE_TYPE, "phase", shard, shards).map_err(CodecError::encoding)
+}
+
+pub(crate) fn mark_stream(shard: ShardId, shards: u32) -> Result<StreamName, CodecError> {
+    StreamName::in_shard(PHASE_TYPE, "mark", shard, shards).map_err(CodecError::encoding)
+}
+
+/// Whether a record changes its shard's phase.
+#[must_use]
+#[inline]
+pub fn is_change(record: &Record) -> bool {
+    record.stream.as_str().starts_with(PHASE_STREAM_PREFIX)
+}
+
+/// The phase that a record sets; `None` unless it [is a change](is_change).
+///
+/// # Errors
+/// When the record is damaged, or a newer release wrote it.
+pub fn phase_of(record: &Record) -> Result<Option<Phase>, CodecError> {
+    if !is_change(record) {
+        return Ok(None);
+    }
+    let PhaseEvent::Changed { json } = event_of(record)? else {
+        return Err(CodecError::decoding("the record is not a phase change"));
+    };
+    let phase = serde_json::from_str(&json).map_err(CodecError::decoding)?;
+    Ok(Some(phase))
+}
+
+pub(crate) fn mark_of(record: &Record) -> Result<Mark, CodecError> {
+    let PhaseEvent::Marked { content } = event_of(record)? else {
+        return Err(CodecError::decoding("the record is not a mark"));
+    };
+    Ok(Mark {
+        number: record.first_sequence,
+        position: record.first_position,
+        content,
+    })
+}
+
+fn event_of(record: &Record) -> Result<PhaseEvent, CodecError> {
+    let view = RecordView::open(&record.bytes)?;
+    let event = view.events().next();
+    let event = event.ok_or_else(|| CodecError::decoding("the record has no event"))??;
+    codec::from_bytes(event.bytes)
+}
+
+/// A shard's phase change number `sequence`, at position 0.
+///
+/// # Errors
+/// When there is no such shard.
+pub fn change_record(
+    shard: ShardId,
+    shards: u32,
+    sequence: u64,
+    time_us: i64,
+    phase: &Phase,
+) -> Result<Record, CodecError> {
+    let json = serde_json::to_string(phase).map_err(CodecError::encoding)?;
+    let stream = phase_stream(shard, shards)?;
+    record(&stream, sequence, time_us, PhaseEvent::Changed { json })
+}
+
+/// A record at position 0.
+pub(crate) fn record(
+    stream: &StreamName,
+    sequence: u64,
+    time_us: i64,
+    event: PhaseEvent,
+) -> Result<Record, CodecError> {
+    let head = RecordHead {
+        stream: stream.as_str(),
+        first_sequence: sequence,
+        event_count: 1,
+        time_us,
+        command: "Record",
+        key: "",
+        fingerprint: [0; 16],
+        flags: FLAG_GENERATED_KEY,
+        traceparent: "",
+    };
+    Record::from_stored(Draft::new(&head, 1, &[event])?.finish(0))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,257 @@
+//! Changes a shard's phase, and appends the batches that a standby copies.
+
+use std::sync::Arc;
+
+use super::{BookkeepingCommand, BookkeepingRejection, Leadership, answered};
+use crate::api::aggregate::{Aggregate, Context};
+use crate::api::names::{Position, StreamName};
+use crate::api::request::{Accepted, Failure, FailureKind};
+use crate::format::group::Tracker;
+use crate::format::phase::{self, Mark, PHASE_TYPE, Phase, PhaseChange, PhaseEvent};
+use crate::format::record::{Draft, Record};
+use crate::runtime::actor::room::{MEMBERS_TYPE, Space, check_room};
+use crate::runtime::sequencer::NewRecord;
+use crate::runtime::shard_term::phase::READ_ON_STANDBY;
+use crate::runtime::types::AnswerReceiver;
+
+impl Leadership {
+    /// The shard's phase throughout this term.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn phase(&self) -> &Phase {
+        &self.term.phase.current
+    }
+
+    /// Refuses work that needs a shard which takes commands.
+    ///
+    /// # Errors
+    /// [`Failure::sealed`] or [`Failure::standby`].
+    #[doc(hidden)]
+    pub fn require_serving(&self) -> Result<(), Failure> {
+        self.term.phase.require_serving()
+    }
+
+    /// The released position after a barrier that does not wait for the index. Success also shows that
+    /// [`Self::phase`] was current when the call began.
+    ///
+    /// # Errors
+    /// When the term is ending or the node is overloaded.
+    #[doc(hidden)]
+    pub async fn head(&self) -> Result<u64, Failure> {
+        let (reply, receiver) = self.reply(0)?;
+        self.term.sequencer().answer_after_all(reply);
+        answered(receiver).await?;
+        Ok(self.term.sequencer().released_position())
+    }
+
+    /// If the change applies, commits `gap` and the new phase as the term's last records. Works on a full disk.
+    ///
+    /// # Errors
+    /// When the term is ending, the node is overloaded, or a member may be unable to read the record.
+    #[doc(hidden)]
+    pub async fn change_phase(
+        &self,
+        change: &PhaseChange,
+        gap: Vec<Record>,
+    ) -> Result<(), Failure> {
+        let Some(next) = self.phase().after(change) else {
+            // It might apply to a newer phase than this term's.
+            return self.head().await.map(drop);
+        };
+        let services = self.term.services();
+        services.require_format(5, "a seal or a standby")?;
+        let record = phase::change_record(
+            self.shard(),
+            services.layout().shards(),
+            self.term.phase.sequence + 1,
+            services.clock.now().as_microsecond(),
+            &next,
+        );
+        let receiver = self.append(gap, record.map_err(internal)?, true)?;
+        answered(receiver).await.map_err(repeatable)
+    }
+
+    /// The mark of this number; for `None` the newest, after a barrier. Works in every phase.
+    ///
+    /// # Errors
+    /// When the term has ended, the node is overloaded or the journal fails.
+    #[doc(hidden)]
+    pub async fn mark(&self, number: Option<u64>) -> Result<Option<Mark>, Failure> {
+        let stream = self.mark_stream()?;
+        if let Some(number) = number {
+            self.released_indexed().await?;
+            return self.read_mark(&stream, number).await;
+        }
+        let mut newest = self.term.newest_mark.lock().await;
+        self.find_newest_mark(&stream, &mut newest).await?;
+        Ok(newest.clone())
+    }
+
+    /// If the newest mark is number `after` (0 for none), appends the records at new positions and the next mark as
+    /// one log entry, and waits until they are indexed. Returns the newest mark either way.
+    ///
+    /// # Errors
+    /// As for [`Self::mark`], and when the disk is full. [`FailureKind::Internal`] outside [`Phase::Standby`], and
+    /// for a batch that cannot be stored.
+    #[doc(hidden)]
+    pub async fn copy(
+        &self,
+        after: u64,
+        records: Vec<Record>,
+        content: Vec<u8>,
+    ) -> Result<Option<Mark>, Failure> {
+        if !matches!(self.phase(), Phase::Standby(_)) {
+            return Err(internal("only a standby's shard takes copied records"));
+        }
+        check_batch(&records)?;
+        let stream = self.mark_stream()?;
+        let mut newest = self.term.newest_mark.lock().await;
+        self.find_newest_mark(&stream, &mut newest).await?;
+        if newest.as_ref().map_or(0, |it| it.number) == after {
+            check_room(&self.term, &stream, Space::Ordinary, true)?;
+            let time_us = self.term.services().clock.now().as_microsecond();
+            let mark = phase::record(&stream, after + 1, time_us, PhaseEvent::Marked { content });
+            let ends_term = records
+                .iter()
+                .any(|it| READ_ON_STANDBY.contains(&it.stream.aggregate_type()));
+            let receiver = self.append(records, mark.map_err(internal)?, ends_term)?;
+            self.indexed_after(receiver).await.map_err(repeatable)?;
+            *newest = self.read_mark(&stream, after + 1).await?;
+        }
+        Ok(newest.clone())
+    }
+
+    fn mark_stream(&self) -> Result<StreamName, Failure> {
+        let shards = self.term.services().layout().shards();
+        phase::mark_stream(self.shard(), shards).map_err(internal)
+    }
+
+    /// Advances `known` by an exponential search, which takes one read if it is the newest mark already.
+    async fn find_newest_mark(
+        &self,
+        stream: &StreamName,
+        known: &mut Option<Mark>,
+    ) -> Result<(), Failure> {
+        // A cancelled call may have left a batch in flight.
+        self.barrier().await?;
+        let (mut step, mut has_overshot) = (1_u64, false);
+        while step > 0 {
+            let number = known.as_ref().map_or(0, |it| it.number) + step;
+            match self.read_mark(stream, number).await? {
+                Some(mark) => *known = Some(mark),
+                None => has_overshot = true,
+            }
+            step = if has_overshot { step / 2 } else { step * 2 };
+        }
+        Ok(())
+    }
+
+    async fn read_mark(&self, stream: &StreamName, number: u64) -> Result<Option<Mark>, Failure> {
+        let journal = &self.term.services().journal;
+        let records = journal.fetch_stream(self.shard(), stream, number, 1).await;
+        let records =
+            records.map_err(|error| Failure::new(FailureKind::NotReady, error.to_string()))?;
+        let record = records.first().filter(|it| it.first_sequence == number);
+        record.map(phase::mark_of).transpose().map_err(internal)
+    }
+
+    /// Appends the records and then `last`, with nothing between them.
+    fn append(
+        &self,
+        mut records: Vec<Record>,
+        last: Record,
+        ends_term: bool,
+    ) -> Result<AnswerReceiver, Failure> {
+        let accepted = Accepted {
+            stream: last.stream.clone(),
+            sequence_number: last.first_sequence,
+            position: Position {
+                shard: self.shard(),
+                number: 0,
+            },
+            created: false,
+            replayed: false,
+            events: Arc::new([]),
+        };
+        records.push(last);
+        let bytes: usize = records.iter().map(|it| it.bytes.len()).sum();
+        let limit = self.term.services().limits.max_record_bytes;
+        if bytes > limit {
+            // It could never be replicated, and would block the shard.
+            return Err(internal(format!(
+                "a batch has {bytes} bytes, and at most {limit} fit into one log entry; raise transport.max_message_bytes"
+            )));
+        }
+        let (reply, receiver) = self.reply(bytes)?;
+        let records = Vec::from_iter(records.into_iter().map(without_position));
+        let sequencer = self.term.sequencer();
+        sequencer.append_records(records, accepted, reply, ends_term);
+        Ok(receiver)
+    }
+}
+
+fn without_position(record: Record) -> NewRecord {
+    NewRecord {
+        draft: Draft::copy_of(&record),
+        stream: record.stream,
+        first_sequence: record.first_sequence,
+        time_us: record.time_us,
+        key_hash: record.key_hash,
+        flags: record.flags,
+    }
+}
+
+/// Refuses a batch that would damage the standby's log.
+fn check_batch(records: &[Record]) -> Result<(), Failure> {
+    let mut group = Tracker::default();
+    for record in records {
+        let kind = record.stream.aggregate_type();
+        if kind == PHASE_TYPE || kind == MEMBERS_TYPE {
+            return Err(internal(format!("a record of {kind} cannot be copied")));
+        }
+        group.push(record);
+    }
+    if group.is_open() {
+        return Err(internal("a copied batch ends inside a transaction"));
+    }
+    Ok(())
+}
+
+/// Changes and batches are safe to repeat, so an unknown outcome is reported as a reason to ask the next leader.
+fn repeatable(failure: Failure) -> Failure {
+    match failure.kind {
+        FailureKind::OutcomeUnknown => Failure::new(
+            FailureKind::NoLeader,
+            "the shard's leader changed before it could confirm the write",
+        ),
+        _ => failure,
+    }
+}
+
+fn internal(error: impl ToString) -> Failure {
+    Failure::new(FailureKind::Internal, error.to_string())
+}
+
+/// The type of phase changes and marks, registered so that readers of the log know it.
+#[derive(Debug)]
+pub struct PhaseLog;
+
+impl Aggregate for PhaseLog {
+    const TYPE: &'static str = PHASE_TYPE;
+    const DESCRIPTION: &'static str = "A shard's phase, and the progress of a standby's copy.";
+
+    type State = ();
+    type Command = BookkeepingCommand;
+    type Event = PhaseEvent;
+    type Rejection = BookkeepingRejection;
+
+    fn decide(
+        (): &(),
+        _: BookkeepingCommand,
+        _: &Context<'_>,
+    ) -> Result<Vec<PhaseEvent>, BookkeepingRejection> {
+        Err(BookkeepingRejection::TakesNoCommands {})
+    }
+
+    fn evolve((): &mut (), _: &PhaseEvent) {}
+}

@@ -1,0 +1,77 @@
+//! The phase in which a term runs, and the requests that it admits.
+
+use super::Services;
+use crate::api::names::{ShardId, StreamName};
+use crate::api::request::Failure;
+use crate::format::codec::CodecError;
+use crate::format::modules::MODULES_TYPE;
+use crate::format::phase::{Phase, phase_of};
+use crate::format::unique::PASSES_TYPE;
+use crate::format::version::SHAPES_TYPE;
+use crate::runtime::actor::room::MEMBERS_TYPE;
+
+/// The copied types that may have an actor on a standby. Copying bypasses actors, so a batch with such a record
+/// must end the term.
+pub(crate) const READ_ON_STANDBY: [&str; 3] = [MODULES_TYPE, SHAPES_TYPE, PASSES_TYPE];
+
+/// What a request asks of an actor. A dry run and a retry count as writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Write,
+}
+
+/// A term's phase. It is constant, because a change ends the term.
+#[derive(Debug)]
+pub(crate) struct TermPhase {
+    pub(crate) current: Phase,
+    /// The sequence number of the record that set it; 0 without one.
+    pub(crate) sequence: u64,
+}
+
+impl TermPhase {
+    /// The phase of a fully applied log that ends at `last_position`.
+    pub(crate) fn load(
+        services: &Services,
+        shard: ShardId,
+        last_position: u64,
+    ) -> Result<Self, CodecError> {
+        let record = services.journal.last_phase_change(shard);
+        let current = match record.as_ref().map(phase_of).transpose()?.flatten() {
+            Some(stored) => stored,
+            None if services.is_standby && last_position == 0 => Phase::Unfounded,
+            None => Phase::default(),
+        };
+        let sequence = record.map_or(0, |it| it.first_sequence);
+        Ok(Self { current, sequence })
+    }
+
+    pub(crate) fn require_serving(&self) -> Result<(), Failure> {
+        match self.current {
+            Phase::Serving { .. } => Ok(()),
+            Phase::Sealed { .. } => Err(Failure::sealed()),
+            Phase::Unfounded | Phase::Standby(_) => Err(Failure::standby()),
+        }
+    }
+
+    /// Fails unless the request may reach the stream's actor.
+    #[inline]
+    pub(crate) fn admit(&self, stream: &StreamName, access: Access) -> Result<(), Failure> {
+        if self.current.is_serving() || self.exempts(stream.aggregate_type(), access) {
+            return Ok(());
+        }
+        self.require_serving()
+    }
+
+    #[cold]
+    fn exempts(&self, kind: &str, access: Access) -> bool {
+        match (&self.current, access) {
+            (Phase::Unfounded, _) => false,
+            (_, Access::Write) => kind == MEMBERS_TYPE,
+            (Phase::Standby(_), Access::Read) => {
+                kind == MEMBERS_TYPE || READ_ON_STANDBY.contains(&kind)
+            }
+            (_, Access::Read) => kind.starts_with('_'),
+        }
+    }
+}
