@@ -409,6 +409,9 @@ impl Journal {
         if state.erasures.note(&records) {
             shared.purge_wanted.notify_one();
         }
+        if let Some(record) = shard::last_phase_change(&records) {
+            *state.phase_change.lock() = Some(record.clone());
+        }
         state.advance_committed(&records);
         state.announce_effects(&records);
         let work = IndexWork::Apply(state.epoch(), records, applied);

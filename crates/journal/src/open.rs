@@ -19,6 +19,7 @@ mod start_over;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use phalanx_actors::format::record::Record;
 use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::builds::Builds;
@@ -191,6 +192,7 @@ fn load_shard(disk: &dyn Disk, id: ShardId, mark: ShardMark) -> Result<Shard, Op
     let loaded = check_shard(disk, id, mark).and_then(|(log, position)| {
         let shard = Shard::new(id, log, position);
         shard.erasures.replace(erasures::load(disk, id)?);
+        *shard.phase_change.lock() = read_phase_change(disk, id)?;
         Ok(shard)
     });
     let error = match loaded {
@@ -295,6 +297,14 @@ fn read_applied(disk: &dyn Disk, id: ShardId) -> Result<Option<AppliedRow>, Read
         .map_err(ReadError::Disk)?;
     let row = row.map(|row| AppliedRow::open(&row)).transpose();
     row.map_err(|error| damage("the applied mark", error))
+}
+
+fn read_phase_change(disk: &dyn Disk, id: ShardId) -> Result<Option<Record>, ReadError> {
+    let row = disk
+        .get(Table::Index, &rows::phase_key(id))
+        .map_err(ReadError::Disk)?;
+    let record = row.map(Record::from_stored).transpose();
+    record.map_err(|error| damage("the index", error))
 }
 
 fn last_index(disk: &dyn Disk, id: ShardId) -> Result<Option<u64>, ReadError> {

@@ -12,6 +12,7 @@ mod feed;
 mod golden;
 mod key_rows;
 pub(crate) mod kit;
+mod phase;
 mod purge;
 mod quarantine;
 mod snapshots;

@@ -8,6 +8,7 @@
 //! log       shard u32, index u64, slot u32 (all BE)           slot 0: entry header, then a run
 //!                                                             slot n: a run whose first record is n
 //! index     shard u32 BE, 0                                   Applied: how far this table goes
+//! index     shard u32 BE, 0, 1                                Record: the last phase change, if any (format 5)
 //! index     shard u32 BE, type 0 id 0, 1, sequence u64 BE     Stream: where the run lies
 //! index     shard u32 BE, type 0 id 0, 2, key hash u128 BE    Dedup: where the record lies, expiry
 //! snapshot  shard u32 BE, type 0 id                           Snapshot: opaque
@@ -107,6 +108,12 @@ pub(crate) fn parse_stream_name(key: &[u8]) -> Option<StreamName> {
 pub(crate) fn applied_key(shard: ShardId) -> [u8; INDEX_HEAD + 1] {
     let [a, b, c, d] = shard.to_be_bytes();
     [a, b, c, d, KIND_APPLIED]
+}
+
+/// Key of a shard's last phase change. It sorts next to the applied mark, which a start reads anyway.
+pub(crate) fn phase_key(shard: ShardId) -> [u8; INDEX_HEAD + 2] {
+    let [a, b, c, d] = shard.to_be_bytes();
+    [a, b, c, d, KIND_APPLIED, 1]
 }
 
 /// Writes the key prefix of a stream's rows.

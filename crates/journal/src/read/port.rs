@@ -137,6 +137,10 @@ impl ports::Journal for Journal {
         }))
     }
 
+    fn last_phase_change(&self, shard: ShardId) -> Option<Record> {
+        self.0.shared.shard(shard)?.phase_change.lock().clone()
+    }
+
     fn accepts_format_2(&self) -> bool {
         self.0.format.accepts(2)
     }

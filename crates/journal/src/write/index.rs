@@ -14,7 +14,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 use super::effect_index::{EffectIndex, EffectIndexError};
 use super::erasure_index;
 use super::queue::IndexWork;
-use super::shard::Shard;
+use super::shard::{Shard, last_phase_change};
 use super::shared::Shared;
 use crate::format::disk::{Batch, DiskError, Table};
 use crate::format::erasure_rows::Marker;
@@ -30,6 +30,7 @@ pub(crate) fn fill(
 ) -> Result<BTreeMap<ShardId, u64>, DiskError> {
     let mut applied: BTreeMap<ShardId, AppliedRow> = BTreeMap::new();
     let mut effects: BTreeMap<ShardId, EffectIndex<'_>> = BTreeMap::new();
+    let mut phase_changes = BTreeMap::new();
     let (mut key, mut value) = (Vec::with_capacity(64), Vec::with_capacity(64));
     for work in work {
         let epoch = work.epoch();
@@ -62,6 +63,9 @@ pub(crate) fn fill(
                     records,
                 )?;
                 delete_erased_snapshots(batch, shared, *shard, records);
+                if let Some(record) = last_phase_change(records) {
+                    phase_changes.insert(*shard, &record.bytes[..]);
+                }
                 let row = AppliedRow {
                     index: mark.index,
                     position,
@@ -89,6 +93,9 @@ pub(crate) fn fill(
     }
     for (shard, row) in &applied {
         batch.put(Table::Index, &rows::applied_key(*shard), [&row.seal()?[..]]);
+        if let Some(record) = phase_changes.remove(shard) {
+            batch.put(Table::Index, &rows::phase_key(*shard), [record]);
+        }
     }
     batch.sort();
     Ok(applied

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use phalanx_actors::format::phase;
+use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 use tokio::sync::watch;
@@ -18,7 +20,9 @@ use super::erasures::{ErasureState, Erasures};
 use super::queue::ReplicaEpoch;
 use crate::format::entries::PositionedEntry;
 use crate::format::erasure_rows::ProgressRow;
-use crate::format::types::{Applied, LogBounds, LogEntry, LogPayload, StorageFailure};
+use crate::format::types::{
+    Applied, AppliedRecord, LogBounds, LogEntry, LogPayload, StorageFailure,
+};
 
 #[derive(Debug)]
 pub(crate) struct Shard {
@@ -31,6 +35,8 @@ pub(crate) struct Shard {
     pub(crate) committed: watch::Sender<u64>,
     pub(crate) effect_news: watch::Sender<EffectNews>,
     pub(crate) erasures: Erasures,
+    /// The newest applied record that changes the phase. It leads its row in the index.
+    pub(crate) phase_change: Mutex<Option<Record>>,
     /// Incremented by each discard.
     discards: AtomicU64,
     /// Why the shard must not be served.
@@ -60,6 +66,7 @@ impl Shard {
             committed: watch::Sender::new(indexed),
             effect_news: watch::Sender::new(EffectNews::NONE),
             erasures: Erasures::default(),
+            phase_change: Mutex::default(),
             discards: AtomicU64::new(0),
             refused: RwLock::new(None),
             is_released: AtomicBool::new(false),
@@ -109,6 +116,7 @@ impl Shard {
             ..ProgressRow::default()
         };
         self.erasures.replace(ErasureState::new(progress, None));
+        *self.phase_change.lock() = None;
         self.discards.fetch_add(1, Ordering::AcqRel);
         self.indexed.send_replace(0);
         self.committed.send_replace(0);
@@ -186,6 +194,12 @@ impl Shard {
             reason: reason.to_string(),
         })
     }
+}
+
+/// The last of the records that changes the phase.
+pub(crate) fn last_phase_change(records: &[AppliedRecord]) -> Option<&Record> {
+    let last = records.iter().rfind(|it| phase::is_change(&it.record));
+    last.map(|it| &it.record)
 }
 
 /// A summary of committed records that concern effects.
