@@ -7,6 +7,8 @@
 //!
 //! Invariant: everything below a timeline's start was written before its first node ran.
 
+mod role;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,6 +21,9 @@ use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHe
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 
+use self::role::SharedRole;
+#[doc(hidden)]
+pub use self::role::{ClusterRole, Mode, STANDBY_GAP};
 use crate::util::files::{open_and_restore, replace_with_backup};
 
 /// The aggregate type of gap records. They count positions but hold no events.
@@ -80,6 +85,7 @@ struct Inner {
     start: AtomicU64,
     is_drill: AtomicBool,
     undecided: Mutex<Option<Undecided>>,
+    role: SharedRole,
 }
 
 /// A data directory that names no timeline. It may adopt any for as long as it has no history.
@@ -110,6 +116,7 @@ impl Timeline {
             start: AtomicU64::new(name.start),
             is_drill: AtomicBool::new(name.is_drill),
             undecided: Mutex::new(undecided),
+            role: SharedRole::default(),
         })))
     }
 

@@ -1,0 +1,130 @@
+//! A node's cached view of whether its cluster serves, is a standby or is sealed.
+//!
+//! It may be stale, and only shapes the node's answers. The shards' phases decide what is stored.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use phalanx_actors::format::phase::Promotion;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::Timeline;
+
+/// The positions that a standby leaves for its source's future events, below its own timeline.
+pub const STANDBY_GAP: u64 = 1 << 40;
+
+/// What a cluster does for clients.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    #[default]
+    Serving,
+    Standby,
+    Sealed,
+}
+
+/// A cluster's mode, and its relation to the cluster that it copies or has replaced.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterRole {
+    pub mode: Mode,
+    /// Whether this came from the log, now or before a restart.
+    pub is_confirmed: bool,
+    /// On a standby, the source's timeline.
+    pub source: Option<u64>,
+    /// Whether a standby's first copy is complete.
+    pub has_caught_up: bool,
+    /// A standby has everything that the source had committed by this time.
+    pub current_as_of_us: i64,
+    pub promotion: Option<Promotion>,
+}
+
+#[derive(Debug)]
+pub(super) struct SharedRole {
+    current: RwLock<Arc<ClusterRole>>,
+    /// The mode of `current`, which every request reads.
+    mode: AtomicU8,
+    changes: watch::Sender<Mode>,
+}
+
+impl Default for SharedRole {
+    fn default() -> Self {
+        Self {
+            current: RwLock::default(),
+            mode: AtomicU8::new(Mode::Serving as u8),
+            changes: watch::Sender::new(Mode::Serving),
+        }
+    }
+}
+
+impl Timeline {
+    /// The mode of [`Self::role`], without a lock.
+    #[doc(hidden)]
+    #[inline]
+    pub fn mode(&self) -> Mode {
+        match self.0.role.mode.load(Ordering::Acquire) {
+            mode if mode == Mode::Serving as u8 => Mode::Serving,
+            mode if mode == Mode::Standby as u8 => Mode::Standby,
+            _ => Mode::Sealed,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn role(&self) -> Arc<ClusterRole> {
+        Arc::clone(&self.0.role.current.read())
+    }
+
+    #[doc(hidden)]
+    pub fn set_role(&self, role: ClusterRole) {
+        let (shared, mode) = (&self.0.role, role.mode);
+        // Held throughout, so that concurrent calls leave all three fields in agreement.
+        let mut current = shared.current.write();
+        *current = Arc::new(role);
+        if shared.mode.swap(mode as u8, Ordering::AcqRel) != mode as u8 {
+            shared.changes.send_replace(mode);
+        }
+    }
+
+    /// A receiver that is notified only when the mode changes.
+    #[doc(hidden)]
+    pub fn watch_mode(&self) -> watch::Receiver<Mode> {
+        self.0.role.changes.subscribe()
+    }
+
+    /// How far a standby lags behind its source; zero in any other mode.
+    #[doc(hidden)]
+    pub fn source_lag(&self, now_us: i64) -> Duration {
+        let role = (self.mode() == Mode::Standby).then(|| self.role());
+        // A promotion may come between the two reads.
+        let role = role.filter(|it| it.mode == Mode::Standby);
+        let lag_us = role.map_or(0, |it| now_us.saturating_sub(it.current_as_of_us));
+        Duration::from_micros(u64::try_from(lag_us).unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_mode_notifies_and_only_a_standby_lags() {
+        let timeline = Timeline::default();
+        for (mode, current_as_of_us, notifies, lag_us) in [
+            (Mode::Serving, 0, false, 0),
+            (Mode::Standby, 3, true, 7),
+            (Mode::Standby, 12, false, 0),
+            (Mode::Sealed, 3, true, 0),
+        ] {
+            let watcher = timeline.watch_mode();
+            timeline.set_role(ClusterRole {
+                mode,
+                current_as_of_us,
+                ..ClusterRole::default()
+            });
+            assert_eq!(timeline.mode(), mode);
+            assert_eq!(watcher.has_changed().unwrap(), notifies);
+            assert_eq!(timeline.source_lag(10), Duration::from_micros(lag_us));
+        }
+    }
+}
