@@ -34,6 +34,11 @@ const MAX_FINDINGS: usize = 50;
 
 /// Keeps a shard's passes in step with its code, for one term.
 pub(super) async fn lead(service: &Service, leadership: Leadership) {
+    if let Some(promotion) = leadership.phase().promotion() {
+        while Box::pin(service.progress.inherit(promotion)).await.is_err() {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
     let revisions = service.router.revisions();
     loop {
         let revision = revisions.number();

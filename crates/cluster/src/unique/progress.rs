@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_actors::format::phase::Promotion;
 use phalanx_actors::format::unique::PASSES_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Answer, Failure, Precondition};
@@ -55,6 +56,42 @@ pub struct TypePasses {
     has_changed: bool,
 }
 
+impl TypePasses {
+    /// Whether each of that many shards has a pass of this timeline.
+    fn is_of(&self, timeline: u64, shards: u32) -> bool {
+        let has_pass = |shard: ShardId| {
+            self.shards
+                .get(&shard)
+                .is_some_and(|it| it.timeline == timeline)
+        };
+        shards > 0 && (0..shards).all(has_pass)
+    }
+
+    /// Gives each shard the pass of the source's shard that held its aggregates.
+    fn inherit(&mut self, from_shards: u32, timeline: u64, shards: u32) {
+        let parents = std::mem::take(&mut self.shards);
+        for shard in 0..shards {
+            let Some(parent) = parents.get(&(shard % from_shards)) else {
+                continue;
+            };
+            // A finding may belong to another shard now, so a pass with findings starts over.
+            let is_done = parent.is_done && parent.findings.is_empty() && !parent.has_more;
+            // The status adds up the counts, so only one shard takes over each.
+            let keeps_count = is_done && shard < from_shards;
+            let pass = Pass {
+                timeline,
+                signature: parent.signature,
+                version: parent.version,
+                checked: if keeps_count { parent.checked } else { 0 },
+                is_done,
+                is_covered: parent.is_covered,
+                ..Pass::default()
+            };
+            self.shards.insert(shard, pass);
+        }
+    }
+}
+
 /// By type.
 pub(super) type Passes = BTreeMap<String, TypePasses>;
 
@@ -73,6 +110,13 @@ pub enum PassChange {
     Dropped {
         aggregate_type: String,
         shard: ShardId,
+    },
+    /// A planned switch from the timeline `from` has copied every claim, so its passes stay valid.
+    Inherited {
+        from: u64,
+        from_shards: u32,
+        timeline: u64,
+        shards: u32,
     },
 }
 
@@ -96,7 +140,7 @@ impl Aggregate for PassLog {
     type Rejection = PassRejection;
 
     fn decide(
-        _: &Passes,
+        state: &Passes,
         change: PassChange,
         _: &Context<'_>,
     ) -> Result<Vec<PassChange>, PassRejection> {
@@ -104,6 +148,9 @@ impl Aggregate for PassLog {
             PassChange::Advanced { shard, shards, .. } if shard >= shards => {
                 Err(PassRejection::UnknownShard {})
             }
+            PassChange::Inherited {
+                from, from_shards, ..
+            } if !state.values().any(|all| all.is_of(from, from_shards)) => Ok(Vec::new()),
             change => Ok(vec![change]),
         }
     }
@@ -136,6 +183,18 @@ impl Aggregate for PassLog {
                     all.shards.remove(shard);
                 }
                 state.retain(|_, all| !all.shards.is_empty());
+            }
+            PassChange::Inherited {
+                from,
+                from_shards,
+                timeline,
+                shards,
+            } => {
+                for all in state.values_mut() {
+                    if all.is_of(*from, *from_shards) {
+                        all.inherit(*from_shards, *timeline, *shards);
+                    }
+                }
             }
         }
     }
@@ -214,6 +273,24 @@ impl Progress {
             .send(&stream(), change, Precondition::Any, CLAIM_TIMEOUT)
             .await?;
         self.read(Duration::ZERO).await.map(drop)
+    }
+
+    /// Takes over the source's passes after a planned switch. Safe to repeat.
+    pub(super) async fn inherit(&self, promotion: &Promotion) -> Result<(), Failure> {
+        let timeline = self.timeline.start();
+        // A recovery since the promotion has started a timeline beyond the end of the copy.
+        let may_lack_claims =
+            promotion.predecessors.is_empty() || promotion.ends.iter().any(|end| *end < timeline);
+        if may_lack_claims || !self.exists().await? {
+            return Ok(());
+        }
+        let change = PassChange::Inherited {
+            from: promotion.origin.source,
+            from_shards: promotion.origin.source_shards,
+            timeline,
+            shards: self.shards(),
+        };
+        self.write(&change).await
     }
 
     /// The shard's stored pass, if it has the code's signature and is of this timeline.

@@ -3,6 +3,7 @@
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::codec;
 use phalanx_actors::names::StreamName;
+use phalanx_actors::testkit::given;
 use serde::Serialize;
 use serde_json::json;
 
@@ -124,4 +125,41 @@ fn a_missing_claim_counts_until_all_shards_are_done_with_one_version() {
         PassLog::evolve(&mut passes, &change);
         assert_eq!(json!(passes)["u"]["has_changed"], has_changed, "{change:?}");
     }
+}
+
+#[test]
+fn a_successor_inherits_the_passes_once_and_repeats_those_with_findings() {
+    let inherited = PassChange::Inherited {
+        from: 1,
+        from_shards: 2,
+        timeline: 9,
+        shards: 4,
+    };
+    assert_eq!(bytes(&inherited), b"\x02\x01\x02\x09\x04");
+    let clean = Pass {
+        findings: Vec::new(),
+        ..pass(3, true)
+    };
+    let history = [advanced(0, clean, false), advanced(1, pass(3, true), false)];
+    given::<PassLog>([history[0].clone()])
+        .when(inherited.clone())
+        .then([]);
+    given::<PassLog>(history.clone())
+        .when(inherited.clone())
+        .then([inherited.clone()])
+        .when(inherited.clone())
+        .then([]);
+
+    let mut passes = Passes::new();
+    for change in history.iter().chain([&inherited]) {
+        PassLog::evolve(&mut passes, change);
+    }
+    let shards = &passes["u"].shards;
+    assert!(
+        shards
+            .values()
+            .all(|it| it.timeline == 9 && it.is_covered && it.findings.is_empty())
+    );
+    let progress = Vec::from_iter(shards.values().map(|it| (it.is_done, it.checked)));
+    assert_eq!(progress, [(true, 4), (false, 0), (true, 0), (false, 0)]);
 }
