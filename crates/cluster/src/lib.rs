@@ -21,6 +21,8 @@ pub mod manager;
 #[doc(hidden)]
 pub mod membership;
 #[doc(hidden)]
+pub mod phase;
+#[doc(hidden)]
 pub mod protocol;
 #[doc(hidden)]
 pub mod remote;

@@ -470,3 +470,20 @@ fn filled(reply: &Reply, outcome: &Outcome) -> JsonCommand {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use phalanx_actors::request::Failure;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_effect_for_a_sealed_shard_or_a_standby_is_never_parked() {
+        let target = StreamName::new("a", "b").unwrap();
+        for refusal in [Failure::sealed(), Failure::standby()] {
+            let attempt = || std::future::ready(Err(RequestError::from(refusal.clone())));
+            let delivery = tokio::time::timeout(MAX_BACKOFF * 100, persist(&target, attempt));
+            assert!(delivery.await.is_err());
+        }
+    }
+}

@@ -165,6 +165,13 @@ impl Effects {
     }
 
     async fn answer(&self, leadership: &Leadership, call: Call) -> Result<Bytes, Failure> {
+        if matches!(
+            call,
+            Call::Resolve(..) | Call::ResolveAll(..) | Call::Reject(..) | Call::Pause(..)
+        ) {
+            // Some of these deliver a command first, which would be retried until the caller gives up.
+            leadership.require_serving()?;
+        }
         match call {
             Call::List(listing, from, limit, reply) => {
                 leadership.barrier().await?;

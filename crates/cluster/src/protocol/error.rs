@@ -44,6 +44,11 @@ impl RequestError {
         matches!(self, Self::Plain(failure) if failure.is_erased())
     }
 
+    /// Whether the shard is sealed or a standby's, which a retry soon will not change.
+    pub(crate) fn is_refused_by_phase(&self) -> bool {
+        matches!(self, Self::Plain(failure) if failure.is_sealed() || failure.is_standby())
+    }
+
     /// Takes the failure out of an answer. `Ok` never holds [`Answer::Failed`].
     pub fn check(answer: Answer) -> Result<Answer, Self> {
         match answer {

@@ -414,6 +414,11 @@ impl<'a> ForwardingAttempts<'a> {
             return None;
         }
         match result {
+            // Such a shard looks up no keys, so only the cluster that serves can resolve an earlier attempt.
+            Err(error) if error.is_refused_by_phase() => Some(Err(match self.unresolved.any() {
+                true => unknown("the shard no longer takes commands").into(),
+                false => error,
+            })),
             Err(error) => match error.kind() {
                 FailureKind::ShuttingDown if here && !self.unresolved.any() => Some(Err(error)),
                 FailureKind::Overloaded if !self.unresolved.any() => Some(Err(error)),

@@ -56,17 +56,48 @@ pub trait LeaderService: Debug + Send + Sync + 'static {
 pub(super) type LeaderServices = RwLock<BTreeMap<&'static str, Weak<dyn LeaderService>>>;
 
 impl Router {
-    /// Runs `work` whenever this node serves the shard, and drops it when the term ends. Never returns.
+    /// Runs `work` whenever this node leads the shard in the serving phase, and drops it when the term ends. Never
+    /// returns.
     #[doc(hidden)]
     pub async fn while_leading<F: Future<Output = ()>>(
         &self,
         shard: ShardId,
+        work: impl FnMut(Leadership) -> F,
+    ) {
+        self.run_in_terms(shard, false, work).await;
+    }
+
+    /// Like [`Self::while_leading`], but also on a standby and while the shard is sealed.
+    #[doc(hidden)]
+    pub async fn while_leading_in_any_phase<F: Future<Output = ()>>(
+        &self,
+        shard: ShardId,
+        work: impl FnMut(Leadership) -> F,
+    ) {
+        self.run_in_terms(shard, true, work).await;
+    }
+
+    /// The term in which this node leads the shard now, in any phase.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_leadership(&self, shard: ShardId) -> Option<Leadership> {
+        self.0.model.leadership(shard)
+    }
+
+    async fn run_in_terms<F: Future<Output = ()>>(
+        &self,
+        shard: ShardId,
+        in_any_phase: bool,
         mut work: impl FnMut(Leadership) -> F,
     ) {
         // The work may read events.
         self.compiled_types().shapes().released().await;
         loop {
             let leadership = self.0.model.wait_for_leadership(shard).await;
+            if !in_any_phase && !leadership.phase().is_serving() {
+                leadership.ended().await;
+                continue;
+            }
             tokio::select! {
                 biased;
                 () = leadership.ended() => {}

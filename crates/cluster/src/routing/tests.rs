@@ -16,6 +16,7 @@ mod ends;
 mod leaders;
 mod order;
 mod outcomes;
+mod phases;
 mod readiness;
 mod transactions;
 
