@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use phalanx_actors::format::catalog::Conflict;
 use phalanx_actors::format::effects::BOOKKEEPING_TYPE;
 use phalanx_actors::format::modules::MODULES_TYPE;
+use phalanx_actors::format::phase::PHASE_TYPE;
 use phalanx_actors::format::record::hash_key;
 use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
@@ -286,10 +287,11 @@ impl<'a> Source<'a> {
                 self.shard += 1;
                 self.after = None;
             }
-            // Receipts and settlements are records of effects, not aggregates: they have no state.
+            // Receipts, settlements and phases are not aggregates: they have no state.
             // The catalog of shapes and the modules were read before.
             found.retain(|stream| {
-                ![BOOKKEEPING_TYPE, SHAPES_TYPE, MODULES_TYPE].contains(&stream.aggregate_type())
+                ![BOOKKEEPING_TYPE, PHASE_TYPE, SHAPES_TYPE, MODULES_TYPE]
+                    .contains(&stream.aggregate_type())
             });
             if !found.is_empty() {
                 self.seen += found.len() as u64;

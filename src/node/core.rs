@@ -145,6 +145,7 @@ impl Core {
         let services = Arc::new(
             services
                 .with_boundaries(deps.journal.layout().boundaries().clone())
+                .with_standby(extra.standby.is_on())
                 .with_state_cache(settings.actors.state_cache_bytes)
                 .with_max_resident_bytes(settings.actors.max_resident_bytes),
         );

@@ -4,7 +4,7 @@ use phalanx_actors::effects::claims::Claim;
 use phalanx_actors::format::modules::ModuleLog;
 use phalanx_actors::format::retries::RetryLog;
 use phalanx_actors::format::unique::UniqueClaim;
-use phalanx_actors::runtime::leadership::Bookkeeping;
+use phalanx_actors::runtime::leadership::{Bookkeeping, PhaseLog};
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use phalanx_auth::audit::Audit;
 use phalanx_cluster::effects::calls::outcomes::CallLog;
@@ -30,5 +30,6 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
     types.register_hidden::<RetryLog>()?;
     types.register_hidden::<UniqueClaim>()?;
     types.register_hidden::<PassLog>()?;
+    types.register_hidden::<PhaseLog>()?;
     Ok(())
 }

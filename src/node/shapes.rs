@@ -24,6 +24,7 @@ use self::log::LogError;
 pub(super) use self::log::ShapeLog;
 pub(crate) use self::log::{catalog_of, stream};
 use phalanx_base::settings::Settings;
+use phalanx_base::timeline::{ClusterRole, Mode, Timeline};
 use phalanx_base::util::Backoff;
 use phalanx_cluster::routing::Router;
 use phalanx_journal::Journal;
@@ -101,12 +102,14 @@ impl ShapeCheck {
         Ok(Arc::new(check))
     }
 
-    /// Records the build's shapes in the cluster's catalog. After a failure the types stay held back.
+    /// Records the build's shapes in the cluster's catalog; a standby waits until it has copied them. After a failure
+    /// the types stay held back.
     pub(super) async fn run(
         self: Arc<Self>,
         router: Router,
         journal: Journal,
         peers: Arc<dyn Peers>,
+        timeline: Timeline,
     ) -> Result<(), ShapeFailure> {
         let shapes = router.compiled_types().shapes();
         let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
@@ -114,7 +117,9 @@ impl ShapeCheck {
             return Ok(());
         }
         loop {
-            match self.attempt(&router, &journal, &*peers).await {
+            // Read before the catalog, which is then at least as new.
+            let role = timeline.role();
+            match self.attempt(&router, &journal, &*peers, &role).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(error)) if self.serving.lock().is_none() => {
                     shapes.hold(format!("{WAITING}: {error}"));
@@ -135,6 +140,7 @@ impl ShapeCheck {
         router: &Router,
         journal: &Journal,
         peers: &dyn Peers,
+        role: &ClusterRole,
     ) -> Result<Result<(), LogError>, ShapeFailure> {
         let is_older =
             |peer| peers.is_connected(peer) && peers.protocol(peer) < PROTOCOL_WITH_FORMAT_3;
@@ -150,16 +156,28 @@ impl ShapeCheck {
         let shapes = router.compiled_types().shapes();
         let mut known = recorded.clone();
         known.extend(&self.cached);
-        let admitted = shapes.admit(&known)?;
+        let is_standby = role.mode == Mode::Standby;
+        let admitted = match shapes.admit(&known) {
+            // The copy may have reached only an early catalog of the source.
+            Err(_) if is_standby && !role.has_caught_up => return Ok(Err(LogError::NotCopied)),
+            admitted => admitted?,
+        };
         let written = match *admitted.catalog() == recorded {
             true => Ok(()),
+            false if is_standby => Err(LogError::NotCopied),
             false if !journal.accepts_format_3() => Err(LogError::FormatGate),
             false => (log::write(router, sequence, admitted.catalog()).await)
                 .inspect(|()| tracing::info!("recorded this build's event shapes")),
         };
         // Without a catalog, events are stored as they always were, so nothing has to wait for one.
         let needs_none = sequence == 0 && admitted.is_native() && self.serving.lock().is_none();
-        if written.is_ok() || (needs_none && !matches!(written, Err(LogError::Outdated))) {
+        let may_serve = match &written {
+            Ok(()) => true,
+            Err(LogError::Outdated) => false,
+            Err(LogError::NotCopied) => needs_none && role.has_caught_up,
+            Err(_) => needs_none,
+        };
+        if may_serve {
             self.serve(shapes, &admitted)?;
         }
         Ok(written)

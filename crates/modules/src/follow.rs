@@ -131,8 +131,8 @@ impl Modules {
         let (tasks, this) = (Tasks::current(), Arc::clone(self));
         let markers = async move {
             let read = |term| Box::pin(this.read_marker(term));
-            let shards =
-                (0..this.router.shards()).map(|shard| this.router.while_leading(shard, read));
+            let shards = (0..this.router.shards())
+                .map(|shard| this.router.while_leading_in_any_phase(shard, read));
             join_all(shards).map(drop).await;
         };
         let this = Arc::clone(self);
@@ -148,6 +148,10 @@ impl Modules {
     }
 
     async fn read_marker(&self, term: Leadership) {
+        if term.phase().is_standby() || term.phase().promotion().is_some() {
+            // A copied head starts a new term, and may arrive after its markers. A node without peers does not poll.
+            self.refresh.notify_one();
+        }
         let read = async || {
             if !self.journal.is_at_format_3() {
                 return Ok(0);

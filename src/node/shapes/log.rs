@@ -84,6 +84,10 @@ pub(super) enum LogError {
         "event shapes are recorded only after every member has been reached on a release that reads data format 3"
     )]
     FormatGate,
+    #[error(
+        "this standby has not copied them yet; it needs a build whose event shapes its source has recorded"
+    )]
+    NotCopied,
 }
 
 /// The one stream of [`ShapeLog`].
@@ -121,8 +125,10 @@ pub(super) async fn write(
     let (stream, command) = (stream(), ShapeCommand::Record { catalog });
     let unchanged = Precondition::AtSequence(sequence);
     let answer = router.send(&stream, &command, unchanged, REQUEST_TIMEOUT);
-    match answer.await? {
-        Answer::Accepted(_) => Ok(()),
-        _ => Err(LogError::Outdated),
+    match answer.await {
+        Ok(Answer::Accepted(_)) => Ok(()),
+        Ok(_) => Err(LogError::Outdated),
+        Err(RequestError::Plain(failure)) if failure.is_standby() => Err(LogError::NotCopied),
+        Err(error) => Err(error.into()),
     }
 }
