@@ -14,19 +14,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
-use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
+use phalanx_actors::format::phase::PHASE_TYPE;
 use phalanx_actors::format::record::{Draft, Record};
-use phalanx_actors::format::retries::Retry;
-use phalanx_actors::format::{calls, group};
 use phalanx_actors::layout::{Boundaries, Layout, describe};
 use phalanx_actors::names::{InvalidId, ShardId, StreamName};
 use phalanx_base::settings::Settings;
 use phalanx_base::timeline::{self, TimelineName};
 use phalanx_cluster::membership::members::Members;
-use phalanx_outbox::restore::{Carryover, CarryoverError, STREAM_TYPE as OUTBOX_TYPE};
+use phalanx_outbox::restore::{Carryover, CarryoverError};
 use serde::Serialize;
 
 use super::catalog::{self, Target};
@@ -34,8 +31,11 @@ use super::cut::{Cut, LeftOut, Progress, visible_events};
 use super::erasure::{ErasedAggregates, ErasureReport};
 use super::error::BackupError;
 use super::new_directory::{DirectoryError, NewDirectory};
-use super::rewrite;
+use super::rewrite::{self, Placement};
 use super::store::Store;
+
+/// Begins the ids of the hidden streams that a restore writes or retires.
+const ID_PREFIX: &str = "restore-";
 
 /// What to restore.
 #[derive(Debug)]
@@ -270,13 +270,6 @@ impl Ties {
     }
 }
 
-/// Whether a record is the header of a transaction that `layout` does not allow.
-fn is_split_header(record: &Record, layout: &Layout) -> Result<bool, CodecError> {
-    let participants = group::participants(record)?;
-    let mut pairs = participants.iter().zip(participants.iter().skip(1));
-    Ok(pairs.any(|(a, b)| !layout.keeps_together(a, b)))
-}
-
 /// Writes the logs of the restored cluster.
 struct NewLog {
     directory: NewDirectory,
@@ -286,7 +279,7 @@ struct NewLog {
     bookkeeping: StreamName,
     /// That stream's last sequence number in each shard.
     sequences: BTreeMap<ShardId, u64>,
-    /// The last sequence number of each stream of retries. Boundaries merge and split these streams.
+    /// The last sequence number of each stream of retries.
     retries: BTreeMap<StreamName, u64>,
     members: Option<StreamName>,
     /// Shards with an omitted record before a copied one.
@@ -297,7 +290,7 @@ struct NewLog {
 impl NewLog {
     fn new(directory: NewDirectory, layout: Layout) -> Result<Self, InvalidId> {
         let now = Timestamp::now();
-        let id = format!("restore-{}", now.as_microsecond());
+        let id = format!("{ID_PREFIX}{}", now.as_microsecond());
         Ok(Self {
             directory,
             layout,
@@ -312,7 +305,7 @@ impl NewLog {
     }
 
     /// Keeps a record's position. The old membership moves to a stream that nobody reads, so the new
-    /// cluster knows none of the old nodes, and their ids are free.
+    /// cluster knows none of the old nodes, and their ids are free. So do the phases, so it is never sealed.
     async fn copy(&mut self, shard: ShardId, mut record: Record) -> Result<(), RestoreError> {
         let last = self.directory.last_position(shard);
         if record.first_position > last + 1 {
@@ -323,6 +316,11 @@ impl NewLog {
         }
         if self.members.as_ref() == Some(&record.stream) {
             record = rewrite::renamed(&record, self.bookkeeping.id(), record.first_sequence)?;
+        } else if record.stream.aggregate_type() == PHASE_TYPE
+            && !record.stream.id().starts_with(ID_PREFIX)
+        {
+            let id = format!("{}.{}", self.bookkeeping.id(), record.stream.id());
+            record = rewrite::renamed(&record, &id, record.first_sequence)?;
         } else if self.incomplete.contains(&shard)
             && record.stream.aggregate_type() == BOOKKEEPING_TYPE
         {
@@ -333,15 +331,12 @@ impl NewLog {
         Ok(self.directory.push(shard, record).await?)
     }
 
-    /// Renames the hidden streams of calls and retries, whose ids select the shard of their aggregate.
     fn follow_aggregate(&mut self, record: Record) -> Result<Record, CodecError> {
-        let Some(retry) = Retry::of(&record) else {
-            return Ok(calls::relocated(&record, &self.layout)?.unwrap_or(record));
-        };
-        let stream = retry.log_stream(&self.layout);
-        let sequence = self.retries.entry(stream.clone()).or_default();
-        *sequence += 1;
-        rewrite::renamed(&record, stream.id(), *sequence)
+        rewrite::follow_aggregate(record, &self.layout, |stream| {
+            let sequence = self.retries.entry(stream.clone()).or_default();
+            *sequence += 1;
+            *sequence
+        })
     }
 
     /// Appends a record to the shard that it belongs to in the new layout.
@@ -351,33 +346,22 @@ impl NewLog {
         record: &Record,
         subscriptions: &mut Carryover,
     ) -> Result<(), RestoreError> {
-        let kind = record.stream.aggregate_type();
-        if [
-            Members::TYPE,
-            timeline::GAP_TYPE,
-            OUTBOX_TYPE,
-            PURGE_REQUEST_TYPE,
-        ]
-        .contains(&kind)
-        {
-            return Ok(());
-        }
-        if is_split_header(record, &self.layout)? {
-            self.split_transactions += 1;
-            return Ok(());
-        }
-        let home = effects::home_stream(record)?;
-        if home.aggregate_type() == BOOKKEEPING_TYPE {
-            // A purge record has no updates and is dropped, so the new cluster purges its streams again.
-            let updates = effects::section(record)?.updates;
-            return self.split_updates(record.time_us, updates).await;
-        }
-        let shard = home.shard_in(&self.layout);
+        let shard = match rewrite::place(record, &self.layout)? {
+            Placement::Shard(shard) => shard,
+            Placement::Local => return Ok(()),
+            Placement::SplitHeader => {
+                self.split_transactions += 1;
+                return Ok(());
+            }
+            // A purge record is dropped, so the new cluster purges its streams again.
+            Placement::Updates(updates) => {
+                return Box::pin(self.split_updates(record.time_us, updates)).await;
+            }
+        };
         let position = self.directory.last_position(shard) + 1;
         subscriptions.moved(old_shard, record, shard, position)?;
         let mut moved = rewrite::moved(record, position);
-        if kind == BOOKKEEPING_TYPE {
-            // A receipt or a header, whose name was unique only within its old shard.
+        if record.stream.aggregate_type() == BOOKKEEPING_TYPE {
             let sequence = self.next_sequence(shard);
             moved = rewrite::renamed(&moved, self.bookkeeping.id(), sequence)?;
         }
@@ -408,13 +392,9 @@ impl NewLog {
     ) -> Result<(), RestoreError> {
         let mut by_shard: BTreeMap<ShardId, Vec<Update>> = BTreeMap::new();
         for update in updates {
-            let shard = match &update {
-                Update::Settle(id) | Update::Park(id, _) | Update::Unpark(id) => {
-                    id.source.shard_in(&self.layout)
-                }
-                Update::Pause(_) => continue,
-            };
-            by_shard.entry(shard).or_default().push(update);
+            if let Some(shard) = rewrite::shard_of_update(&update, &self.layout) {
+                by_shard.entry(shard).or_default().push(update);
+            }
         }
         for (shard, updates) in by_shard {
             self.update_effects(shard, time_us, updates).await?;

@@ -1,7 +1,81 @@
-//! Changes a sealed record's position or stream, keeping its events, time and idempotency key.
+//! Decides where a record belongs in another layout, and changes its position or stream. Its events, time and
+//! idempotency key stay. Restores and standbys share these rules.
 
+use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::codec::{self, CodecError, HEADER_LEN, ValueType};
+use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
+use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
+use phalanx_actors::format::phase::PHASE_TYPE;
 use phalanx_actors::format::record::{Record, RecordHead};
+use phalanx_actors::format::retries::Retry;
+use phalanx_actors::format::{calls, group};
+use phalanx_actors::layout::Layout;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_base::timeline::GAP_TYPE;
+use phalanx_cluster::membership::members::Members;
+use phalanx_outbox::restore::STREAM_TYPE as OUTBOX_TYPE;
+
+/// Where a record belongs in a new layout.
+#[derive(Debug)]
+pub(super) enum Placement {
+    /// It moves to this shard. A receipt or a header needs a new stream there, since its name was unique only within
+    /// its old shard.
+    Shard(ShardId),
+    /// It describes the old cluster or the old shard, and is not valid as it is.
+    Local,
+    /// It is the header of a transaction that the layout does not allow.
+    SplitHeader,
+    /// It is bookkeeping for several aggregates: these updates of effects, or a purge record, which has none.
+    Updates(Vec<Update>),
+}
+
+/// Places a record that has passed [`follow_aggregate`].
+pub(super) fn place(record: &Record, layout: &Layout) -> Result<Placement, CodecError> {
+    let local = [
+        Members::TYPE,
+        GAP_TYPE,
+        OUTBOX_TYPE,
+        PURGE_REQUEST_TYPE,
+        PHASE_TYPE,
+    ];
+    if local.contains(&record.stream.aggregate_type()) {
+        return Ok(Placement::Local);
+    }
+    let participants = group::participants(record)?;
+    let mut pairs = participants.iter().zip(participants.iter().skip(1));
+    if pairs.any(|(a, b)| !layout.keeps_together(a, b)) {
+        return Ok(Placement::SplitHeader);
+    }
+    let home = effects::home_stream(record)?;
+    if home.aggregate_type() == BOOKKEEPING_TYPE {
+        return Ok(Placement::Updates(effects::section(record)?.updates));
+    }
+    Ok(Placement::Shard(home.shard_in(layout)))
+}
+
+/// The shard of the updated effect's source; `None` for a pause, which concerns all effects.
+pub(super) fn shard_of_update(update: &Update, layout: &Layout) -> Option<ShardId> {
+    match update {
+        Update::Settle(id) | Update::Park(id, _) | Update::Unpark(id) => {
+            Some(id.source.shard_in(layout))
+        }
+        Update::Pause(_) => None,
+    }
+}
+
+/// Renames the hidden streams of calls and retries, whose ids select the shard of their aggregate. Boundaries merge
+/// and split the streams of retries, so `next_sequence` numbers those records again.
+pub(super) fn follow_aggregate(
+    record: Record,
+    layout: &Layout,
+    next_sequence: impl FnOnce(&StreamName) -> u64,
+) -> Result<Record, CodecError> {
+    let Some(retry) = Retry::of(&record) else {
+        return Ok(calls::relocated(&record, layout)?.unwrap_or(record));
+    };
+    let stream = retry.log_stream(layout);
+    renamed(&record, stream.id(), next_sequence(&stream))
+}
 
 /// The record at another position.
 pub(super) fn moved(record: &Record, first_position: u64) -> Record {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use jiff::Timestamp;
 use phalanx_actors::format::group;
+use phalanx_actors::format::phase::{self, Phase};
 use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
 use phalanx_actors::layout::{Boundaries, Layout};
 use phalanx_actors::names::StreamName;
@@ -16,6 +17,7 @@ use crate::manifest::Manifest;
 use crate::new_directory::{DirectoryError, NewDirectory};
 use crate::objects::{self, Encoding, Head, Point, ShardFolder};
 use crate::restore::{RestoreOptions, restore};
+use crate::rewrite;
 use crate::store::Store;
 
 /// The records of a shard, each with one event.
@@ -132,6 +134,18 @@ fn settings(directory: &tempfile::TempDir) -> Settings {
     settings
 }
 
+fn newest_state(shards: u32) -> RestoreOptions {
+    RestoreOptions {
+        target: Target::Newest,
+        timeline: None,
+        shards: Some(shards),
+        boundaries: Boundaries::new(),
+        allow_loss: false,
+        undo_erasures: false,
+        drill: false,
+    }
+}
+
 #[tokio::test]
 async fn a_shard_that_ends_inside_a_group_is_cut_before_it_and_reported() {
     let log = Log::short();
@@ -201,15 +215,7 @@ async fn no_entry_of_a_restored_log_ends_inside_a_group() {
     for shards in [1, 3] {
         let directory = tempfile::tempdir().unwrap();
         let settings = settings(&directory);
-        let options = RestoreOptions {
-            target: Target::Newest,
-            timeline: None,
-            shards: Some(shards),
-            boundaries: Boundaries::new(),
-            allow_loss: false,
-            undo_erasures: false,
-            drill: false,
-        };
+        let options = newest_state(shards);
         let store = &backup.folder.store;
         let restored = Box::pin(restore(store, &settings, &options, &mut |_| {})).await;
         assert_eq!(restored.unwrap().split_transactions, 0);
@@ -227,6 +233,33 @@ async fn no_entry_of_a_restored_log_ends_inside_a_group() {
             }
         }
         assert_eq!(members, 60);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_log_has_no_seal() {
+    let mut log = Log::short();
+    let (seal, promotion) = (1, None);
+    let sealed = phase::change_record(0, 1, 1, 3, &Phase::Sealed { seal, promotion });
+    log.records.push(rewrite::moved(&sealed.unwrap(), 5));
+    let backup = Backup::of(&[&log.records]).await;
+    for shards in [1, 2] {
+        let directory = tempfile::tempdir().unwrap();
+        let settings = settings(&directory);
+        let options = newest_state(shards);
+        let store = &backup.folder.store;
+        let restored = Box::pin(restore(store, &settings, &options, &mut |_| {})).await;
+        assert_eq!(restored.unwrap().events, 3);
+
+        let (journal, _) = Journal::open_read_only(&settings.node.data_dir).unwrap();
+        for shard in 0..shards {
+            let end = journal.log_bounds(shard).unwrap().unwrap().last_index + 1;
+            for entry in &journal.read_log(shard, 0..end, 64 << 20).unwrap() {
+                if let LogPayload::Records(records) = &entry.payload {
+                    assert!(!records.iter().any(phase::is_change));
+                }
+            }
+        }
     }
 }
 
