@@ -8,6 +8,8 @@
 //! A shard advances once its next record's causes are decided. Causes are acyclic, so one pass suffices. Among ready
 //! shards, the oldest record goes first: time-ordered views rely on log order, so a restore that combines shards must
 //! merge them by time.
+//!
+//! A *following* cut reads a backup that is still growing. It leaves nothing out: a shard waits for a missing dependency.
 
 mod left_out;
 mod source;
@@ -18,6 +20,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashSet};
 use std::fmt::Write as _;
 
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 use phalanx_actors::format::record::Record;
@@ -59,6 +62,7 @@ pub struct Cut {
     sources: Vec<Source>,
     ledger: Ledger,
     allows_loss: bool,
+    is_following: bool,
     /// The streams whose tombstones are dropped.
     undone: HashSet<StreamName>,
     /// The shards that have a next record, by its time.
@@ -83,6 +87,7 @@ struct Bounds {
     /// The timeline's first own position. Earlier records were restored or imported.
     start: u64,
     is_restored: bool,
+    is_following: bool,
 }
 
 impl Bounds {
@@ -92,6 +97,7 @@ impl Bounds {
             now_us: Timestamp::now().as_microsecond(),
             start: manifest.timeline,
             is_restored: manifest.started.is_some(),
+            is_following: false,
         }
     }
 }
@@ -146,7 +152,52 @@ impl Cut {
             Source::open(folder, manifest.shards, bounds, end, &points.intact)
         });
         let sources: Vec<Source> = sources.buffered(CONCURRENT_LISTINGS).try_collect().await?;
+        Ok(Self::new(manifest, points, sources, bounds))
+    }
+
+    /// Continues a cut that has kept each shard's records up to `from`, with the module code up to `revision`.
+    ///
+    /// With `until`, the shards end there or at damage, and what lacks a dependency is left out. Without it, this is
+    /// a following cut.
+    pub(super) async fn resume(
+        store: &Store,
+        manifest: Manifest,
+        from: &[u64],
+        revision: u64,
+        until: Option<&[u64]>,
+    ) -> Result<Self, BackupError> {
+        let bounds = Bounds {
+            is_following: until.is_none(),
+            ..Bounds::new(&manifest, i64::MAX)
+        };
+        let mut opening = Vec::new();
+        for shard in 0..manifest.shards {
+            let folder = ShardFolder {
+                store: store.clone(),
+                timeline: manifest.timeline,
+                shard,
+            };
+            let position = from.get(shard as usize).copied().unwrap_or(0);
+            let limit = until.and_then(|ends| ends.get(shard as usize).copied());
+            opening.push(Source::resume(
+                folder,
+                manifest.shards,
+                bounds,
+                position,
+                limit,
+            ));
+        }
+        let sources = stream::iter(opening).buffered(CONCURRENT_LISTINGS);
+        let sources: Vec<Source> = sources.try_collect().await?;
         Ok(Self {
+            revision,
+            allows_loss: until.is_some(),
+            ..Self::new(manifest, Points::default(), sources, bounds)
+        })
+    }
+
+    fn new(manifest: Manifest, points: Points, sources: Vec<Source>, bounds: Bounds) -> Self {
+        Self {
             segments: sources.iter().map(Source::segments_left).sum(),
             unqueued: (0..manifest.shards).collect(),
             ledger: Ledger::new(manifest.shards, bounds),
@@ -154,13 +205,32 @@ impl Cut {
             points,
             sources,
             allows_loss: false,
+            is_following: bounds.is_following,
             undone: HashSet::new(),
             heads: BinaryHeap::new(),
             revision: 0,
             first_omitted_code: None,
             records: 0,
             events: 0,
-        })
+        }
+    }
+
+    /// Makes a following cut look for new objects in the shards that it has read to their end.
+    pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
+        self.unqueued.clear();
+        let mut listings = Vec::new();
+        for (shard, source) in (0..).zip(&mut self.sources) {
+            if source.peeked().is_empty() {
+                self.unqueued.push(shard);
+                listings.push(source.refresh());
+            }
+        }
+        try_join_all(listings).await.map(drop)
+    }
+
+    /// Whether every shard is read as far as its log reached when the backup began.
+    pub(super) fn has_first_copy(&self) -> bool {
+        self.sources.iter().all(Source::has_first_copy)
     }
 
     /// Ends a shard at a missing or damaged object within the target, instead of failing.
@@ -182,10 +252,11 @@ impl Cut {
         Ok(erasures)
     }
 
-    /// The next group or single record that is kept, with its shard; `None` when the cut is complete.
-    pub async fn next(
+    /// The next group or single record that is kept, with its shard; `None` when the cut is complete, or when a
+    /// following cut has to wait.
+    pub async fn next<P: FnMut(Progress) + ?Sized>(
         &mut self,
-        progress: &mut dyn FnMut(Progress),
+        progress: &mut P,
     ) -> Result<Option<(ShardId, Vec<Record>)>, BackupError> {
         loop {
             while let Some(shard) = self.unqueued.pop() {
@@ -355,17 +426,18 @@ impl Cut {
     /// Decides the oldest decidable record. `Wait` means a dependency cycle, which no real log contains.
     fn decide_oldest(&mut self) -> Result<Option<(ShardId, Decision)>, BackupError> {
         let mut waiting = Vec::new();
-        let mut last = None;
+        let mut decided = None;
         while let Some(head @ Reverse((_, shard))) = self.heads.pop() {
             let decision = self.decide(shard)?;
-            last = Some((shard, decision));
-            if !matches!(decision, Decision::Wait(_)) || self.heads.is_empty() {
+            let is_cycle = self.heads.is_empty() && !self.is_following;
+            if !matches!(decision, Decision::Wait(_)) || is_cycle {
+                decided = Some((shard, decision));
                 break;
             }
             waiting.push(head);
         }
         self.heads.extend(waiting);
-        Ok(last)
+        Ok(decided)
     }
 
     fn decide(&mut self, shard: ShardId) -> Result<Decision, BackupError> {

@@ -14,6 +14,8 @@ const READ_AHEAD_OBJECTS: usize = 128;
 const READ_AHEAD_BYTES: u64 = 32 << 20;
 /// The compression ratio assumed until an object is read.
 const USUAL_EXPANSION: u64 = 4;
+/// How many segments are searched for a position. The nearest may be a short one that a deposed leader has left.
+const SEARCHED_SEGMENTS: usize = 4;
 
 /// Prefetch limits. At least one object is always fetched.
 #[derive(Debug, Clone, Copy)]
@@ -62,7 +64,7 @@ pub(super) struct ShardReader {
     records: VecDeque<Record>,
     /// The last position that was taken.
     position: u64,
-    /// The current object's checksum; `None` after a hole.
+    /// The current object's checksum; `None` after a hole, and where a reader resumes.
     checksum: Option<u64>,
     /// The current object is a pack. The newest segment is never merged, so another must follow.
     is_in_pack: bool,
@@ -75,19 +77,37 @@ impl ShardReader {
         folder: ShardFolder,
         read_ahead: ReadAhead,
     ) -> Result<Self, BackupError> {
-        // Read the head first, so the listing covers it even while a cluster is writing.
-        let head = folder.required_head().await;
-        let listed = folder.list(0).await?.objects;
-        let (head, head_damage) = match head {
-            Err(error) if error.is_damage() && !listed.is_empty() => (Head::default(), Some(error)),
-            head => (head?, None),
-        };
-        Ok(Self {
+        let mut reader = Self::unlisted(folder, read_ahead);
+        Box::pin(reader.list(0)).await?;
+        let is_empty = reader.listed.is_empty();
+        match reader.head_damage.take_if(|_| is_empty) {
+            Some(damage) => Err(damage),
+            None => Ok(reader),
+        }
+    }
+
+    /// Reads the records after `position`, which may be inside an object. The folder may still be empty.
+    pub(super) async fn resume(
+        folder: ShardFolder,
+        read_ahead: ReadAhead,
+        position: u64,
+    ) -> Result<Self, BackupError> {
+        let mut reader = Self::unlisted(folder, read_ahead);
+        Box::pin(reader.list(0)).await?;
+        if position > 0 {
+            (reader.position, reader.checksum) = (position, None);
+            Box::pin(reader.seek()).await?;
+        }
+        Ok(reader)
+    }
+
+    fn unlisted(folder: ShardFolder, read_ahead: ReadAhead) -> Self {
+        Self {
             folder,
-            head,
-            head_damage,
-            total: listed.len(),
-            listed: listed.into(),
+            head: Head::default(),
+            head_damage: None,
+            total: 0,
+            listed: VecDeque::new(),
             fetching: VecDeque::new(),
             read_ahead,
             expansion: USUAL_EXPANSION,
@@ -96,7 +116,62 @@ impl ShardReader {
             checksum: Some(0),
             is_in_pack: false,
             hole_end: None,
-        })
+        }
+    }
+
+    /// Reads the head, and lists the objects that begin at position `from` or later.
+    async fn list(&mut self, from: u64) -> Result<(), BackupError> {
+        // Read the head first, so the listing covers it even while a cluster is writing.
+        let head = self.folder.required_head().await;
+        self.listed = self.folder.list(from).await?.objects.into();
+        self.total = self.listed.len();
+        (self.head, self.head_damage) = match head {
+            Err(error) if error.is_damage() => (Head::default(), Some(error)),
+            head => (head?, None),
+        };
+        Ok(())
+    }
+
+    /// Drops the objects before the next position. If that is inside a segment, makes it the current object.
+    async fn seek(&mut self) -> Result<(), BackupError> {
+        let (position, next) = (self.position, self.position + 1);
+        let mut passed = Vec::new();
+        while let Some(object) = self.listed.pop_front_if(|it| it.is_consumed_at(position)) {
+            passed.push(object);
+        }
+        if self.listed.front().is_some_and(|it| it.first <= next) {
+            return Ok(());
+        }
+        for _ in 0..SEARCHED_SEGMENTS {
+            let Some(object) = passed.pop().filter(|it| it.last.is_none()) else {
+                break;
+            };
+            let segment = match self.folder.read(object).await {
+                // It was merged, and `load` finds its pack.
+                Err(BackupError::Missing { .. }) => break,
+                // Nothing indicates that its records are still needed.
+                Err(error) if error.is_damage() && self.highest() < next => break,
+                read => read?,
+            };
+            if segment.records.last().map(Record::last_position) >= Some(next) {
+                return self.accept(object, segment);
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks for new objects, if all that were listed have been read.
+    pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
+        if self.records.is_empty() && self.listed.is_empty() {
+            Box::pin(self.list(self.position + 1)).await?;
+            // Without a head, an idle shard looks the same as a deleted one.
+            let needs_head = self.position > 0 && self.listed.is_empty();
+            if let Some(damage) = self.head_damage.take_if(|_| needs_head) {
+                return Err(damage);
+            }
+        }
+        self.fetch_ahead();
+        Ok(())
     }
 
     /// The shard's highest known position.

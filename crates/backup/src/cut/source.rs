@@ -1,6 +1,7 @@
 //! Reads one shard for the cut, up to its end or first damage, and collects evidence of lost records.
 //!
-//! Invariant: a group is taken whole. If the backup ends inside one, the shard ends before it.
+//! Invariant: a group is taken whole. If the backup ends inside one, the shard ends before it, or, in a following
+//! cut, waits for the rest.
 
 use std::collections::VecDeque;
 
@@ -26,10 +27,14 @@ pub(super) struct Source {
     reader: Option<ShardReader>,
     /// The last position, if the target is a point.
     end: Option<u64>,
+    /// The position at which the backup is taken to end. Unlike after a point, later records count as lost.
+    limit: Option<u64>,
     /// The time of each point, with this shard's position in it.
     points: Vec<(i64, u64)>,
     /// The peeked group or single record.
     next: Vec<Record>,
+    /// The start of a group whose rest is not in the backup yet.
+    partial: Vec<Record>,
     /// The last position that was taken.
     position: u64,
     /// The highest position referenced by a point or record.
@@ -56,9 +61,37 @@ impl Source {
         points: &[Point],
     ) -> Result<Self, BackupError> {
         let shard = folder.shard;
-        let (reader, damage) = match ShardReader::open(folder, ReadAhead::shared_by(shards)).await {
+        let opened = ShardReader::open(folder, ReadAhead::shared_by(shards)).await;
+        Self::new(shard, opened, bounds, end, points)
+    }
+
+    /// Opens a shard whose records up to `position` are kept already.
+    pub(super) async fn resume(
+        folder: ShardFolder,
+        shards: u32,
+        bounds: Bounds,
+        position: u64,
+        limit: Option<u64>,
+    ) -> Result<Self, BackupError> {
+        let (shard, read_ahead) = (folder.shard, ReadAhead::shared_by(shards));
+        let opened = Box::pin(ShardReader::resume(folder, read_ahead, position)).await;
+        Ok(Self {
+            position,
+            limit,
+            ..Self::new(shard, opened, bounds, None, &[])?
+        })
+    }
+
+    fn new(
+        shard: ShardId,
+        opened: Result<ShardReader, BackupError>,
+        bounds: Bounds,
+        end: Option<u64>,
+        points: &[Point],
+    ) -> Result<Self, BackupError> {
+        let (reader, damage) = match opened {
             Ok(reader) => (Some(reader), None),
-            Err(error) if error.is_damage() => (None, Some(error)),
+            Err(error) if error.is_damage() && !bounds.is_following => (None, Some(error)),
             Err(error) => return Err(error),
         };
         let own = |point: &Point| {
@@ -72,9 +105,11 @@ impl Source {
             is_finished: reader.is_none(),
             reader,
             end,
+            limit: None,
             expected: points.iter().map(|point| point.1).max().unwrap_or(0),
             points,
             next: Vec::new(),
+            partial: Vec::new(),
             position: 0,
             damage,
             recent_us: VecDeque::new(),
@@ -88,6 +123,20 @@ impl Source {
 
     pub(super) fn position(&self) -> u64 {
         self.position
+    }
+
+    /// Looks for new objects, if all that were listed have been read.
+    pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
+        match &mut self.reader {
+            Some(reader) => Box::pin(reader.refresh()).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether all that the log held when its backup began has been taken.
+    pub(super) fn has_first_copy(&self) -> bool {
+        let reader = self.reader.as_ref();
+        reader.is_some_and(|it| it.head_damage().is_none() && it.first_copy_end() <= self.position)
     }
 
     /// Whether no record follows.
@@ -124,9 +173,10 @@ impl Source {
         !(self.bounds.is_restored && record.first_position < start && first_copy_end + 1 >= start)
     }
 
-    /// Peeks the next group or single record and returns its merge time; `None` once the shard is finished.
+    /// Peeks the next group or single record and returns its merge time; `None` at the end of the shard.
     pub(super) async fn next_time_us(&mut self) -> Result<Option<i64>, BackupError> {
         self.is_finished |= self.is_after_point(self.position + 1);
+        self.is_finished |= self.limit.is_some_and(|limit| self.position >= limit);
         if !self.is_finished && self.next.is_empty() {
             self.read_next().await?;
         }
@@ -145,14 +195,20 @@ impl Source {
         Ok(Some(self.merged_us))
     }
 
-    /// Fills `next`, or finishes the shard.
+    /// Fills `next`, or finishes the shard. A following cut never finishes one, and fails at damage.
     async fn read_next(&mut self) -> Result<(), BackupError> {
         let (mut records, mut tracker) = (Vec::with_capacity(1), Tracker::default());
+        for record in std::mem::take(&mut self.partial) {
+            tracker.push(&record);
+            records.push(record);
+        }
+        let is_following = self.bounds.is_following;
         while let Some(reader) = self.reader.as_mut() {
             match reader.peek(self.end.unwrap_or(0)).await {
                 Ok(Some(record)) => tracker.push(record),
                 Ok(None) => break,
-                Err(error) if error.is_damage() => {
+                Err(BackupError::Incomplete { .. }) if is_following => break,
+                Err(error) if error.is_damage() && !is_following => {
                     self.damage = Some(error);
                     break;
                 }
@@ -163,6 +219,10 @@ impl Source {
                 self.next = records;
                 return Ok(());
             }
+        }
+        if is_following {
+            self.partial = records;
+            return Ok(());
         }
         self.is_finished = true;
         if let Some(last) = records.last() {
