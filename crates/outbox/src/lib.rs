@@ -157,6 +157,7 @@ impl Outbox {
 impl LeaderService for Outbox {
     fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
         Box::pin(async move {
+            leadership.require_serving()?;
             let request = Request::decode(&request)?;
             let key = (leadership.shard(), leadership.term());
             let mut all = self.led.subscribe();

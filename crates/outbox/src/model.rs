@@ -78,7 +78,7 @@ pub(super) struct Delivered {
     /// An aggregate's group is its shard hash modulo this: usually its shard before the change.
     pub(super) groups: u64,
     /// The last settled position of each group.
-    until: BTreeMap<u64, u64>,
+    pub(super) until: BTreeMap<u64, u64>,
 }
 
 impl Delivered {

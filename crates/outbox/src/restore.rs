@@ -7,6 +7,7 @@
 
 mod cursors;
 mod moves;
+mod standby;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,6 +25,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 
 use self::cursors::{Cursor, Resharding};
 use self::moves::{Move, Moves};
+pub use self::standby::{Handover, Location, Mirror};
 use super::model::{
     ASSIGNED_REVISION, ASSIGNMENT, Ahead, Assignment, CHECKPOINT, DEFINITION, DELIVERED,
     Definition, Delivered, MAX_AHEAD_STORE_BYTES, PARKED, Parked, REGISTRY_SHARD, REVISION, Start,
@@ -172,12 +174,13 @@ impl Carryover {
         if self.old.values().all(|old| old.generation == 0) {
             return Ok(Vec::new());
         }
-        let definitions: BTreeMap<String, Definition> = match self.old.get(&REGISTRY_SHARD) {
+        let mut definitions: BTreeMap<String, Definition> = match self.old.get(&REGISTRY_SHARD) {
             Some(registry) => registry.content.all(DEFINITION)?,
             None => BTreeMap::new(),
         };
         let mut cursors = Vec::new();
-        for (name, definition) in &definitions {
+        for (name, definition) in &mut definitions {
+            definition.paused = Some("restored from a backup".to_owned());
             let of_shard = |shard| {
                 let old = self.old.entry(shard).or_default();
                 old.cursor(name, &definition.assignment(shard))
@@ -228,7 +231,6 @@ fn stores(
     let mut ahead_bytes = vec![0_usize; shards as usize];
     let mut registry = Changes::from([(REVISION.to_owned(), revision)]);
     for ((name, mut definition), cursors) in definitions.into_iter().zip(cursors) {
-        definition.paused = Some("restored from a backup".to_owned());
         let starts = cursors.iter().map(|it| Start::restored(it.checkpoint));
         definition.starts = starts.collect();
         let targets = stores.iter_mut().zip(&mut ahead_bytes);

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 /// Records after which the store moves to its next generation.
 const GENERATION_RECORDS: u64 = 1000;
 /// Records that are read at once.
-const READ_RECORDS: usize = 256;
+pub(super) const READ_RECORDS: usize = 256;
 
 /// New values by key; `None` removes one.
 pub(super) type Changes = BTreeMap<String, Option<String>>;
@@ -79,7 +79,7 @@ pub enum StoreError {
 }
 
 /// What a store holds.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Content(BTreeMap<String, String>);
 
 impl Content {

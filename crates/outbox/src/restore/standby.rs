@@ -1,0 +1,273 @@
+//! Carries subscriptions into a standby.
+//!
+//! Each new shard mirrors the store of the one old shard that feeds it, with the old positions. A promotion translates
+//! them. Records keep their order, so one checkpoint per shard stays exact.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use phalanx_actors::format::record::Draft;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::ports::{self, Journal};
+use serde::{Deserialize, Serialize};
+
+use super::cursors::Cursor;
+use super::{CarryoverError, OldShard, replacement, stores};
+use crate::model::{Ahead, DEFINITION, Definition, PARKED, Parked, REGISTRY_SHARD, key};
+use crate::store::{Changes, Content, READ_RECORDS, StoreError, encode, generation_of, stream_of};
+
+/// Where a position of an old shard lies in a new one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Location {
+    /// The events up to the old position lie at or before this one, and all others after it.
+    pub position: u64,
+    /// Whether the event at the old position is in this shard, at `position`.
+    pub is_exact: bool,
+}
+
+/// A new shard's copy of an old shard's store.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Mirror {
+    /// 0 if nothing is stored.
+    generation: u64,
+    content: Content,
+}
+
+impl Mirror {
+    /// The generation that an old shard's stream holds, and the stream that mirrors it in a new shard.
+    pub fn stream(old: &StreamName, shard: ShardId, shards: u32) -> Option<(u64, StreamName)> {
+        let generation = generation_of(old)?;
+        Some((generation, stream_of(generation, shard, shards)))
+    }
+
+    /// Reads one generation. It blocks on the disk.
+    pub fn read(
+        journal: &dyn Journal,
+        shard: ShardId,
+        shards: u32,
+        generation: u64,
+    ) -> Result<Self, CarryoverError> {
+        let stream = stream_of(generation, shard, shards);
+        let (mut content, mut next) = (Content::default(), 1);
+        loop {
+            let records = journal.read_stream(shard, &stream, next, READ_RECORDS);
+            let records = records.map_err(StoreError::Journal)?;
+            for record in &records {
+                content.fold(record)?;
+                next += u64::from(record.event_count);
+            }
+            if ports::reached_end(&records, READ_RECORDS) {
+                return Ok(Self {
+                    generation,
+                    content,
+                });
+            }
+        }
+    }
+
+    /// Clears the reasons in the dead letters of erased aggregates. A purge that is under way would miss them in a
+    /// later generation.
+    pub fn redact(
+        &mut self,
+        is_erased: &dyn Fn(&StreamName) -> bool,
+    ) -> Result<(), CarryoverError> {
+        let mut changes = Changes::new();
+        for (name, mut letters) in self.content.all::<Vec<Parked>>(PARKED)? {
+            for letter in &mut letters {
+                if letter.stream().is_some_and(|stream| is_erased(&stream)) {
+                    letter.reason.clear();
+                }
+            }
+            changes.insert(key(PARKED, &name), encode(&letters));
+        }
+        self.content.apply(changes);
+        Ok(())
+    }
+}
+
+/// Turns the mirrors of all new shards into their own stores.
+#[derive(Debug)]
+pub struct Handover {
+    definitions: BTreeMap<String, Definition>,
+    /// By subscription and new shard, with old positions.
+    cursors: Vec<Vec<Cursor>>,
+    /// The mirrored generation of each new shard.
+    generations: Vec<u64>,
+}
+
+impl Handover {
+    /// `mirrors` is by new shard.
+    pub fn new(mirrors: Vec<Mirror>, old_shards: u32) -> Result<Self, CarryoverError> {
+        let definitions: BTreeMap<String, Definition> = match mirrors.get(REGISTRY_SHARD as usize) {
+            Some(registry) => registry.content.all(DEFINITION)?,
+            None => BTreeMap::new(),
+        };
+        let generations = mirrors.iter().map(|it| it.generation).collect();
+        let mut cursors: Vec<Vec<Cursor>> = vec![Vec::new(); definitions.len()];
+        for (shard, mirror) in (0_u32..).zip(mirrors) {
+            // The locations tell which events are missing.
+            let old = OldShard {
+                head: u64::MAX,
+                content: mirror.content,
+                ..OldShard::default()
+            };
+            for ((name, definition), by_shard) in definitions.iter().zip(&mut cursors) {
+                by_shard.push(old.cursor(name, &definition.assignment(shard % old_shards))?);
+            }
+        }
+        Ok(Self {
+            definitions,
+            cursors,
+            generations,
+        })
+    }
+
+    /// The old positions whose locations in a new shard are needed.
+    pub fn positions(&self, shard: ShardId) -> BTreeSet<u64> {
+        let mut positions = BTreeSet::new();
+        for cursor in self.cursors.iter().filter_map(|it| it.get(shard as usize)) {
+            positions.insert(cursor.checkpoint);
+            positions.extend(cursor.delivered.until.values().copied());
+            positions.extend(cursor.parked.keys().chain(cursor.ahead.keys()).copied());
+        }
+        positions
+    }
+
+    /// Pauses the subscriptions that are running.
+    pub fn pause(&mut self, reason: &str) {
+        for definition in self.definitions.values_mut() {
+            definition.paused.get_or_insert_with(|| reason.to_owned());
+        }
+    }
+
+    /// The record to append to each new shard; none if there never was a subscription. `locations` has each shard's
+    /// [positions](Self::positions).
+    pub fn finish(
+        mut self,
+        locations: &[BTreeMap<u64, Location>],
+        time_us: i64,
+    ) -> Result<Vec<Draft>, CarryoverError> {
+        if self.generations.iter().all(|generation| *generation == 0) {
+            return Ok(Vec::new());
+        }
+        for by_shard in &mut self.cursors {
+            for ((shard, cursor), locations) in (0..).zip(by_shard).zip(locations) {
+                translate(cursor, shard, locations);
+            }
+        }
+        let shards = u32::try_from(self.generations.len()).unwrap_or(u32::MAX);
+        let contents = stores(self.definitions, self.cursors, shards);
+        let mut records = Vec::new();
+        for ((shard, generation), changes) in (0..).zip(self.generations).zip(contents) {
+            let stream = stream_of(generation + 1, shard, shards);
+            records.push(replacement(&stream, changes, time_us)?);
+        }
+        Ok(records)
+    }
+}
+
+/// Drops the dead letters and acknowledgements of events that are in another shard, or lost.
+fn translate(cursor: &mut Cursor, shard: ShardId, locations: &BTreeMap<u64, Location>) {
+    let locate = |old: u64| locations.get(&old).copied().unwrap_or_default();
+    cursor.checkpoint = locate(cursor.checkpoint).position;
+    for until in cursor.delivered.until.values_mut() {
+        *until = locate(*until).position;
+    }
+    for (old, letter) in std::mem::take(&mut cursor.parked) {
+        let Location { position, is_exact } = locate(old);
+        if is_exact {
+            cursor
+                .parked
+                .insert(position, letter.moved_to(shard, position));
+        }
+    }
+    for (old, (stream, ahead)) in std::mem::take(&mut cursor.ahead) {
+        let Location { position, is_exact } = locate(old);
+        if is_exact {
+            let ahead = Ahead { position, ..ahead };
+            cursor.ahead.insert(position, (stream, ahead));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_actors::format::record::Record;
+
+    use super::*;
+    use crate::model::{ASSIGNMENT, Assignment, CHECKPOINT, Start};
+
+    /// Subscription `s` of a single shard, with its checkpoint at 9 and a dead letter at 7.
+    fn mirror() -> Mirror {
+        let definition = Definition {
+            id: 1,
+            publication: "accounts".to_owned(),
+            sink: None,
+            paused: None,
+            starts: vec![Start { id: 5, after: 2 }],
+        };
+        let letters = vec![Parked {
+            id: "0-7-0".to_owned(),
+            aggregate_type: "account".to_owned(),
+            aggregate_id: "a".to_owned(),
+            sequence_number: 2,
+            event_type: None,
+            attempts: 3,
+            reason: "refused".to_owned(),
+            parked_at: jiff::Timestamp::UNIX_EPOCH,
+            is_retrying: false,
+            is_provisional: false,
+            position: 7,
+            resume_at: (2, 0),
+            skip_to: (2, 1),
+        }];
+        let (generation, mut content) = (3, Content::default());
+        content.apply(Changes::from([
+            (key(DEFINITION, "s"), encode(&definition)),
+            (key(ASSIGNMENT, "s"), encode(&definition.assignment(0))),
+            (key(CHECKPOINT, "s"), encode(&9_u64)),
+            (key(PARKED, "s"), encode(&letters)),
+        ]));
+        Mirror {
+            generation,
+            content,
+        }
+    }
+
+    fn letters(content: &Content) -> Vec<String> {
+        let letters: Vec<Parked> = content.get("parked/s").unwrap().unwrap();
+        let describe = |it: &Parked| format!("{}:{}", it.id, it.reason);
+        letters.iter().map(describe).collect()
+    }
+
+    #[test]
+    fn each_new_shard_gets_its_own_checkpoint_and_dead_letters() {
+        let handover = Handover::new(vec![mirror(), mirror()], 1).unwrap();
+        assert_eq!(handover.positions(1), BTreeSet::from([7, 9]));
+        let at = |position, is_exact| Location { position, is_exact };
+        let locations = [
+            BTreeMap::from([(7, at(102, false)), (9, at(104, true))]),
+            BTreeMap::from([(7, at(105, true)), (9, at(105, false))]),
+        ];
+        let mut found = Vec::new();
+        for (shard, draft) in (0..).zip(handover.finish(&locations, 0).unwrap()) {
+            let record = Record::from_stored(draft.finish(1)).unwrap();
+            assert_eq!(record.stream, stream_of(4, shard, 2));
+            let mut content = Content::default();
+            content.fold(&record).unwrap();
+            let assignment: Assignment = content.get("assignment/s").unwrap().unwrap();
+            assert!(!assignment.is_paused);
+            found.push((assignment.start.after, letters(&content)));
+        }
+        let moved = vec!["1-105-0:refused".to_owned()];
+        assert_eq!(found, [(104, Vec::new()), (105, moved)]);
+    }
+
+    #[test]
+    fn the_reason_of_an_erased_aggregate_is_not_handed_over() {
+        let mut mirror = mirror();
+        mirror.redact(&|stream| stream.id() == "b").unwrap();
+        assert_eq!(letters(&mirror.content), ["0-7-0:refused"]);
+        mirror.redact(&|stream| stream.id() == "a").unwrap();
+        assert_eq!(letters(&mirror.content), ["0-7-0:"]);
+    }
+}
