@@ -56,6 +56,7 @@ pub enum RequestCommand {
 }
 
 /// Stored: never reorder its variants or fields.
+// A standby reads and writes the same bytes: `crates/backup/src/follower/purge_request.rs`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RequestEvent {
     Started {

@@ -1,0 +1,217 @@
+//! Rewrites the source's records for one shard of the standby, and collects them for its next log entry.
+
+use std::mem;
+
+use bytes::Bytes;
+use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
+use phalanx_actors::format::erasure::{self, PURGE_REQUEST_TYPE};
+use phalanx_actors::format::modules::{self, MODULES_TYPE};
+use phalanx_actors::format::phase::{self, PHASE_TYPE, Phase};
+use phalanx_actors::format::record::{Draft, Record};
+use phalanx_actors::layout::Layout;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_outbox::restore::{Mirror, STREAM_TYPE as OUTBOX_TYPE};
+
+use super::error::CopyError;
+use super::mark::{Move, Seal, State};
+use super::plan::Plan;
+use crate::cut::visible_events;
+use crate::rewrite::{self, Placement};
+
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) shard: ShardId,
+    source_shards: u32,
+    layout: Layout,
+    /// The stream of all copied receipts, headers, updates and purge records.
+    bookkeeping: StreamName,
+    /// The state after this batch.
+    pub(super) state: State,
+    pub(super) contents: Contents,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Contents {
+    /// Sealed records. The leader sets their positions.
+    pub(super) records: Vec<Bytes>,
+    pub(super) bytes: usize,
+    /// One for each record, except in the final batch, which has nothing with an old position.
+    pub(super) moves: Vec<Move>,
+    last_old_position: u64,
+    pub(super) visible_events: u64,
+}
+
+impl Batch {
+    /// An empty batch for each shard.
+    pub(super) fn all(plan: &Plan, states: &[State]) -> Result<Vec<Self>, CopyError> {
+        let bookkeeping = StreamName::new(BOOKKEEPING_TYPE, &format!("standby-{}", plan.timeline))?;
+        let batches = (0..).zip(states).map(|(shard, state)| Self {
+            shard,
+            source_shards: plan.origin.source_shards,
+            layout: plan.layout.clone(),
+            bookkeeping: bookkeeping.clone(),
+            state: state.clone(),
+            contents: Contents::default(),
+        });
+        Ok(batches.collect())
+    }
+
+    fn parent(&self) -> ShardId {
+        self.shard % self.source_shards
+    }
+
+    /// Ends the batch at these positions and times of the source's shards, and begins the next.
+    pub(super) fn take(&mut self, positions: &[u64], times_us: &[i64]) -> Self {
+        let parent = self.parent();
+        if positions[parent as usize] > self.state.position(parent) {
+            self.state.time_us = times_us[parent as usize];
+        }
+        for (cut, position) in self.state.cut.iter_mut().zip(positions) {
+            *cut = u64::max(*cut, *position);
+        }
+        Self {
+            shard: self.shard,
+            source_shards: self.source_shards,
+            layout: self.layout.clone(),
+            bookkeeping: self.bookkeeping.clone(),
+            state: self.state.clone(),
+            contents: mem::take(&mut self.contents),
+        }
+    }
+
+    /// Adds this shard's part of a record of its parent, unless an earlier batch had it.
+    pub(super) fn copy(&mut self, record: &Record, placement: &Placement) -> Result<(), CopyError> {
+        if record.first_position <= self.state.position(self.parent()) {
+            return Ok(());
+        }
+        let count = self.contents.records.len();
+        match placement {
+            Placement::Shard(_) => self.push(record)?,
+            Placement::Local => self.inherit(record)?,
+            Placement::SplitHeader => {}
+            Placement::Updates(updates) => match erasure::purge(record) {
+                Some(purge) => self.push_purge(record.time_us, purge.streams)?,
+                None => self.push_updates(record.time_us, updates)?,
+            },
+        }
+        let contents = &mut self.contents;
+        if contents.records.len() > count {
+            let previous = mem::replace(&mut contents.last_old_position, record.first_position);
+            contents
+                .moves
+                .push((record.first_position - previous, record.event_count));
+        }
+        Ok(())
+    }
+
+    /// Adds a record that belongs to this shard.
+    pub(super) fn push(&mut self, record: &Record) -> Result<(), CopyError> {
+        if record.stream.aggregate_type() == BOOKKEEPING_TYPE {
+            let sequence = self.next_sequence();
+            let renamed = rewrite::renamed(record, self.bookkeeping.id(), sequence)?;
+            self.push_bytes(renamed.bytes);
+            return Ok(());
+        }
+        if let Some(code) = modules::content_of(record) {
+            self.state.revision = self.state.revision.max(code.revision);
+        }
+        self.state.has_tombstone |= erasure::is_tombstone(record);
+        self.contents.visible_events += visible_events(record);
+        self.push_bytes(record.bytes.clone());
+        Ok(())
+    }
+
+    /// Adds a record with those of the updates that concern this shard, if any do.
+    pub(super) fn push_updates(
+        &mut self,
+        time_us: i64,
+        updates: &[Update],
+    ) -> Result<(), CopyError> {
+        let is_own = |update: &&Update| {
+            rewrite::shard_of_update(update, &self.layout).is_none_or(|shard| shard == self.shard)
+        };
+        let own: Vec<Update> = updates.iter().filter(is_own).cloned().collect();
+        if !own.is_empty() {
+            let sequence = self.next_sequence();
+            let draft = effects::update_record(&self.bookkeeping, sequence, time_us, own, vec![])?;
+            self.push_draft(draft);
+        }
+        Ok(())
+    }
+
+    fn push_purge(&mut self, time_us: i64, mut streams: Vec<StreamName>) -> Result<(), CopyError> {
+        streams.retain(|stream| self.layout.shard_of(stream) == self.shard);
+        if !streams.is_empty() {
+            let sequence = self.next_sequence();
+            let draft =
+                erasure::purge_record(&self.bookkeeping, sequence, time_us, &streams, vec![])?;
+            self.push_draft(draft);
+        }
+        Ok(())
+    }
+
+    /// Takes over what a record says about the parent as a whole.
+    fn inherit(&mut self, record: &Record) -> Result<(), CopyError> {
+        match record.stream.aggregate_type() {
+            PHASE_TYPE => self.note_phase(record)?,
+            PURGE_REQUEST_TYPE => self.state.purge.get_or_insert_default().fold(record)?,
+            OUTBOX_TYPE => self.mirror_subscriptions(record)?,
+            MODULES_TYPE => self.mirror_marker(record)?,
+            // The membership and gaps.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn note_phase(&mut self, record: &Record) -> Result<(), CopyError> {
+        let Some(phase) = phase::phase_of(record)? else {
+            return Ok(());
+        };
+        let position = record.last_position();
+        self.state.seal = match phase {
+            Phase::Sealed { seal: number, .. } => Some(Seal { number, position }),
+            _ => None,
+        };
+        if let Some(promotion) = phase.promotion() {
+            self.state.predecessors.clone_from(&promotion.predecessors);
+        }
+        Ok(())
+    }
+
+    fn mirror_subscriptions(&mut self, record: &Record) -> Result<(), CopyError> {
+        let mirrored = Mirror::stream(&record.stream, self.shard, self.layout.shards());
+        let Some((generation, stream)) = mirrored else {
+            return Ok(());
+        };
+        self.state.generation = self.state.generation.max(generation);
+        let renamed = rewrite::renamed(record, stream.id(), record.first_sequence)?;
+        // A purge removes a dead letter's reason only in its aggregate's shard.
+        let is_elsewhere = |stream: &StreamName| self.layout.shard_of(stream) != self.shard;
+        let redacted = erasure::redact(&renamed, &is_elsewhere)?;
+        self.push_bytes(redacted.unwrap_or(renamed).bytes);
+        Ok(())
+    }
+
+    /// Drops the module markers of earlier layouts, one of which may have the name of this shard's.
+    fn mirror_marker(&mut self, record: &Record) -> Result<(), CopyError> {
+        if record.stream == modules::marker_stream(self.parent(), self.source_shards)? {
+            let stream = modules::marker_stream(self.shard, self.layout.shards())?;
+            self.push_bytes(rewrite::renamed(record, stream.id(), record.first_sequence)?.bytes);
+        }
+        Ok(())
+    }
+
+    pub(super) fn push_draft(&mut self, draft: Draft) {
+        self.push_bytes(draft.finish(1));
+    }
+
+    fn push_bytes(&mut self, record: Bytes) {
+        self.contents.bytes += record.len();
+        self.contents.records.push(record);
+    }
+
+    fn next_sequence(&mut self) -> u64 {
+        self.state.bookkeeping += 1;
+        self.state.bookkeeping
+    }
+}

@@ -1,0 +1,103 @@
+//! Why a follower stops.
+
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::names::{InvalidId, Position, ShardId};
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_outbox::restore::CarryoverError;
+
+use crate::error::BackupError;
+
+/// A follower's error, by what its caller should do.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FollowError {
+    /// An election, overload or another follower. It passes by itself.
+    #[error("{0}")]
+    Retry(String),
+    /// An operator may have to act.
+    #[error("{0}")]
+    Failing(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CopyError {
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error("the store did not answer in time")]
+    Timeout,
+    #[error("shard {shard} of the standby: {failure}")]
+    Leader { shard: ShardId, failure: Failure },
+    #[error("another node has continued the copy in shard {0}")]
+    Overtaken(ShardId),
+    #[error("a newer release has continued the copy; upgrade this node")]
+    NewerMark,
+    #[error(
+        "the standby's layout does not fit the source's: cluster.shards must be a multiple of {source_shards}, and \
+         cluster.boundaries must be the source's unless that has one shard. Start the standby again with empty \
+         data directories"
+    )]
+    Layout { source_shards: u32 },
+    #[error(
+        "the standby's layout would split the source's transaction at {position}, of the types {types}. Start the \
+         standby again with empty data directories and the boundaries that `phalanx cluster plan` prints, or set \
+         standby.split_transactions = true"
+    )]
+    Split { position: Position, types: String },
+    #[error("the source's record at {position} has the unknown type `{kind}`; upgrade the standby")]
+    UnknownType { position: Position, kind: String },
+    #[error(
+        "the source's record at {0} is not in its aggregate's shard; use `phalanx restore --shards` instead"
+    )]
+    Misplaced(Position),
+    #[error(
+        "the source's record at {0} has reached the standby's own positions; start the standby again with empty \
+         data directories"
+    )]
+    PositionsExhausted(Position),
+    #[error("the standby has not copied a seal of every source shard")]
+    NotSealed,
+    #[error("failed to carry the subscriptions over: {0}")]
+    Subscriptions(#[from] CarryoverError),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    #[error(transparent)]
+    Name(#[from] InvalidId),
+}
+
+impl CopyError {
+    /// Whether the store is unreachable or has lost data. An upgrade would not help.
+    pub(super) fn is_store_failure(&self) -> bool {
+        match self {
+            Self::Backup(BackupError::Newer { .. } | BackupError::Codec(_)) => false,
+            Self::Backup(_) | Self::Timeout => true,
+            _ => false,
+        }
+    }
+}
+
+pub(super) fn is_transient(failure: &Failure) -> bool {
+    matches!(
+        failure.kind,
+        FailureKind::NoLeader
+            | FailureKind::NotReady
+            | FailureKind::Overloaded
+            | FailureKind::OutcomeUnknown
+            | FailureKind::ShuttingDown
+    )
+}
+
+impl From<CopyError> for FollowError {
+    fn from(error: CopyError) -> Self {
+        let text = error.to_string();
+        match error {
+            CopyError::Leader { failure, .. } if is_transient(&failure) => Self::Retry(text),
+            CopyError::Overtaken(_) | CopyError::NotSealed => Self::Retry(text),
+            CopyError::Backup(BackupError::Newer { .. }) => {
+                Self::Failing(format!("{text}; upgrade the standby"))
+            }
+            CopyError::Backup(error) if error.is_damage() => Self::Failing(format!(
+                "{text}; put it back, or run `phalanx backup verify` for other remedies"
+            )),
+            _ => Self::Failing(text),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Ends the copy: stores the ending, and gives each shard a final batch with its subscriptions and its purge request.
+//!
+//! Invariant: every decision is in shard 0 before another shard acts on it, so a repetition completes the same promotion.
+
+use jiff::Timestamp;
+use phalanx_actors::format::effects::Update;
+use phalanx_actors::format::phase::{Predecessor, Promotion};
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_outbox::restore::Handover;
+
+use super::batch::Batch;
+use super::error::CopyError;
+use super::logs::Logs;
+use super::lost::{self, Loss};
+use super::mark::{self, End, Ending, State};
+use super::plan::Plan;
+
+const MAX_LEFT_OUT: usize = 100;
+const PAUSE_REASON: &str = "promoted after the source was lost";
+
+pub(super) async fn run(
+    plan: &Plan,
+    logs: &mut Logs,
+    ending: Ending,
+) -> Result<Promotion, CopyError> {
+    let mut end = match logs.end() {
+        Some(stored) => stored.clone(),
+        None => Box::pin(decide(plan, logs.states(), ending)).await?,
+    };
+    // These marks also stop any other follower that is in a round.
+    let mut batches = Batch::all(plan, logs.states())?;
+    for batch in &mut batches {
+        batch.state.end = Some(end.clone());
+    }
+    logs.append_decision(batches).await?;
+    crash_point!("standby::ending");
+    if !logs.states().iter().all(State::is_final) {
+        let loss = match end.ending {
+            Ending::Sealed => Loss::default(),
+            Ending::Lost => Box::pin(lost::copy_rest(plan, logs, &mut end)).await?,
+        };
+        let batches = Box::pin(final_batches(plan, logs, &end, loss)).await?;
+        logs.append_decision(batches).await?;
+    }
+    crash_point!("standby::finished");
+    Ok(Promotion {
+        origin: plan.origin,
+        time_us: end.time_us,
+        predecessors: match end.ending {
+            Ending::Sealed => predecessors(plan, logs.states())?,
+            Ending::Lost => Vec::new(),
+        },
+        ends: logs.positions().to_vec(),
+        left_out: left_out(logs.states()),
+    })
+}
+
+async fn decide(plan: &Plan, states: &[State], ending: Ending) -> Result<End, CopyError> {
+    let rest = match ending {
+        Ending::Sealed if states.iter().all(|it| it.seal.is_some()) => None,
+        Ending::Sealed => return Err(CopyError::NotSealed),
+        Ending::Lost => Box::pin(lost::find_rest(plan, states)).await?,
+    };
+    let time_us = Timestamp::now().as_microsecond();
+    Ok(End {
+        ending,
+        time_us,
+        rest,
+    })
+}
+
+async fn final_batches(
+    plan: &Plan,
+    logs: &Logs,
+    end: &End,
+    mut loss: Loss,
+) -> Result<Vec<Batch>, CopyError> {
+    let mut subscriptions = Handover::new(logs.mirrors().await?, plan.origin.source_shards)?;
+    if end.ending == Ending::Lost {
+        // The source may still be running.
+        subscriptions.pause(PAUSE_REASON);
+        loss.updates.push(Update::Pause(true));
+    }
+    let mut batches = Batch::all(plan, logs.states())?;
+    let mut wanted = Vec::new();
+    for batch in &batches {
+        let mut positions = subscriptions.positions(batch.shard);
+        positions.extend(batch.state.purge.map(|request| request.through));
+        wanted.push(positions);
+    }
+    let locations = logs.locate(wanted).await?;
+    for (batch, draft) in batches
+        .iter_mut()
+        .zip(subscriptions.finish(&locations, end.time_us)?)
+    {
+        batch.push_draft(draft);
+    }
+    for record in &loss.records {
+        batches[plan.layout.shard_of(&record.stream) as usize].push(record)?;
+    }
+    loss.left_out.truncate(MAX_LEFT_OUT);
+    for (batch, locations) in batches.iter_mut().zip(&locations) {
+        batch.push_updates(end.time_us, &loss.updates)?;
+        if let Some(mut request) = batch.state.purge {
+            request.through = locations.get(&request.through).map_or(0, |it| it.position);
+            // The purger of a shard without erasures sleeps, and would never end the request.
+            request.is_running &= batch.state.has_tombstone;
+            let draft = request.draft(batch.shard, plan.layout.shards(), end.time_us)?;
+            batch.push_draft(draft);
+        }
+        batch.state.end = Some(end.clone());
+        batch.state.left_out = Some(loss.left_out.clone());
+    }
+    Ok(batches)
+}
+
+/// The source's predecessors, and then the source.
+fn predecessors(plan: &Plan, states: &[State]) -> Result<Vec<Predecessor>, CopyError> {
+    let mut seals = Vec::new();
+    for state in mark::slowest_children(states) {
+        seals.push(state.seal.ok_or(CopyError::NotSealed)?.position);
+    }
+    let mut all = states[0].predecessors.clone();
+    let timeline = plan.origin.source;
+    all.push(Predecessor { timeline, seals });
+    Ok(all)
+}
+
+/// The final marks differ if the store failed between two attempts.
+fn left_out(states: &[State]) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for line in states.iter().flat_map(|it| it.left_out.iter().flatten()) {
+        if lines.len() < MAX_LEFT_OUT && !lines.contains(line) {
+            lines.push(line.clone());
+        }
+    }
+    lines
+}

@@ -1,0 +1,307 @@
+//! Copies the rest of a lost source's backup as a restore would, and describes what is left out.
+//!
+//! The store may be lost with the source. Its failures are then reported, and do not stop the promotion.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use phalanx_actors::format::effects::Update;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::StreamName;
+
+use super::error::CopyError;
+use super::logs::Logs;
+use super::mark::{self, End, Rest, State};
+use super::plan::Plan;
+use super::rounds::Rounds;
+use crate::erasure::{ErasedAggregates, ErasureReport, Erasures, erased_beyond};
+use crate::error::BackupError;
+use crate::objects::ShardFolder;
+use crate::reader::{ReadAhead, ShardReader};
+use crate::rewrite;
+
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Attempts while the store answers with errors.
+const ATTEMPTS: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Names in one line of the report.
+const MAX_NAMES: usize = 20;
+
+const STORE_FAILED: &str = "perhaps the source's newest events and erasures: the store did not answer, or its backup \
+                            could not be read";
+const TORN: &str = "perhaps the causes of some of the newest events: the last part of the copy reached only some \
+                    shards, and could not be read again";
+
+/// What the loss of the source adds to the final batches.
+#[derive(Debug, Default)]
+pub(super) struct Loss {
+    /// Tombstones that the cut lacks, and the releases of their claims.
+    pub(super) records: Vec<Record>,
+    pub(super) updates: Vec<Update>,
+    pub(super) left_out: Vec<String>,
+}
+
+/// What the backup has beyond the copy; `None` if the store fails.
+pub(super) async fn find_rest(plan: &Plan, states: &[State]) -> Result<Option<Rest>, CopyError> {
+    for attempt in 1..=ATTEMPTS {
+        let error = match within(LISTING_TIMEOUT, list_ends(plan)).await {
+            Ok(until) => {
+                let (from, revision) = (mark::positions(states), mark::revision(states));
+                return Ok(Some(Rest {
+                    from,
+                    revision,
+                    until,
+                }));
+            }
+            Err(error) => error,
+        };
+        if !wait_to_retry(error, attempt).await? {
+            break;
+        }
+    }
+    Ok(None)
+}
+
+async fn list_ends(plan: &Plan) -> Result<Vec<u64>, CopyError> {
+    let mut ends = Vec::new();
+    let shards = plan.manifest().await?.shards;
+    for shard in 0..shards {
+        ends.push(list_end(plan.folder(shard)));
+    }
+    Ok(try_join_all(ends).await?)
+}
+
+/// A shard's last position. Damage is left for the cut to report.
+async fn list_end(folder: ShardFolder) -> Result<u64, BackupError> {
+    let head = match folder.head().await {
+        Err(error) if error.is_damage() => None,
+        read => read?,
+    };
+    let head = head.unwrap_or_default();
+    // The head may lag.
+    let Some(object) = folder.list(head.segment).await?.objects.pop() else {
+        return Ok(head.position);
+    };
+    let last = match folder.read(object).await {
+        Err(error) if error.is_damage() => object.last,
+        read => read?.records.last().map(Record::last_position),
+    };
+    Ok(head.position.max(last.unwrap_or(object.first)))
+}
+
+/// Copies `end.rest`. Clears it if the store fails, so that a repetition does not read on.
+pub(super) async fn copy_rest(
+    plan: &Plan,
+    logs: &mut Logs,
+    end: &mut End,
+) -> Result<Loss, CopyError> {
+    let mut attempt = 0;
+    let mut loss = loop {
+        let Some(rest) = &end.rest else {
+            break Loss::reporting(STORE_FAILED.to_owned());
+        };
+        attempt += 1;
+        let error = match Box::pin(try_copy_rest(plan, logs, rest, end.time_us)).await {
+            Ok(loss) => break loss,
+            Err(error) => error,
+        };
+        if !wait_to_retry(error, attempt).await? {
+            end.rest = None;
+        }
+    };
+    if mark::is_torn(logs.states()) {
+        loss.left_out.insert(0, TORN.to_owned());
+    }
+    Ok(loss)
+}
+
+async fn try_copy_rest(
+    plan: &Plan,
+    logs: &mut Logs,
+    rest: &Rest,
+    time_us: i64,
+) -> Result<Loss, CopyError> {
+    // Once a shard has its final batch, the cut is repeated only for its erasures and its report.
+    let is_copied = logs.states().iter().any(State::is_final);
+    let mut rounds = within(READ_TIMEOUT, Rounds::of_rest(plan, logs.states(), rest)).await?;
+    while let Some(batches) = within(READ_TIMEOUT, rounds.next()).await? {
+        if !is_copied {
+            logs.append(batches).await?;
+        }
+    }
+    let mut loss = Box::pin(keep_erased(plan, rest, &rounds.tombstones, time_us)).await?;
+    loss.left_out.extend(rounds.left_out());
+    Ok(loss)
+}
+
+/// Erases the aggregates whose tombstones are beyond `rest.from`, and not among those `copied` from there.
+pub(super) async fn keep_erased(
+    plan: &Plan,
+    rest: &Rest,
+    copied: &BTreeSet<StreamName>,
+    time_us: i64,
+) -> Result<Loss, CopyError> {
+    let beyond = within(
+        READ_TIMEOUT,
+        erased_beyond(&plan.store, plan.origin.source, &rest.from),
+    );
+    let missing: Vec<String> = match beyond.await {
+        Err(CopyError::Backup(damage)) if damage.is_damage() => {
+            let line = format!("perhaps the source's newest erasures: {damage}");
+            return Ok(Loss::reporting(line));
+        }
+        read => read?.difference(copied).map(ToString::to_string).collect(),
+    };
+    if missing.is_empty() {
+        return Ok(Loss::default());
+    }
+    let erased = match Box::pin(read_history(plan, rest)).await {
+        Err(error) if error.is_store_failure() => {
+            let line = format!(
+                "the erasures of {}; erase them again: {error}",
+                list(&missing)
+            );
+            return Ok(Loss::reporting(line));
+        }
+        read => read?,
+    };
+    let mut records = Vec::new();
+    for record in erased.records(time_us) {
+        records.push(rewrite::follow_aggregate(record?, &plan.layout, |_| 1)?);
+    }
+    Ok(Loss {
+        records,
+        updates: erased.updates(),
+        left_out: describe(erased.report()),
+    })
+}
+
+/// Reads all that the standby has copied again, to find the claims and pending effects of erased aggregates.
+async fn read_history(plan: &Plan, rest: &Rest) -> Result<ErasedAggregates, CopyError> {
+    let erasures = within(
+        READ_TIMEOUT,
+        Erasures::read(&plan.store, plan.origin.source),
+    );
+    let mut erased = ErasedAggregates::new(erasures.await?);
+    for (shard, end) in (0_u32..).zip(rest.from.clone()) {
+        Box::pin(read_shard(plan.folder(shard), end, &mut erased)).await?;
+    }
+    let until = Some(rest.until.as_slice());
+    let mut cut = within(READ_TIMEOUT, plan.cut(&rest.from, rest.revision, until)).await?;
+    while let Some((_, records)) = within(READ_TIMEOUT, cut.next(&mut |_| {})).await? {
+        for record in &records {
+            erased.observe(record)?;
+        }
+    }
+    within(READ_TIMEOUT, erased.carry_hooks(&plan.store)).await?;
+    Ok(erased)
+}
+
+/// Reads a shard up to position `end`, without a cut: the standby has every one of these records.
+async fn read_shard(
+    folder: ShardFolder,
+    end: u64,
+    erased: &mut ErasedAggregates,
+) -> Result<(), CopyError> {
+    let mut reader = within(
+        READ_TIMEOUT,
+        ShardReader::resume(folder, ReadAhead::shared_by(1), 0),
+    )
+    .await?;
+    let mut position = 0;
+    while position < end {
+        match reader.take() {
+            Some(record) => {
+                erased.observe(&record)?;
+                position = record.last_position();
+            }
+            // This fails if the backup ends before `end`.
+            None => within(READ_TIMEOUT, load(&mut reader, end)).await?,
+        }
+    }
+    Ok(())
+}
+
+async fn load(reader: &mut ShardReader, required: u64) -> Result<(), BackupError> {
+    reader.peek(required).await?;
+    Ok(())
+}
+
+impl Loss {
+    fn reporting(line: String) -> Self {
+        Self {
+            left_out: vec![line],
+            ..Self::default()
+        }
+    }
+}
+
+fn describe(report: ErasureReport) -> Vec<String> {
+    let withheld: Vec<String> = report.withheld.into_iter().map(|it| it.aggregate).collect();
+    let held: Vec<String> = report.held_effects.into_iter().map(|it| it.id).collect();
+    let findings = [
+        (
+            "the states of these aggregates, which were erased after the last copied event",
+            withheld,
+        ),
+        (
+            "these effects, whose source or target was erased later; they stay parked until you run \
+             `phalanx effects reject`, `retry` or `discard`",
+            held,
+        ),
+        (
+            "these pending effects, whose bodies are purged",
+            report.lost_effect_ids,
+        ),
+        (
+            "these aggregates, which cascades will erase once effects are resumed",
+            report.cascades,
+        ),
+        (
+            "the cascades of these erased aggregates, whose tombstones cannot be read",
+            report.unknown_cascades,
+        ),
+        ("perhaps the erasures in these notes", report.damaged_notes),
+    ];
+    let found = findings.into_iter().filter(|(_, names)| !names.is_empty());
+    found
+        .map(|(what, names)| format!("{what}: {}", list(&names)))
+        .collect()
+}
+
+fn list(names: &[String]) -> String {
+    let (shown, others) = names.split_at(names.len().min(MAX_NAMES));
+    match others.len() {
+        0 => shown.join(", "),
+        count => format!("{} and {count} more", shown.join(", ")),
+    }
+}
+
+/// Returns false if the store is to be given up. An error that is not the store's is passed on.
+async fn wait_to_retry(error: CopyError, attempt: u32) -> Result<bool, CopyError> {
+    if !error.is_store_failure() {
+        return Err(error);
+    }
+    phalanx_base::warn!(attempt, %error, "failed to read the rest of the lost source's backup");
+    if attempt >= ATTEMPTS || matches!(error, CopyError::Timeout) {
+        return Ok(false);
+    }
+    tokio::time::sleep(RETRY_PAUSE).await;
+    Ok(true)
+}
+
+/// Limits the time of a read, and moves its future to the heap.
+fn within<T, E: Into<CopyError>>(
+    limit: Duration,
+    read: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<T, CopyError>> {
+    let read = Box::pin(read);
+    async move {
+        match tokio::time::timeout(limit, read).await {
+            Ok(result) => result.map_err(Into::into),
+            Err(_) => Err(CopyError::Timeout),
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The content of a mark: the follower's state in one shard, and the old positions of the batch before it.
+//!
+//! It is a version byte and then bincode: never reorder fields or variants. No purge reaches a mark, so it holds
+//! nothing of any event.
+
+use phalanx_actors::format::codec::{self, CodecError};
+use phalanx_actors::format::phase::{Mark, Predecessor};
+use phalanx_actors::names::ShardId;
+use phalanx_outbox::restore::Location;
+use serde::{Deserialize, Serialize};
+
+use super::error::CopyError;
+use super::purge_request::PurgeRequest;
+
+const VERSION: u8 = 1;
+
+/// A record of a batch: its old position minus that of the record before it, and its number of events.
+pub(super) type Move = (u64, u32);
+
+/// What one shard of the standby has copied.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct State {
+    /// A position of each source shard. This shard has its records up to its parent's, and they depend on nothing
+    /// beyond the others.
+    pub(super) cut: Vec<u64>,
+    /// The time of the parent's record at the cut.
+    pub(super) time_us: i64,
+    pub(super) seal: Option<Seal>,
+    /// The source's own predecessors.
+    pub(super) predecessors: Vec<Predecessor>,
+    pub(super) purge: Option<PurgeRequest>,
+    pub(super) has_tombstone: bool,
+    /// The newest mirrored generation of the subscriptions' store.
+    pub(super) generation: u64,
+    /// The newest module revision whose code is in this shard.
+    pub(super) revision: u64,
+    /// The last sequence number of the follower's bookkeeping stream.
+    pub(super) bookkeeping: u64,
+    pub(super) has_caught_up: bool,
+    pub(super) end: Option<End>,
+    /// Set in the final mark.
+    pub(super) left_out: Option<Vec<String>>,
+}
+
+/// The record that has sealed a source shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Seal {
+    pub(super) number: u64,
+    pub(super) position: u64,
+}
+
+/// What has become of the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Ending {
+    Sealed,
+    Lost,
+}
+
+/// What a promotion decides first, so that a repetition has the same result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct End {
+    pub(super) ending: Ending,
+    pub(super) time_us: i64,
+    /// `None` if the source is sealed, or its store has failed.
+    pub(super) rest: Option<Rest>,
+}
+
+/// The part of a lost source's backup that was not copied when the promotion began.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Rest {
+    pub(super) from: Vec<u64>,
+    /// The module revision at `from`.
+    pub(super) revision: u64,
+    pub(super) until: Vec<u64>,
+}
+
+impl State {
+    pub(super) fn empty(source_shards: u32) -> Self {
+        Self {
+            cut: vec![0; source_shards as usize],
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn position(&self, source_shard: ShardId) -> u64 {
+        self.cut.get(source_shard as usize).copied().unwrap_or(0)
+    }
+
+    pub(super) fn is_final(&self) -> bool {
+        self.left_out.is_some()
+    }
+}
+
+pub(super) fn encode(state: &State, moves: &[Move]) -> Result<Vec<u8>, CodecError> {
+    let mut content = vec![VERSION];
+    codec::append(&mut content, &(state, moves))?;
+    Ok(content)
+}
+
+pub(super) fn decode(content: &[u8]) -> Result<(State, Vec<Move>), CopyError> {
+    match content.split_first() {
+        Some((&VERSION, rest)) => Ok(codec::from_bytes(rest)?),
+        _ => Err(CopyError::NewerMark),
+    }
+}
+
+/// For each source shard, the state of the child that has least of it. `states` is by shard of the standby.
+pub(super) fn slowest_children(states: &[State]) -> Vec<&State> {
+    let parents = states.first().map_or(0, |it| it.cut.len());
+    let mut slowest = Vec::new();
+    for parent in 0..parents {
+        let children = states.iter().skip(parent).step_by(parents);
+        slowest.extend(children.min_by_key(|it| it.cut.get(parent).copied()));
+    }
+    slowest
+}
+
+/// How far each source shard is copied to all its children.
+pub(super) fn positions(states: &[State]) -> Vec<u64> {
+    let slowest = (0..).zip(slowest_children(states));
+    slowest.map(|(parent, it)| it.position(parent)).collect()
+}
+
+pub(super) fn revision(states: &[State]) -> u64 {
+    states.iter().map(|it| it.revision).max().unwrap_or(0)
+}
+
+/// Whether a round has reached only some shards, so that a record may lack its cause.
+pub(super) fn is_torn(states: &[State]) -> bool {
+    let copied = positions(states);
+    let is_ahead = |state: &State| state.cut.iter().zip(&copied).any(|(cut, has)| cut > has);
+    states.iter().any(is_ahead)
+}
+
+/// The old and new positions of one batch.
+#[derive(Debug, Clone)]
+pub(super) struct PositionMap {
+    /// The mark's number.
+    pub(super) number: u64,
+    /// The parent's position after the batch.
+    pub(super) end: u64,
+    /// The new position before the batch.
+    before: u64,
+    moves: Vec<Move>,
+}
+
+impl PositionMap {
+    pub(super) fn of(mark: &Mark, parent: ShardId) -> Result<Self, CopyError> {
+        let (state, moves) = decode(&mark.content)?;
+        let events: u64 = moves.iter().map(|(_, events)| u64::from(*events)).sum();
+        Ok(Self {
+            number: mark.number,
+            end: state.position(parent),
+            before: mark.position.saturating_sub(events + 1),
+            moves,
+        })
+    }
+
+    /// Locates a position of the parent. This must be the first batch whose `end` reaches it.
+    pub(super) fn locate(&self, wanted: u64) -> Location {
+        let (mut old, mut position, mut is_exact) = (0_u64, self.before, false);
+        for &(distance, events) in &self.moves {
+            old += distance;
+            let Some(offset) = wanted.checked_sub(old) else {
+                break;
+            };
+            is_exact = offset < u64::from(events);
+            position += offset.saturating_add(1).min(u64::from(events));
+        }
+        Location { position, is_exact }
+    }
+}

@@ -1,0 +1,156 @@
+//! Copies a source's backup into the logs of a running standby.
+//!
+//! ```text
+//! store -> cut -> rounds -> one batch per shard -> logs -> service, on each leader
+//! ```
+//!
+//! New shard `n` gets records only from its *parent*, source shard `n % source shards`.
+//!
+//! Invariant: a batch is one log entry that ends with a mark, and is appended only after the mark that it was built
+//! on. So the marks are all the state there is, and two followers never copy a record twice.
+
+mod batch;
+mod error;
+mod finish;
+mod logs;
+mod lost;
+mod mark;
+mod plan;
+mod purge_request;
+mod rounds;
+mod service;
+#[cfg(test)]
+mod tests;
+
+use futures_util::future::join;
+use phalanx_actors::format::phase::{Origin, Promotion};
+use phalanx_cluster::routing::Router;
+
+use self::batch::Batch;
+use self::error::CopyError;
+pub(crate) use self::error::FollowError;
+use self::logs::Logs;
+pub(crate) use self::mark::Ending;
+use self::plan::Plan;
+use self::rounds::Rounds;
+pub(crate) use self::service::serve;
+use crate::store::Store;
+
+#[derive(Debug, Clone)]
+pub(crate) struct FollowerDeps {
+    pub(crate) router: Router,
+    /// The source's backup.
+    pub(crate) store: Store,
+    pub(crate) origin: Origin,
+    /// The standby's timeline.
+    pub(crate) timeline: u64,
+    pub(crate) split_transactions: bool,
+    /// A round ends with the group that takes a batch to this size.
+    pub(crate) batch_bytes: usize,
+}
+
+/// What all shards of the standby have committed. The lists are by source shard.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Copied {
+    pub(crate) positions: Vec<u64>,
+    /// The time of the record at each position; 0 without one.
+    pub(crate) times_us: Vec<i64>,
+    /// The seal's number, where the newest phase is sealed.
+    pub(crate) seals: Vec<Option<u64>>,
+    /// Whether the first copy is complete. It stays true.
+    pub(crate) has_caught_up: bool,
+    /// Set once a promotion has begun, which [`Follower::finish`] completes.
+    pub(crate) ending: Option<Ending>,
+}
+
+/// Applies the backup in rounds. After a failed or cancelled call, the next one starts from the marks again.
+#[derive(Debug)]
+pub(crate) struct Follower {
+    plan: Plan,
+    logs: Logs,
+    reading: Option<Reading>,
+}
+
+#[derive(Debug)]
+struct Reading {
+    rounds: Box<Rounds>,
+    /// The round that was read while the previous one was appended.
+    next: Result<Option<Vec<Batch>>, CopyError>,
+}
+
+impl Follower {
+    /// Reads the marks. It does not contact the store.
+    pub(crate) async fn resume(deps: FollowerDeps) -> Result<Self, FollowError> {
+        let plan = Plan {
+            store: deps.store,
+            origin: deps.origin,
+            layout: deps.router.layout().clone(),
+            timeline: deps.timeline,
+            split_transactions: deps.split_transactions,
+            batch_bytes: deps.batch_bytes,
+        };
+        let source_shards = plan.origin.source_shards;
+        if !plan.layout.shards().is_multiple_of(source_shards) {
+            return Err(CopyError::Layout { source_shards }.into());
+        }
+        let mut logs = Logs::new(deps.router, source_shards);
+        logs.reload().await?;
+        Ok(Self {
+            plan,
+            logs,
+            reading: None,
+        })
+    }
+
+    pub(crate) fn copied(&self) -> Copied {
+        let states = self.logs.states();
+        let slowest = mark::slowest_children(states);
+        Copied {
+            positions: mark::positions(states),
+            times_us: slowest.iter().map(|it| it.time_us).collect(),
+            seals: slowest
+                .iter()
+                .map(|it| it.seal.map(|seal| seal.number))
+                .collect(),
+            has_caught_up: states.iter().all(|it| it.has_caught_up),
+            ending: self.logs.end().map(|end| end.ending),
+        }
+    }
+
+    /// Applies one round. Returns false if the store has nothing to apply, or a promotion has begun.
+    pub(crate) async fn step(&mut self) -> Result<bool, FollowError> {
+        let (mut rounds, mut ready) = match self.reading.take() {
+            Some(Reading { rounds, next }) => (rounds, next?),
+            None => {
+                self.logs.reload().await?;
+                if self.logs.end().is_some() {
+                    return Ok(false);
+                }
+                let rounds = Box::pin(Rounds::following(&self.plan, self.logs.states()));
+                (Box::new(rounds.await?), None)
+            }
+        };
+        if ready.is_none() {
+            ready = Box::pin(rounds.poll()).await?;
+        }
+        let has_round = ready.is_some();
+        let next = match ready {
+            Some(batches) => {
+                let appending = Box::pin(self.logs.append(batches));
+                let (appended, next) = join(appending, Box::pin(rounds.next())).await;
+                appended?;
+                next
+            }
+            None => Ok(None),
+        };
+        self.reading = Some(Reading { rounds, next });
+        Ok(has_round)
+    }
+
+    /// Ends the copy. A repetition has the same result, and an ending that is stored already wins.
+    pub(crate) async fn finish(&mut self, ending: Ending) -> Result<Promotion, FollowError> {
+        self.reading = None;
+        self.logs.reload().await?;
+        Ok(Box::pin(finish::run(&self.plan, &mut self.logs, ending)).await?)
+    }
+}

@@ -1,0 +1,227 @@
+//! Divides a cut into rounds. A round has one batch for each shard of the standby, and ends between two groups.
+
+use std::collections::BTreeSet;
+
+use phalanx_actors::Aggregate as _;
+use phalanx_actors::effects::claims::Claim;
+use phalanx_actors::format::calls::CALL_TYPE;
+use phalanx_actors::format::effects::BOOKKEEPING_TYPE;
+use phalanx_actors::format::modules::{self, MODULES_TYPE};
+use phalanx_actors::format::record::Record;
+use phalanx_actors::format::retries::RETRIES_TYPE;
+use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
+use phalanx_actors::format::version::SHAPES_TYPE;
+use phalanx_actors::format::{erasure, group};
+use phalanx_actors::names::{Position, ShardId, StreamName};
+
+use super::batch::Batch;
+use super::error::CopyError;
+use super::mark::{self, Rest, State};
+use super::plan::Plan;
+use crate::cut::Cut;
+use crate::rewrite::{self, Placement};
+
+/// The hidden types that move like visible ones. One of a newer release may need a rule of its own.
+const MOVED_TYPES: [&str; 10] = [
+    "_audit",
+    BOOKKEEPING_TYPE,
+    CALL_TYPE,
+    Claim::TYPE,
+    MODULES_TYPE,
+    PASSES_TYPE,
+    RETRIES_TYPE,
+    SCHEDULE_TYPE,
+    SHAPES_TYPE,
+    UNIQUE_TYPE,
+];
+/// Groups or single records that are rewritten without yielding to other tasks.
+const GROUPS_PER_YIELD: u64 = 256;
+
+/// A group or single record of a source shard, with the placement of each record.
+type Group = (ShardId, Vec<(Record, Placement)>);
+
+/// It cannot be used after an error, or after a cancelled call.
+#[derive(Debug)]
+pub(super) struct Rounds {
+    plan: Plan,
+    cut: Cut,
+    batches: Vec<Batch>,
+    /// The last record taken of each source shard, and its time.
+    positions: Vec<u64>,
+    times_us: Vec<i64>,
+    /// An error that is returned after the round that it has ended.
+    error: Option<CopyError>,
+    is_source_lost: bool,
+    /// If the source is lost: the streams whose tombstones were taken.
+    pub(super) tombstones: BTreeSet<StreamName>,
+    split_transactions: u64,
+}
+
+impl Rounds {
+    /// Follows the backup from what the shards have.
+    pub(super) async fn following(plan: &Plan, states: &[State]) -> Result<Self, CopyError> {
+        let from = mark::positions(states);
+        let cut = plan.cut(&from, mark::revision(states), None).await?;
+        Self::new(plan, states, cut, from)
+    }
+
+    /// Reads the rest of a lost source's backup. It starts at `rest.from` whatever the shards have, because a
+    /// record is left out together with its dependents.
+    pub(super) async fn of_rest(
+        plan: &Plan,
+        states: &[State],
+        rest: &Rest,
+    ) -> Result<Self, CopyError> {
+        let until = Some(rest.until.as_slice());
+        let cut = plan.cut(&rest.from, rest.revision, until).await?;
+        Ok(Self {
+            is_source_lost: true,
+            ..Self::new(plan, states, cut, rest.from.clone())?
+        })
+    }
+
+    fn new(plan: &Plan, states: &[State], cut: Cut, from: Vec<u64>) -> Result<Self, CopyError> {
+        Ok(Self {
+            plan: plan.clone(),
+            cut,
+            batches: Batch::all(plan, states)?,
+            times_us: vec![0; from.len()],
+            positions: from,
+            error: None,
+            is_source_lost: false,
+            tombstones: BTreeSet::new(),
+            split_transactions: 0,
+        })
+    }
+
+    /// Like [`Self::next`], but looks for new objects first.
+    pub(super) async fn poll(&mut self) -> Result<Option<Vec<Batch>>, CopyError> {
+        Box::pin(self.cut.refresh()).await?;
+        let round = Box::pin(self.next()).await;
+        if !matches!(round, Ok(None)) {
+            // A source raises the manifest's format before it writes an object that needs it.
+            self.plan.manifest().await?;
+        }
+        round
+    }
+
+    /// The next round from the objects that are listed; `None` if it would change nothing.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Batch>>, CopyError> {
+        let (mut groups, mut is_full, mut has_caught_up) = (0_u64, false, false);
+        while !is_full && self.error.is_none() {
+            match self.next_group().await {
+                Ok(Some(group)) => {
+                    is_full = self.add(group)?;
+                    groups += 1;
+                }
+                Ok(None) => {
+                    has_caught_up = self.cut.has_first_copy();
+                    break;
+                }
+                Err(error) => self.error = Some(error),
+            }
+            if groups.is_multiple_of(GROUPS_PER_YIELD) {
+                tokio::task::yield_now().await;
+            }
+        }
+        let catches_up = has_caught_up && self.batches.iter().any(|it| !it.state.has_caught_up);
+        if groups == 0 && !catches_up {
+            return self.error.take().map_or(Ok(None), Err);
+        }
+        let mut round = Vec::new();
+        for batch in &mut self.batches {
+            batch.state.has_caught_up |= has_caught_up;
+            round.push(batch.take(&self.positions, &self.times_us));
+        }
+        Ok(Some(round))
+    }
+
+    /// What the rest of a lost source's backup lacked, once it is read.
+    pub(super) fn left_out(&self) -> Vec<String> {
+        let mut lines: Vec<String> = self
+            .cut
+            .left_out()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        if self.split_transactions > 0 && !self.plan.split_transactions {
+            lines.push(format!(
+                "transactions that this layout has split into single commands, without their idempotency keys: {}",
+                self.split_transactions
+            ));
+        }
+        lines
+    }
+
+    async fn next_group(&mut self) -> Result<Option<Group>, CopyError> {
+        let Some((parent, records)) = self.cut.next(&mut |_| {}).await? else {
+            return Ok(None);
+        };
+        let mut placed = Vec::with_capacity(records.len());
+        for record in records {
+            // The leader numbers retries, since it knows where their streams end.
+            let record = rewrite::follow_aggregate(record, &self.plan.layout, |_| 1)?;
+            let placement = self.place(parent, &record)?;
+            placed.push((record, placement));
+        }
+        Ok(Some((parent, placed)))
+    }
+
+    /// Fails for a record that this standby cannot take.
+    fn place(&self, parent: ShardId, record: &Record) -> Result<Placement, CopyError> {
+        let position = Position {
+            shard: parent,
+            number: record.first_position,
+        };
+        if record.last_position() >= self.plan.timeline {
+            return Err(CopyError::PositionsExhausted(position));
+        }
+        let kind = record.stream.aggregate_type();
+        if kind == MODULES_TYPE && !modules::is_code(record) {
+            return Ok(Placement::Local);
+        }
+        match rewrite::place(record, &self.plan.layout)? {
+            Placement::Shard(_) if kind.starts_with('_') && !MOVED_TYPES.contains(&kind) => {
+                let kind = kind.to_owned();
+                Err(CopyError::UnknownType { position, kind })
+            }
+            Placement::Shard(shard) if self.plan.parent_of(shard) != parent => {
+                Err(CopyError::Misplaced(position))
+            }
+            Placement::SplitHeader if !self.plan.split_transactions && !self.is_source_lost => {
+                let participants = group::participants(record)?;
+                let types: BTreeSet<&str> = participants
+                    .iter()
+                    .map(StreamName::aggregate_type)
+                    .collect();
+                let types = types.into_iter().collect::<Vec<&str>>().join(", ");
+                Err(CopyError::Split { position, types })
+            }
+            placement => Ok(placement),
+        }
+    }
+
+    /// Returns whether a batch is full now.
+    fn add(&mut self, (parent, records): Group) -> Result<bool, CopyError> {
+        let (parent, parents) = (parent as usize, self.positions.len());
+        let mut is_full = false;
+        for (record, placement) in records {
+            let children = match placement {
+                Placement::Shard(shard) => shard as usize..shard as usize + 1,
+                _ => parent..self.batches.len(),
+            };
+            for batch in self.batches[children].iter_mut().step_by(parents) {
+                batch.copy(&record, &placement)?;
+                is_full |= batch.contents.bytes >= self.plan.batch_bytes;
+            }
+            self.positions[parent] = record.last_position();
+            self.times_us[parent] = record.time_us;
+            self.split_transactions += u64::from(matches!(placement, Placement::SplitHeader));
+            if self.is_source_lost && erasure::is_tombstone(&record) {
+                self.tombstones.insert(record.stream);
+            }
+        }
+        Ok(is_full)
+    }
+}
