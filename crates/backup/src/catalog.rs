@@ -6,6 +6,7 @@
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use phalanx_actors::layout::Layout;
+pub use phalanx_base::settings::values::backup_url::is_point_name;
 
 use super::error::BackupError;
 use super::manifest::Manifest;
@@ -62,14 +63,6 @@ pub(super) struct Points {
     /// Oldest first.
     pub(super) intact: Vec<Point>,
     pub(super) damaged: Vec<BackupError>,
-}
-
-/// Whether a name is 1 to 100 of `A-Z a-z 0-9 . _ : -`, with a letter or digit first.
-pub fn is_point_name(name: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._:-".contains(c);
-    name.len() <= 100
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(is_allowed)
 }
 
 /// All timelines, or the `wanted` one, oldest first; never empty.

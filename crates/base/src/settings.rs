@@ -52,6 +52,7 @@ pub use self::sections::node::NodeSettings;
 pub use self::sections::projections::{ExtraProjectionSettings, ProjectionSettings, StoreText};
 pub use self::sections::raft::RaftSettings;
 pub use self::sections::sinks::{SaslMechanism, SinkKind, SinkSettings};
+pub use self::sections::standby::StandbySettings;
 pub use self::sections::stores::StoreSettings;
 pub use self::sections::tracing::TracingSettings;
 pub use self::sections::transport::{TlsSettings, TransportSettings};

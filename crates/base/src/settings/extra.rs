@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AppSettings, CallSettings, EndpointSettings, ErasureSettings, ExtraClusterSettings,
     ExtraHttpSettings, ExtraProjectionSettings, InboxSettings, ModuleSettings, Settings,
-    StoreSettings,
+    StandbySettings, StoreSettings,
 };
 
 /// The settings that [`Settings`] has no field for.
@@ -45,6 +45,8 @@ pub struct ExtraSettings {
     pub erasure: ErasureSettings,
     /// `[modules]`: JavaScript modules.
     pub modules: ModuleSettings,
+    /// `[standby]`: the cluster that this one follows.
+    pub standby: StandbySettings,
     #[cfg(test)]
     pub actors: tests::Section,
     #[cfg(test)]

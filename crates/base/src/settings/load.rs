@@ -277,7 +277,10 @@ fn merge(
             Err(error) => violations.push(Violation::new(&[key], format!("{setting} {error}"))),
         }
     };
-    for (key, path) in paths::KEYS.into_iter().zip(paths::values(&mut settings)) {
+    for (key, path) in paths::KEYS
+        .into_iter()
+        .zip(paths::values(&mut settings, &mut extra))
+    {
         resolve(key, path);
     }
     for (index, issuer) in settings.auth.issuers.iter_mut().enumerate() {

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use super::Settings;
 use super::environment::unquoted;
+use super::{ExtraSettings, Settings};
 
 /// The keys whose values are paths, in the order of [`values`].
-pub(crate) const KEYS: [&str; 12] = [
+pub(crate) const KEYS: [&str; 15] = [
     "node.data_dir",
     "backup.credentials_file",
     "backup.ca_file",
@@ -26,10 +26,16 @@ pub(crate) const KEYS: [&str; 12] = [
     "auth.policy_file",
     "tracing.headers_file",
     "tracing.ca_file",
+    "standby.credentials_file",
+    "standby.ca_file",
+    "standby.web_identity_token_file",
 ];
 
 /// The values of [`KEYS`].
-pub(crate) fn values(settings: &mut Settings) -> [&mut PathBuf; KEYS.len()] {
+pub(crate) fn values<'a>(
+    settings: &'a mut Settings,
+    extra: &'a mut ExtraSettings,
+) -> [&'a mut PathBuf; KEYS.len()] {
     let tls = &mut settings.transport.tls;
     [
         &mut settings.node.data_dir,
@@ -44,6 +50,9 @@ pub(crate) fn values(settings: &mut Settings) -> [&mut PathBuf; KEYS.len()] {
         &mut settings.auth.policy_file,
         &mut settings.tracing.headers_file,
         &mut settings.tracing.ca_file,
+        &mut extra.standby.credentials_file,
+        &mut extra.standby.ca_file,
+        &mut extra.standby.web_identity_token_file,
     ]
 }
 

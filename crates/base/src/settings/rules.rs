@@ -131,6 +131,8 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("projections.check_wait_ms", 0, 86_400_000),
     ("projections.check_interval_s", 0, 31_536_000),
     ("projections.max_wait_ms", 0, 600_000),
+    ("standby.timeline", -1, i64::MAX as i128),
+    ("standby.poll_interval_ms", 10, 60_000),
     ("tracing.sample_one_in", 0, 1_000_000),
     #[cfg(test)]
     ("actors.test_limit", 1, 9),
@@ -157,7 +159,7 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     elections(settings, &mut found);
     messages(settings, &mut found);
     admission(settings, &mut found);
-    backup::check(settings, &mut found);
+    backup::check(&settings.backup, &mut found);
     cluster::check(settings, &mut found);
     sinks::check(settings, &mut found);
     tls::check(settings, &mut found);
@@ -171,6 +173,7 @@ pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
     let mut found = Vec::new();
     ranges(extra, &mut found);
     stores::check(extra, &mut found);
+    backup::check_standby(&extra.standby, &mut found);
     cluster::check_boundaries(&extra.cluster.boundaries, &mut found);
     sinks::check_endpoints(extra, &mut found);
     for (name, call) in &extra.calls {

@@ -16,6 +16,7 @@ pub(super) mod node;
 pub(super) mod projections;
 pub(super) mod raft;
 pub(super) mod sinks;
+pub(super) mod standby;
 pub(super) mod stores;
 pub(super) mod tracing;
 pub(super) mod transport;

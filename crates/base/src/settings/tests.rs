@@ -218,3 +218,22 @@ fn a_boundary_lists_visible_types_that_no_other_has() {
         assert!(error.contains(words), "{error}");
     }
 }
+
+#[test]
+fn a_standby_has_the_rules_of_a_backup_under_its_own_keys() {
+    let load = |key: &str, value: &str| {
+        LoadedSettings::load_with(None, [(variable_of(key).into(), value.into())])
+    };
+    let standby = load("standby.from", "/backups").unwrap().extra.standby;
+    assert!(standby.is_on() && standby.store().url == "/backups");
+    for (key, value, words) in [
+        ("standby.from", "s3://bucket", "`standby.credentials_file`"),
+        ("standby.from", "bucket", "`standby.from` must be"),
+        ("standby.ca_file", "$CA", "holds a variable"),
+        ("standby.name", "../a", "a letter or digit first"),
+    ] {
+        let error = load(key, value).unwrap_err();
+        assert_eq!(error.problems()[0].key, key);
+        assert!(error.to_string().contains(words), "{error}");
+    }
+}

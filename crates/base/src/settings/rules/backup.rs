@@ -1,11 +1,10 @@
-//! Validates `[backup]`: the store's address, and that S3 has a source of credentials.
+//! Validates `[backup]` and `[standby]`: the store's address, and that S3 has a source of credentials.
 
 use super::{Violation, is_name};
-use crate::settings::Settings;
-use crate::settings::values::backup_url::BackupUrl;
+use crate::settings::values::backup_url::{BackupUrl, is_point_name};
+use crate::settings::{BackupSettings, StandbySettings};
 
-pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
-    let backup = &settings.backup;
+pub(super) fn check(backup: &BackupSettings, found: &mut Vec<Violation>) {
     let mut refuse = |keys: &[&str], rule: &str| found.push(Violation::new(keys, rule.to_owned()));
     let has_keys = !backup.credentials_file.as_os_str().is_empty();
     let has_token = !backup.web_identity_token_file.as_os_str().is_empty();
@@ -50,6 +49,24 @@ pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
             &["backup.region"],
             "`backup.region` must be 1 to 64 characters of A-Z a-z 0-9 _ -",
         );
+    }
+}
+
+/// The source's store has the rules of `[backup]`, under other keys.
+pub(super) fn check_standby(standby: &StandbySettings, found: &mut Vec<Violation>) {
+    let rename = |text: &str| {
+        text.replace("backup.url", "standby.from")
+            .replace("backup.", "standby.")
+    };
+    let mut of_store = Vec::new();
+    check(&standby.store(), &mut of_store);
+    found.extend(of_store.iter().map(|it| Violation {
+        keys: it.keys.iter().map(|key| rename(key.as_str())).collect(),
+        rule: rename(&it.rule),
+    }));
+    if !is_point_name(&standby.name) {
+        let rule = "`standby.name` must be 1 to 100 characters of A-Z a-z 0-9 . _ : -, with a letter or digit first";
+        found.push(Violation::new(&["standby.name"], rule.to_owned()));
     }
 }
 

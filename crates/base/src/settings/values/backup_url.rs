@@ -81,6 +81,15 @@ impl fmt::Display for BackupUrl {
     }
 }
 
+/// Whether a name is 1 to 100 of `A-Z a-z 0-9 . _ : -`, with a letter or digit first.
+#[doc(hidden)]
+pub fn is_point_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._:-".contains(c);
+    name.len() <= 100
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(is_allowed)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
