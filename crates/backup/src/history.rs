@@ -14,6 +14,7 @@ use super::error::BackupError;
 use super::manifest::Manifest;
 use super::new_directory::{DirectoryError, NewDirectory};
 use super::objects::{Point, ShardFolder, TIMELINE_PREFIX};
+use super::standbys::SourceFolder;
 use super::store::Store;
 
 /// No shard of an unused cluster gets this far, so a longer one need not be read.
@@ -54,7 +55,12 @@ pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
         return Ok(Survey::Unused(Leftovers::default()));
     }
     let shards = Manifest::read(store, 0).await?.shards;
+    let source = SourceFolder::new(store, 0);
+    if Box::pin(is_followed(&source)).await? {
+        return Ok(Survey::History);
+    }
     let (mut names, mut heads) = (vec![Manifest::name(0)], Vec::new());
+    names.extend(source.shipped_names().await?);
     for folder in folders(store, 0, shards) {
         let head = folder.head().await?;
         let known = head.map_or(0, |head| head.position.max(head.first_copy_end));
@@ -89,6 +95,11 @@ pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
     let points = Point::list(store, 0).await?;
     names.extend(points.iter().map(|point| Point::name(0, point)));
     Ok(Survey::Unused(Leftovers(names)))
+}
+
+/// A standby would take a new cluster for its source, and a successor would seal it.
+async fn is_followed(source: &SourceFolder) -> Result<bool, BackupError> {
+    Ok(!source.standbys().await?.is_empty() || source.current_seal().await?.successor.is_some())
 }
 
 fn is_bootstrap_record(record: &Record) -> bool {

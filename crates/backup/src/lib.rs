@@ -22,6 +22,7 @@ mod catalog;
 mod cut;
 mod erasure;
 mod error;
+mod follower;
 mod history;
 mod import;
 mod manifest;
@@ -32,8 +33,10 @@ mod restore;
 mod rewrite;
 mod service;
 mod shipper;
+mod standbys;
 mod status;
 mod store;
+pub mod switch;
 mod upkeep;
 mod verify;
 

@@ -93,12 +93,14 @@ impl Manifest {
     }
 }
 
-/// Writes the timeline's manifest, or checks the one that is there.
+/// Writes the timeline's manifest, or checks the one that is there. The timeline of a standby branches off at
+/// `promoted_us`, long after its gap was written.
 pub(super) async fn claim(
     folder: &ShardFolder,
     feed: &dyn Feed,
     cluster: &str,
     layout: &Layout,
+    promoted_us: i64,
 ) -> Result<(), BackupError> {
     let (store, timeline) = (&folder.store, folder.timeline);
     let name = Manifest::name(timeline);
@@ -106,7 +108,8 @@ pub(super) async fn claim(
         let mut manifest = Manifest::new(cluster, layout, timeline);
         if timeline > 0 {
             let gap = timeline::record_at(feed, folder.shard, timeline - 1).await?;
-            let time = (gap.as_ref()).and_then(|gap| Timestamp::from_microsecond(gap.time_us).ok());
+            let time = (gap.as_ref())
+                .and_then(|gap| Timestamp::from_microsecond(gap.time_us.max(promoted_us)).ok());
             // A recovery leaves no gap in the shards that lost nothing.
             let time = Some(time.unwrap_or_else(Timestamp::now));
             if gap.as_ref().is_some_and(timeline::ends_import) {

@@ -14,7 +14,7 @@ mod used_directory;
 mod worker;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,7 +35,7 @@ use self::leaders::{CONCURRENT_CALLS, Call, Leaders, Report, StatusRequest, hash
 pub use self::point::PointError;
 pub(crate) use self::purging::Purged;
 use phalanx_base::settings::Settings;
-use phalanx_base::timeline::Timeline;
+use phalanx_base::timeline::{Mode, Timeline};
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_cluster::routing::{LeaderService, Router};
 
@@ -45,6 +45,7 @@ use self::used_directory::UsedDirectory;
 use self::worker::Worker;
 use super::error::BackupError;
 use super::objects::Point;
+use super::standbys::SourceFolder;
 use super::status::{Lag, ShardStatus, State, Status};
 use super::store::Store;
 
@@ -88,6 +89,8 @@ impl Backup {
             purge_lock: Mutex::new(()),
             log_throttle: LogThrottle::default(),
             sharing: Sharing::default(),
+            promoted_us: AtomicI64::new(0),
+            has_standbys: false.into(),
         });
         let slot = |shard| Slot::new(shard, router.clone(), Arc::clone(&feed));
         let this = Arc::new(Self {
@@ -122,18 +125,57 @@ impl Backup {
         self.worker.as_ref().filter(|_| !self.timeline.is_drill())
     }
 
+    /// Also `None` on a standby, whose backup begins with its promotion.
+    fn active_worker(&self) -> Option<&Worker> {
+        self.worker()
+            .filter(|_| self.timeline.mode() != Mode::Standby)
+    }
+
+    /// The same for a shard that is led here, by its phase: the cached role may be stale.
+    fn worker_for(&self, shard: ShardId) -> Option<&Worker> {
+        let leadership = self.router.local_leadership(shard);
+        let is_standby = leadership.is_some_and(|it| it.phase().is_standby());
+        self.worker().filter(|_| !is_standby)
+    }
+
+    /// Where this cluster's standbys register; `None` while the backup is off.
+    pub(crate) fn source_folder(&self) -> Option<SourceFolder> {
+        self.active_worker().map(Worker::source_folder)
+    }
+
+    pub(crate) fn set_has_standbys(&self, has_standbys: bool) {
+        if let Some(worker) = self.worker() {
+            worker.has_standbys.store(has_standbys, Ordering::Relaxed);
+        }
+    }
+
+    /// The status of a shard, whose leader ships at once if the store lacks position `needed`.
+    pub(crate) async fn ship(
+        &self,
+        shard: ShardId,
+        needed: u64,
+        within: Duration,
+    ) -> Result<ShardStatus, Failure> {
+        let worker = self.worker().ok_or_else(|| internal("the backup is off"))?;
+        let query = StatusRequest {
+            needed,
+            ..StatusRequest::default()
+        };
+        Ok(worker.leaders.status(shard, query, within).await?.status)
+    }
+
     /// Collects the status from every shard's leader.
     pub async fn status(&self, within: Duration) -> Result<Status, Failure> {
         let mut status = Status {
             state: State::Off,
-            url: self.url().map(str::to_owned),
+            url: self.active_worker().map(|it| it.store.url().to_owned()),
             timeline: self.timeline.start(),
             drill: self.timeline.is_drill(),
             interval_s: self.interval.as_secs(),
             lag: None,
             shards: Vec::new(),
         };
-        let Some(worker) = self.worker() else {
+        let Some(worker) = self.active_worker() else {
             return Ok(status);
         };
         let asked = stream::iter(0..self.router.shards());
@@ -155,17 +197,21 @@ impl Backup {
         if self.timeline.is_drill() {
             return Err(PointError::Drill);
         }
+        if self.timeline.mode() == Mode::Standby {
+            return Err(PointError::Leader(Failure::standby()));
+        }
         let worker = self.worker().ok_or(PointError::Off)?;
         point::make(worker, name, within).await
     }
 
     /// The backup's purge progress for a shard led here. The caller is waiting for the purge record at `position`.
     pub async fn purged(&self, shard: ShardId, position: u64) -> Result<Purged, BackupError> {
-        match (self.worker(), self.slots.get(shard as usize)) {
-            (Some(worker), Some(slot)) => purging::report(worker, slot, position).await,
+        match (self.worker_for(shard), self.slots.get(shard as usize)) {
+            (Some(worker), Some(slot)) => Box::pin(purging::report(worker, slot, position)).await,
             _ => Ok(Purged {
                 through: u64::MAX,
                 other_timelines: Vec::new(),
+                standbys: Vec::new(),
             }),
         }
     }
@@ -173,7 +219,7 @@ impl Backup {
     /// Whether a probe confirms that this node's URL means the same store on all members. The purge up to `position`
     /// would miss any other store.
     pub async fn is_shared(&self, shard: ShardId, position: u64, members: &[NodeId]) -> bool {
-        match (self.worker(), self.slots.get(shard as usize)) {
+        match (self.worker_for(shard), self.slots.get(shard as usize)) {
             (Some(worker), Some(slot)) => purging::is_shared(worker, slot, position, members).await,
             _ => true,
         }
@@ -191,15 +237,33 @@ impl Backup {
     }
 
     async fn run(self: Arc<Self>, shard: ShardId) {
-        let work = |_| async {
-            if let (Some(worker), Some(slot)) = (self.worker(), self.slots.get(shard as usize)) {
-                Box::pin(worker.run(slot)).await;
-            }
+        let work = |leadership| self.lead(leadership);
+        self.router.while_leading_in_any_phase(shard, work).await;
+    }
+
+    async fn lead(&self, leadership: Leadership) {
+        let (shard, phase) = (leadership.shard(), leadership.phase());
+        let worker = self.worker().filter(|_| !phase.is_standby());
+        let (Some(worker), Some(slot)) = (worker, self.slots.get(shard as usize)) else {
+            return;
         };
-        self.router.while_leading(shard, work).await;
+        if let Some(promotion) = phase.promotion() {
+            worker
+                .promoted_us
+                .store(promotion.time_us, Ordering::Relaxed);
+        }
+        // A standby waits for the seal, so the first round must not miss it.
+        let head = slot.committed();
+        if !phase.is_serving() && slot.feed.committed_position(shard) < head {
+            slot.feed.wait_committed(shard, head - 1).await;
+        }
+        Box::pin(worker.run(slot)).await;
     }
 
     async fn update_gauges(self: Arc<Self>) {
+        let mut mode = self.timeline.watch_mode();
+        // The sender lives as long as `self`: waiting cannot fail.
+        drop(mode.wait_for(|mode| *mode != Mode::Standby).await);
         if let Some(worker) = self.worker() {
             gauges::show(worker, &self.slots).await;
         }

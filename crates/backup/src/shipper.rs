@@ -50,8 +50,9 @@ impl Shipper {
         feed: Arc<dyn Feed>,
         cluster: &str,
         layout: &Layout,
+        promoted_us: i64,
     ) -> Result<Self, BackupError> {
-        claim(&folder, &*feed, cluster, layout).await?;
+        claim(&folder, &*feed, cluster, layout, promoted_us).await?;
         let noted = match folder.head().await {
             // The head is only a hint here, and is rewritten below.
             Err(BackupError::Damaged { .. }) => None,

@@ -14,7 +14,7 @@ use phalanx_journal::Journal;
 use super::{DirectoryError, FORMAT, LOCK, io_error};
 
 /// Files that a node writes before it has a log, without extensions.
-const OWN_FILES: [&str; 15] = [
+const OWN_FILES: [&str; 16] = [
     "ballast",
     "builds",
     "db",
@@ -26,6 +26,7 @@ const OWN_FILES: [&str; 15] = [
     "mark",
     "members",
     "peers",
+    "role",
     "scrub",
     "shapes",
     "timeline",

@@ -31,6 +31,8 @@ pub struct Purged {
     pub through: u64,
     /// The other timelines in the store, or in its old versions. No node of this cluster purges them.
     pub other_timelines: Vec<u64>,
+    /// The timelines of the standbys that have not confirmed the purge.
+    pub standbys: Vec<u64>,
 }
 
 /// Runs for one term, until cancelled. Holds `merging` during scans to block compaction.
@@ -112,7 +114,11 @@ pub(super) async fn report(
     {
         phalanx_base::warn!(%error, "failed to look for other timelines; the purge stays pending");
     }
+    // Read after the marker: a standby that registers later finds only purged objects.
+    let mut standbys = Box::pin(worker.source_folder().standbys()).await?;
+    standbys.retain(|it| it.purged(slot.shard) < needed);
     Ok(Purged {
+        standbys: standbys.iter().map(|it| it.registration.timeline).collect(),
         // The purge cannot reach a former leader's separate store.
         through: if slot.progress().is_unshared {
             0

@@ -4,7 +4,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -26,6 +26,7 @@ use crate::error::BackupError;
 use crate::manifest::Manifest;
 use crate::objects::{COMPRESSED_FORMAT, Encoding, ShardFolder};
 use crate::shipper::Shipper;
+use crate::standbys::{Shipped, SourceFolder};
 use crate::store::Store;
 use crate::upkeep::Upkeep;
 
@@ -61,6 +62,9 @@ pub(super) struct Worker {
     pub(super) purge_lock: Mutex<()>,
     pub(super) log_throttle: LogThrottle,
     pub(super) sharing: Sharing,
+    /// When this cluster was promoted; 0 if it has never been a standby.
+    pub(super) promoted_us: AtomicI64,
+    pub(super) has_standbys: AtomicBool,
 }
 
 impl Worker {
@@ -70,6 +74,10 @@ impl Worker {
             timeline: self.timeline.start(),
             shard,
         }
+    }
+
+    pub(super) fn source_folder(&self) -> SourceFolder {
+        SourceFolder::new(&self.store, self.timeline.start())
     }
 
     /// Runs for one term, until cancelled.
@@ -91,6 +99,7 @@ impl Worker {
         let mut shipper = None;
         loop {
             let next_round = Instant::now() + self.interval;
+            let time_us = self.leaders.router.now().as_microsecond();
             if must_resume.swap(false, Ordering::Relaxed) {
                 shipper = None;
             }
@@ -105,7 +114,9 @@ impl Worker {
                         phalanx_base::info!(shard, "the backup works again");
                     }
                     backoff.reset();
+                    let position = resumed.position();
                     shipper = Some(resumed);
+                    Box::pin(self.note_shipped(slot, Shipped { position, time_us })).await;
                     tokio::select! {
                         () = tokio::time::sleep_until(next_round) => {}
                         () = slot.ship.notified() => {}
@@ -121,6 +132,20 @@ impl Worker {
                     tokio::time::sleep(backoff.next_jittered()).await;
                 }
             }
+        }
+    }
+
+    /// Lets standbys tell an idle shard from one that is not shipped.
+    async fn note_shipped(&self, slot: &Slot, shipped: Shipped) {
+        if !self.has_standbys.load(Ordering::Relaxed) {
+            return;
+        }
+        let folder = self.source_folder();
+        let noted = self.watch_for_stall(slot, folder.note_shipped(slot.shard, shipped));
+        if let Err(error) = noted.await
+            && self.log_throttle.is_news("shipped")
+        {
+            phalanx_base::warn!(%error, "failed to note the backup's progress; standbys will show a growing lag");
         }
     }
 
@@ -162,7 +187,9 @@ impl Worker {
         self.choose_encoding().await;
         let (folder, feed) = (self.folder(slot.shard), Arc::clone(&slot.feed));
         let layout = self.leaders.router.layout();
-        let shipper = Shipper::resume(folder, feed, &self.cluster, layout).await?;
+        let promoted_us = self.promoted_us.load(Ordering::Relaxed);
+        let resumed = Shipper::resume(folder, feed, &self.cluster, layout, promoted_us);
+        let shipper = Box::pin(resumed).await?;
         self.used_directory.note(&self.store).await;
         let position = shipper.position();
         let before = slot.last_progress().stored;

@@ -1,0 +1,299 @@
+//! The objects through which a source and its standbys coordinate. All lie in the folder of the source's timeline.
+//!
+//! ```text
+//! standbys/NAME/registration   the standby's timeline; written once
+//! standbys/NAME/owner          which cluster of that name may follow; written once
+//! standbys/NAME/report         its state, lag and purge progress
+//! shipped/shard-N              a time by which the shard had committed nothing beyond a position
+//! switches/N                   whether seal N was undone or led to a successor; written once
+//! ```
+//!
+//! Invariant: `switches/N` is created only after all lower numbers were read as undone, so a timeline has at most one
+//! successor.
+
+#[cfg(test)]
+mod tests;
+
+use jiff::Timestamp;
+use phalanx_actors::names::ShardId;
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::error::BackupError;
+use crate::objects::{self, TIMELINE_PREFIX};
+use crate::store::Store;
+
+const REGISTRATION: &str = "registration";
+const OWNER: &str = "owner";
+const REPORT: &str = "report";
+
+/// What a standby is doing; `off` for a cluster that has never been one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
+pub enum StandbyState {
+    Off,
+    Copying,
+    Following,
+    Failing,
+    Promoted,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Registration {
+    pub(crate) timeline: u64,
+    pub(crate) time: Timestamp,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Owner {
+    instance: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// The writer's. The last report of a forgotten standby may arrive after its name is reused.
+    pub(crate) timeline: u64,
+    pub(crate) state: StandbyState,
+    pub(crate) cause: Option<String>,
+    pub(crate) time: Timestamp,
+    pub(crate) current_as_of_us: Option<i64>,
+    /// By shard of the source: the position up to which the standby has completed all purges.
+    pub(crate) purged: Vec<u64>,
+}
+
+/// A registered standby.
+#[derive(Debug, Clone)]
+pub(crate) struct Standby {
+    pub(crate) name: String,
+    pub(crate) registration: Registration,
+    pub(crate) report: Option<Report>,
+}
+
+impl Standby {
+    pub(crate) fn purged(&self, shard: ShardId) -> u64 {
+        let report = self.report.as_ref();
+        let purged = report.and_then(|it| it.purged.get(shard as usize));
+        purged.copied().unwrap_or(0)
+    }
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Shipped {
+    pub(crate) position: u64,
+    pub(crate) time_us: i64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Successor {
+    pub(crate) name: String,
+    pub(crate) timeline: u64,
+    pub(crate) instance: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Decision {
+    Successor(Successor),
+    Unsealed,
+}
+
+/// The lowest seal number that is not undone. Its seal need not exist yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CurrentSeal {
+    pub(crate) number: u64,
+    pub(crate) successor: Option<Successor>,
+}
+
+/// The folder of a source's timeline.
+#[derive(Debug, Clone)]
+pub(crate) struct SourceFolder {
+    pub(crate) store: Store,
+    pub(crate) timeline: u64,
+}
+
+impl SourceFolder {
+    pub(crate) fn new(store: &Store, timeline: u64) -> Self {
+        let store = store.clone();
+        Self { store, timeline }
+    }
+
+    /// Returns the stored registration, which may be an earlier one.
+    pub(crate) async fn register(
+        &self,
+        name: &str,
+        registration: Registration,
+    ) -> Result<Registration, BackupError> {
+        let object = self.of_standby(name, REGISTRATION);
+        self.read_or_create(&object, registration).await
+    }
+
+    /// Whether `instance` owns the name. The first to ask does.
+    pub(crate) async fn claim(&self, name: &str, instance: u64) -> Result<bool, BackupError> {
+        let object = self.of_standby(name, OWNER);
+        let owner = self.read_or_create(&object, Owner { instance }).await?;
+        Ok(owner.instance == instance)
+    }
+
+    pub(crate) async fn standby(&self, name: &str) -> Result<Option<Standby>, BackupError> {
+        let object = self.of_standby(name, REGISTRATION);
+        let Some(registration) = self.read::<Registration>(&object).await? else {
+            return Ok(None);
+        };
+        let report = match self.read::<Report>(&self.of_standby(name, REPORT)).await {
+            // The next report replaces it.
+            Err(BackupError::Damaged { .. }) => None,
+            read => read?,
+        };
+        Ok(Some(Standby {
+            name: name.to_owned(),
+            registration,
+            report: report.filter(|it| it.timeline == registration.timeline),
+        }))
+    }
+
+    pub(crate) async fn standbys(&self) -> Result<Vec<Standby>, BackupError> {
+        let (folder, mut standbys) = (self.name("standbys/"), Vec::new());
+        for object in Box::pin(self.store.names(&folder, None)).await? {
+            let rest = object.strip_prefix(&folder).unwrap_or_default();
+            if let Some((name, REGISTRATION)) = rest.split_once('/') {
+                standbys.extend(self.standby(name).await?);
+            }
+        }
+        Ok(standbys)
+    }
+
+    pub(crate) async fn report(&self, name: &str, report: &Report) -> Result<(), BackupError> {
+        let object = self.of_standby(name, REPORT);
+        Box::pin(self.store.replace(&object, objects::seal(report))).await
+    }
+
+    /// Returns whether anything of the standby was there. The registration goes first, since a running standby writes
+    /// the other objects again while it is registered.
+    pub(crate) async fn forget(&self, name: &str) -> Result<bool, BackupError> {
+        let mut was_known = false;
+        for part in [REGISTRATION, OWNER, REPORT] {
+            let object = self.of_standby(name, part);
+            if !Box::pin(self.store.exists(&object)).await? {
+                continue;
+            }
+            was_known = true;
+            if !Box::pin(self.store.delete(&object)).await? {
+                return Err(BackupError::Store {
+                    object: self.store.locate(&object),
+                    source: "it forbids deletes; delete the standby's folder with other keys"
+                        .into(),
+                });
+            }
+        }
+        Ok(was_known)
+    }
+
+    pub(crate) async fn shipped(&self, shard: ShardId) -> Result<Option<Shipped>, BackupError> {
+        self.read(&self.shipped_name(shard)).await
+    }
+
+    pub(crate) async fn note_shipped(
+        &self,
+        shard: ShardId,
+        shipped: Shipped,
+    ) -> Result<(), BackupError> {
+        let object = self.shipped_name(shard);
+        Box::pin(self.store.replace(&object, objects::seal(&shipped))).await
+    }
+
+    /// The objects that [`Self::note_shipped`] has written.
+    pub(crate) async fn shipped_names(&self) -> Result<Vec<String>, BackupError> {
+        Box::pin(self.store.names(&self.name("shipped"), None)).await
+    }
+
+    pub(crate) async fn current_seal(&self) -> Result<CurrentSeal, BackupError> {
+        self.decide(0, None).await
+    }
+
+    /// Undoes the seals up to this number, unless there is a successor.
+    pub(crate) async fn unseal(&self, seal: u64) -> Result<CurrentSeal, BackupError> {
+        self.decide(seal, None).await
+    }
+
+    /// Names the successor at this seal, unless that is undone or there is a successor.
+    pub(crate) async fn succeed(
+        &self,
+        seal: u64,
+        successor: &Successor,
+    ) -> Result<CurrentSeal, BackupError> {
+        self.decide(seal, Some(successor)).await
+    }
+
+    /// Names the successor at the first free number, unless there is one.
+    pub(crate) async fn take_over(
+        &self,
+        successor: &Successor,
+    ) -> Result<CurrentSeal, BackupError> {
+        let mut current = self.current_seal().await?;
+        while current.successor.is_none() {
+            current = self.succeed(current.number, successor).await?;
+        }
+        Ok(current)
+    }
+
+    /// Lower numbers lack an object only if the store has lost it, or the source has moved to a new folder.
+    async fn decide(
+        &self,
+        seal: u64,
+        candidate: Option<&Successor>,
+    ) -> Result<CurrentSeal, BackupError> {
+        let mut number = 1;
+        let successor = loop {
+            let object = self.name(&format!("switches/{number}"));
+            let decision = if number > seal {
+                self.read::<Decision>(&object).await?
+            } else {
+                let wanted = match candidate {
+                    Some(candidate) if number == seal => Decision::Successor(candidate.clone()),
+                    _ => Decision::Unsealed,
+                };
+                Some(self.read_or_create(&object, wanted).await?)
+            };
+            match decision {
+                Some(Decision::Unsealed) => number += 1,
+                Some(Decision::Successor(successor)) => break Some(successor),
+                None => break None,
+            }
+        };
+        Ok(CurrentSeal { number, successor })
+    }
+
+    /// Always reads the object back: a request that the client repeated reports its own write as a conflict.
+    async fn read_or_create<T: Serialize + DeserializeOwned>(
+        &self,
+        object: &str,
+        value: T,
+    ) -> Result<T, BackupError> {
+        if let Some(stored) = self.read(object).await? {
+            return Ok(stored);
+        }
+        let bytes = objects::seal(&value);
+        Box::pin(self.store.create(object, bytes)).await?;
+        let stored: Option<T> = self.read(object).await?;
+        let object = self.store.locate(object);
+        stored.ok_or(BackupError::Conflict { object })
+    }
+
+    async fn read<T: DeserializeOwned>(&self, object: &str) -> Result<Option<T>, BackupError> {
+        Box::pin(objects::read(&self.store, object)).await
+    }
+
+    fn shipped_name(&self, shard: ShardId) -> String {
+        self.name(&format!("shipped/shard-{shard}"))
+    }
+
+    fn of_standby(&self, name: &str, part: &str) -> String {
+        self.name(&format!("standbys/{name}/{part}"))
+    }
+
+    fn name(&self, rest: &str) -> String {
+        format!("{TIMELINE_PREFIX}{}/{rest}", self.timeline)
+    }
+}

@@ -1,0 +1,155 @@
+//! The requests, answers and errors of a switch. The data types are the HTTP bodies.
+
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_net::NodeId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::error::BackupError;
+use crate::standbys::{StandbyState, Successor};
+
+/// Asks a source to stop serving, so that a standby can take over.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+pub struct SealRequest {
+    /// The standby's timeline.
+    pub standby: u64,
+    /// Only make the checks, and bring the backup up to date.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// A seal, or the one that a dry run would make.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Seal {
+    /// The source's timeline.
+    pub timeline: u64,
+    /// The seal's number.
+    pub seal: u64,
+    /// The last position of each shard.
+    pub positions: Vec<u64>,
+}
+
+/// Asks a standby to take over. Set exactly one of `seal`, `source_lost` and `dry_run`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(inline)]
+pub struct PromoteRequest {
+    /// The number of the source's seal.
+    pub seal: Option<u64>,
+    /// Take over with what the backup holds.
+    pub source_lost: bool,
+    /// Only wait until `positions` are applied, and check that the standby is ready.
+    pub dry_run: bool,
+    /// A position for each shard of the source.
+    pub positions: Vec<u64>,
+}
+
+/// A cluster as a standby, and as the source of others.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct SwitchStatus {
+    pub state: StandbyState,
+    /// Why it is failing.
+    pub cause: Option<String>,
+    pub timeline: u64,
+    pub source_timeline: Option<u64>,
+    /// The standby has all that its source had committed this long ago.
+    pub lag_seconds: Option<f64>,
+    /// How far each shard of the source is applied.
+    pub positions: Vec<u64>,
+    /// Why a planned switch would be refused.
+    pub blockers: Vec<String>,
+    /// It was promoted without a seal of its source.
+    pub source_lost: bool,
+    /// What the promotion left out.
+    pub left_out: Vec<String>,
+    /// The seal's number, if any shard of this cluster is sealed.
+    pub seal: Option<u64>,
+    /// The timeline of the standby that has taken over from this cluster, as last read from the backup.
+    pub successor: Option<u64>,
+    /// The standbys of this cluster, as last read from the backup.
+    pub standbys: Vec<Registered>,
+}
+
+/// A standby, according to its last report.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Registered {
+    pub name: String,
+    pub timeline: u64,
+    pub state: StandbyState,
+    pub cause: Option<String>,
+    pub lag_seconds: Option<f64>,
+    /// The age of that report; 0 once it is promoted.
+    pub silent_seconds: f64,
+}
+
+#[derive(Debug)]
+pub enum SwitchError {
+    Refused {
+        rejection: &'static str,
+        detail: String,
+    },
+    /// The request may have been carried out in part, and should be repeated.
+    Failed(Failure),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "this node writes no backup: it has no backup.url, or its cluster is a standby or a drill"
+    )]
+    BackupOff,
+    #[error("the backup is failing: {0}")]
+    BackupFailing(String),
+    #[error(
+        "no such standby is registered in this cluster's backup; `phalanx standby status` lists them"
+    )]
+    UnknownStandby,
+    #[error("node {0} runs a release that cannot be sealed; upgrade that node")]
+    OldMember(NodeId),
+    #[error("the standby `{}` with timeline {} is the source's successor", .0.name, .0.timeline)]
+    HasSuccessor(Successor),
+    #[error("this cluster is not a standby")]
+    NotAStandby,
+    #[error("the standby is not ready: {0}")]
+    NotReady(String),
+    #[error("the source was unsealed after seal {0}; start the switch again")]
+    Unsealed(u64),
+}
+
+impl From<Refusal> for SwitchError {
+    fn from(refusal: Refusal) -> Self {
+        let detail = refusal.to_string();
+        let rejection = match refusal {
+            Refusal::BackupOff => "backup-off",
+            Refusal::BackupFailing(_) => "backup-failing",
+            Refusal::UnknownStandby => "unknown-standby",
+            Refusal::OldMember(_) => "old-member",
+            Refusal::HasSuccessor(_) => "has-successor",
+            Refusal::NotAStandby => "not-a-standby",
+            Refusal::NotReady(_) => "standby-not-ready",
+            Refusal::Unsealed(_) => "unsealed",
+        };
+        Self::Refused { rejection, detail }
+    }
+}
+
+impl From<Failure> for SwitchError {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<BackupError> for SwitchError {
+    fn from(error: BackupError) -> Self {
+        Self::Failed(not_ready(error))
+    }
+}
+
+pub(super) fn not_ready(detail: impl ToString) -> Failure {
+    Failure::new(FailureKind::NotReady, detail.to_string())
+}

@@ -1,0 +1,120 @@
+//! The calls between the members of one cluster during a switch, from protocol 10 on.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::{StreamExt as _, stream};
+use phalanx_actors::format::phase::Phase;
+use phalanx_actors::names::ShardId;
+use phalanx_cluster::routing::Router;
+use phalanx_cluster::routing::calls::{Json, Reply, ServiceCall};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::api::{PromoteRequest, Refusal};
+use crate::standbys::StandbyState;
+
+/// The data format from which all members know phases, and answer these calls.
+pub(super) const FORMAT_WITH_PHASES: u32 = 5;
+/// For a change of phase that no request waits for.
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+const CONCURRENT_SHARDS: usize = 32;
+const PUSH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A call to the leader of shard 0.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Call {
+    Summary {
+        /// Whether the leader confirms its term first.
+        is_fresh: bool,
+        #[serde(skip)]
+        reply: Reply<Summary, Json>,
+    },
+    Promote {
+        request: PromoteRequest,
+        within: Duration,
+        #[serde(skip)]
+        reply: Reply<Option<Refusal>, Json>,
+    },
+}
+
+impl ServiceCall for Call {
+    const SERVICE: &str = "switch";
+    type Codec = Json;
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum MemberCall {
+    RefreshRole(#[serde(skip)] Reply<(), Json>),
+    Blockers(#[serde(skip)] Reply<Vec<String>, Json>),
+}
+
+impl ServiceCall for MemberCall {
+    const SERVICE: &str = Call::SERVICE;
+    type Codec = Json;
+}
+
+/// The phase of shard 0, and the progress of a standby.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Summary {
+    pub(super) phase: Phase,
+    pub(super) cause: Option<String>,
+    pub(super) has_caught_up: bool,
+    pub(super) current_as_of_us: Option<i64>,
+    /// Empty until the leader has resumed the copy.
+    pub(super) positions: Vec<u64>,
+}
+
+impl Summary {
+    pub(super) fn state(&self) -> StandbyState {
+        if self.phase.promotion().is_some() {
+            StandbyState::Promoted
+        } else if self.cause.is_some() {
+            StandbyState::Failing
+        } else if !self.phase.is_standby() {
+            StandbyState::Off
+        } else if self.has_caught_up {
+            StandbyState::Following
+        } else {
+            StandbyState::Copying
+        }
+    }
+
+    /// Why a standby is not following.
+    pub(super) fn blocker(&self) -> Option<String> {
+        let copying = (!self.has_caught_up).then(|| FIRST_COPY.to_owned());
+        self.cause.clone().or(copying)
+    }
+}
+
+pub(super) const FIRST_COPY: &str = "it is still copying the backup";
+
+pub(super) fn source_of(phase: &Phase) -> Option<u64> {
+    match phase {
+        Phase::Standby(origin) => Some(origin.source),
+        _ => None,
+    }
+}
+
+/// Makes all reachable members refresh their role now. One that misses this does so within a second.
+pub(super) async fn push_role(router: &Router) {
+    let mut calls = Vec::new();
+    for node in router.reached_peers().into_iter().chain([router.node_id()]) {
+        calls.push(router.ask_member(node, 0, MemberCall::RefreshRole, PUSH_TIMEOUT));
+    }
+    join_all(calls).await;
+}
+
+/// Runs `work` for a bounded number of shards at once, and returns all results in order.
+pub(super) fn for_shards<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
+    shards: Range<ShardId>,
+    work: impl FnMut(ShardId) -> F + Send + 'a,
+) -> BoxFuture<'a, Vec<T>> {
+    let results = stream::iter(shards).map(work).buffered(CONCURRENT_SHARDS);
+    Box::pin(results.collect::<Vec<T>>())
+}
+
+pub(super) fn left(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}

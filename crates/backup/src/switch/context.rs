@@ -1,0 +1,182 @@
+//! What a standby's driver, its monitor and the operator's requests share on one node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use phalanx_actors::format::phase::{Origin, Phase};
+use phalanx_actors::request::Failure;
+use phalanx_base::settings::StandbySettings;
+use phalanx_base::timeline::Timeline;
+use phalanx_cluster::routing::Router;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::Host;
+use super::api::{PromoteRequest, Refusal, not_ready};
+use super::calls::Summary;
+use super::lag::Lag;
+use crate::follower::Copied;
+use crate::standbys::{SourceFolder, Successor};
+use crate::store::Store;
+
+/// How often tasks look at the leadership of shard 0, and at each other's progress.
+pub(super) const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The poll interval during a switch.
+pub(super) const FAST_INTERVAL: Duration = Duration::from_millis(25);
+/// A goal outlives its request, but not for so long that the promotion would surprise the operator.
+const GOAL_LIFETIME: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) router: Router,
+    pub(super) timeline: Timeline,
+    pub(super) host: Arc<dyn Host>,
+    /// The source's backup.
+    pub(super) store: Store,
+    pub(super) settings: StandbySettings,
+    pub(super) batch_bytes: usize,
+    pub(super) progress: Mutex<Progress>,
+    pub(super) requests: Mutex<Requests>,
+    /// Ends a pause of the driver.
+    pub(super) wake: Notify,
+}
+
+/// Reset when another node may have driven the standby.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// Set once all shards are founded.
+    pub(super) origin: Option<Origin>,
+    pub(super) copied: Copied,
+    pub(super) lag: Lag,
+    /// See [`crate::standbys::Report::purged`].
+    pub(super) purged: Vec<u64>,
+    /// Whether this cluster owns its registration. Otherwise it copies nothing, since purges would not wait for it.
+    pub(super) is_owner: bool,
+    /// The seal at which the store names this cluster as the successor.
+    pub(super) won_seal: Option<u64>,
+    pub(super) retrying_since: Option<Instant>,
+    /// Why the driver fails.
+    pub(super) error: Option<String>,
+    /// Why the monitor's last check failed.
+    pub(super) finding: Option<String>,
+}
+
+/// The promotion that an operator has asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    Seal(u64),
+    SourceLost,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    goal: Option<(Goal, Instant)>,
+    refused: Option<(Goal, Refusal)>,
+    fast_until: Option<Instant>,
+}
+
+impl Context {
+    pub(super) fn update(&self, change: impl FnOnce(&mut Progress)) {
+        let mut guard = self.progress.lock();
+        let progress = &mut *guard;
+        change(progress);
+        progress.lag.advance(&progress.copied);
+    }
+
+    pub(super) fn read<T>(&self, read: impl FnOnce(&Progress) -> T) -> T {
+        read(&self.progress.lock())
+    }
+
+    pub(super) fn folder(&self, origin: Origin) -> SourceFolder {
+        SourceFolder::new(&self.store, origin.source)
+    }
+
+    pub(super) fn as_successor(&self, origin: Origin) -> Successor {
+        Successor {
+            name: self.settings.name.clone(),
+            timeline: self.timeline.start(),
+            instance: origin.instance,
+        }
+    }
+
+    pub(super) fn poll_interval(&self) -> Duration {
+        Duration::from_millis(self.settings.poll_interval_ms)
+    }
+
+    /// The driver's pause after a step that found nothing.
+    pub(super) fn pause(&self) -> Duration {
+        let is_awaited = self.requests.lock().fast_until > Some(Instant::now());
+        match is_awaited {
+            true => self.poll_interval().min(FAST_INTERVAL),
+            false => self.poll_interval(),
+        }
+    }
+
+    /// For a standby phase. The cached role stands in for what a new leader does not know yet.
+    pub(super) fn summary(&self, phase: Phase) -> Summary {
+        let (role, progress) = (self.timeline.role(), self.progress.lock());
+        let cached_us = role.has_caught_up.then_some(role.current_as_of_us);
+        Summary {
+            phase,
+            cause: progress.finding.clone().or_else(|| progress.error.clone()),
+            has_caught_up: progress.copied.has_caught_up || role.has_caught_up,
+            current_as_of_us: progress.lag.current_as_of_us().or(cached_us),
+            positions: progress.copied.positions.clone(),
+        }
+    }
+
+    pub(super) fn goal(&self) -> Option<Goal> {
+        let (goal, asked) = self.requests.lock().goal?;
+        (asked.elapsed() < GOAL_LIFETIME).then_some(goal)
+    }
+
+    pub(super) fn refuse(&self, goal: Goal, refusal: Refusal) {
+        let mut requests = self.requests.lock();
+        requests.goal.take_if(|it| it.0 == goal);
+        requests.refused = Some((goal, refusal));
+    }
+
+    /// Hands a request to the driver, and waits. Only a dry run succeeds here: a promotion ends the term of shard 0,
+    /// whereupon the router repeats the call.
+    pub(super) async fn promote(
+        &self,
+        origin: Origin,
+        request: &PromoteRequest,
+        within: Duration,
+    ) -> Result<Option<Refusal>, Failure> {
+        let deadline = Instant::now() + within;
+        let lost = request.source_lost.then_some(Goal::SourceLost);
+        let goal = request.seal.map(Goal::Seal).or(lost);
+        let goal = goal.filter(|_| !request.dry_run);
+        {
+            let mut requests = self.requests.lock();
+            requests.fast_until = Some(deadline);
+            if let Some(goal) = goal {
+                requests.goal = Some((goal, Instant::now()));
+                requests.refused = None;
+            }
+        }
+        self.wake.notify_one();
+        loop {
+            let refused = self.requests.lock().refused.clone();
+            if let Some((_, refusal)) = refused.filter(|it| Some(it.0) == goal) {
+                return Ok(Some(refusal));
+            }
+            let summary = self.summary(Phase::Standby(origin));
+            if goal.is_none() && (summary.cause.is_some() || !summary.positions.is_empty()) {
+                let refusal = summary.blocker().map(Refusal::NotReady);
+                let mut positions = summary.positions.iter().zip(&request.positions);
+                if refusal.is_some() || positions.all(|(applied, wanted)| applied >= wanted) {
+                    return Ok(refusal);
+                }
+            }
+            if Instant::now() >= deadline {
+                let applying = "it has not applied all of its source's events yet";
+                let cause = summary.cause.as_deref().unwrap_or(applying);
+                return Err(not_ready(format!("the standby is not promoted: {cause}")));
+            }
+            tokio::time::sleep(FAST_INTERVAL).await;
+        }
+    }
+}

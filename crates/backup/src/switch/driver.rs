@@ -1,0 +1,260 @@
+//! Drives a standby on the leader of shard 0: founds its shards, runs the follower, and promotes it.
+//!
+//! It does not run under `Router::while_leading`, which waits for event shapes that only the copy brings, and would
+//! drop a round whenever a batch ends a shard's term. Every step is safe to repeat, also by two drivers at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::format::phase::{Origin, Phase, PhaseChange, Promotion};
+use phalanx_actors::names::ShardId;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_cluster::phase;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::calls::{CHANGE_TIMEOUT, for_shards, push_role};
+use super::context::{Context, FAST_INTERVAL, Goal, IDLE_INTERVAL, Progress};
+use super::monitor::{self, Finding};
+use super::succession::{self, failing};
+use crate::follower::{Ending, FollowError, Follower, FollowerDeps};
+use crate::manifest::Manifest;
+use crate::standbys::SourceFolder;
+
+/// How long the driver keeps its follower while this node does not serve shard 0.
+const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Transient errors count as a failure after this long.
+const MAX_RETRY_TIME: Duration = Duration::from_secs(30);
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// How long a step may delay the promotion after a lost source.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs until the standby is promoted, and the source's store knows that.
+pub(super) async fn run(context: Arc<Context>) {
+    let promotion = tokio::select! {
+        promotion = Box::pin(drive(&context)) => promotion,
+        () = Box::pin(monitor::run(&context)) => return,
+    };
+    Box::pin(succession::announce(&context, &promotion)).await;
+}
+
+async fn drive(context: &Context) -> Promotion {
+    let (mut last_term, throttle) = (None, LogThrottle::default());
+    loop {
+        if let Some(promotion) = &context.timeline.role().promotion {
+            return promotion.clone();
+        }
+        let leadership = context.router.local_leadership(0);
+        let led = leadership.map(|it| (it.term(), it.phase().clone()));
+        let Some((term, phase)) = led.filter(|it| it.1.is_standby()) else {
+            sleep(IDLE_INTERVAL).await;
+            continue;
+        };
+        if last_term.replace(term) != Some(term) {
+            context.update(|it| *it = Progress::default());
+        }
+        let Err(error) = Box::pin(follow(context, term, phase)).await else {
+            continue;
+        };
+        let since = context.read(|it| it.retrying_since.unwrap_or_else(Instant::now));
+        context.update(|it| it.retrying_since = Some(since));
+        if matches!(error, FollowError::Retry(_)) && since.elapsed() < MAX_RETRY_TIME {
+            pause(context, IDLE_INTERVAL).await;
+            continue;
+        }
+        if throttle.is_news("failing") {
+            phalanx_base::warn!(%error, "the standby is failing; retrying");
+        }
+        context.update(|it| it.error = Some(error.to_string()));
+        pause(context, FAILURE_PAUSE).await;
+    }
+}
+
+async fn pause(context: &Context, length: Duration) {
+    let _woken = timeout(length, context.wake.notified()).await;
+}
+
+/// Returns when the standby is promoted, or the Raft term of shard 0 is over.
+async fn follow(context: &Context, term: u64, phase: Phase) -> Result<(), FollowError> {
+    let origin = match context.read(|it| it.origin) {
+        Some(origin) => origin,
+        None => Box::pin(found(context, phase)).await?,
+    };
+    let deps = FollowerDeps {
+        router: context.router.clone(),
+        store: context.store.clone(),
+        origin,
+        timeline: context.timeline.start(),
+        split_transactions: context.settings.split_transactions,
+        batch_bytes: context.batch_bytes,
+    };
+    let mut follower = Box::pin(Follower::resume(deps)).await?;
+    let mut next_look = Instant::now();
+    while leads(context, term).await {
+        let copied = follower.copied();
+        context.update(|it| it.copied = copied.clone());
+        let ending = match (copied.ending, context.goal()) {
+            (Some(ending), _) => Some(ending),
+            (None, Some(Goal::SourceLost)) => {
+                Box::pin(end_without_source(context, origin, &mut follower)).await?
+            }
+            (None, _) => {
+                let planned = succession::planned(context, origin, &copied, &mut next_look);
+                Box::pin(planned).await?.then_some(Ending::Sealed)
+            }
+        };
+        if let Some(ending) = ending {
+            let promotion = Box::pin(follower.finish(ending)).await?;
+            return Box::pin(promote(context, promotion)).await;
+        }
+        if !context.read(|it| it.is_owner) || !step(context, &mut follower).await? {
+            pause(context, context.pause()).await;
+        }
+    }
+    Ok(())
+}
+
+async fn leads(context: &Context, term: u64) -> bool {
+    let deadline = Instant::now() + LEADERSHIP_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Some(leadership) = context.router.local_leadership(0) {
+            return leadership.term() == term && leadership.phase().is_standby();
+        }
+        sleep(FAST_INTERVAL).await;
+    }
+    false
+}
+
+/// Returns whether there was something to apply.
+async fn step(context: &Context, follower: &mut Follower) -> Result<bool, FollowError> {
+    let began_us = context.router.now().as_microsecond();
+    let overdue = async {
+        while context.goal() != Some(Goal::SourceLost) {
+            sleep(IDLE_INTERVAL).await;
+        }
+        sleep(STEP_TIMEOUT).await;
+    };
+    let has_applied = tokio::select! {
+        stepped = Box::pin(follower.step()) => stepped?,
+        () = overdue => return Err(failing(Finding::Stalled)),
+    };
+    context.update(|it| {
+        (it.copied, it.error, it.retrying_since) = (follower.copied(), None, None);
+        if !has_applied {
+            it.lag.empty_step_us = began_us;
+        }
+    });
+    Ok(has_applied)
+}
+
+/// `None` if the promotion is refused. A source that was sealed before it was lost has lost nothing.
+async fn end_without_source(
+    context: &Context,
+    origin: Origin,
+    follower: &mut Follower,
+) -> Result<Option<Ending>, FollowError> {
+    let has_caught_up = follower.copied().has_caught_up;
+    let seal = match Box::pin(succession::unplanned(context, origin, has_caught_up)).await {
+        Ok(Some(seal)) => seal,
+        Ok(None) => return Ok(Some(Ending::Lost)),
+        Err(refusal) => {
+            context.refuse(Goal::SourceLost, refusal);
+            return Ok(None);
+        }
+    };
+    loop {
+        match step(context, follower).await {
+            Ok(true) => {}
+            Ok(false) | Err(FollowError::Failing(_)) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Some(
+        match succession::is_drained(&follower.copied(), seal) {
+            true => Ending::Sealed,
+            false => Ending::Lost,
+        },
+    ))
+}
+
+/// Shard 0 is founded first, and gives the others their origin.
+async fn found(context: &Context, phase: Phase) -> Result<Origin, FollowError> {
+    let timeline = context.timeline.start();
+    let origin = match phase {
+        Phase::Standby(origin) => origin,
+        _ => {
+            let origin = Box::pin(new_origin(context)).await.map_err(failing)?;
+            let origin = change(context, 0, PhaseChange::Found { timeline, origin }).await?;
+            crash_point!("standby::founded");
+            phalanx_base::info!(timeline, source = origin.source, "founded a standby");
+            origin
+        }
+    };
+    let found = |shard| change(context, shard, PhaseChange::Found { timeline, origin });
+    for founded in for_shards(1..context.router.shards(), found).await {
+        founded?;
+    }
+    context.update(|it| it.origin = Some(origin));
+    push_role(&context.router).await;
+    Ok(origin)
+}
+
+/// The source is the timeline in which this cluster's own is registered.
+async fn new_origin(context: &Context) -> Result<Origin, Finding> {
+    let store = &context.store;
+    for source in Manifest::list(store).await? {
+        let folder = SourceFolder::new(store, source);
+        if monitor::registered(context, &folder).await?.is_some() {
+            let source_shards = Manifest::read(store, source).await?.shards;
+            return Ok(Origin {
+                source,
+                source_shards,
+                instance: rand::random(),
+            });
+        }
+    }
+    Err(Finding::Unregistered)
+}
+
+/// Shard 0 comes last, so that a driver runs for as long as any shard is not promoted.
+async fn promote(context: &Context, promotion: Promotion) -> Result<(), FollowError> {
+    let promote = |shard| promote_shard(context, shard, promotion.clone());
+    for promoted in for_shards(1..context.router.shards(), promote).await {
+        promoted?;
+    }
+    promote_shard(context, 0, promotion).await?;
+    push_role(&context.router).await;
+    phalanx_base::info!("promoted the standby");
+    Ok(())
+}
+
+async fn promote_shard(
+    context: &Context,
+    shard: ShardId,
+    promotion: Promotion,
+) -> Result<(), FollowError> {
+    change(context, shard, PhaseChange::Promote(promotion)).await?;
+    crash_point!("switch::shard_promoted");
+    Ok(())
+}
+
+/// Returns the origin of the shard, which must be a standby or have been one.
+async fn change(
+    context: &Context,
+    shard: ShardId,
+    change: PhaseChange,
+) -> Result<Origin, FollowError> {
+    let changed = Box::pin(phase::change(
+        &context.router,
+        shard,
+        change,
+        CHANGE_TIMEOUT,
+    ))
+    .await;
+    let changed = changed.map_err(|failure| FollowError::Retry(failure.detail))?;
+    let origin = match &changed.phase {
+        Phase::Standby(origin) => Some(*origin),
+        other => other.promotion().map(|it| it.origin),
+    };
+    origin.ok_or_else(|| failing(Finding::Serving(shard)))
+}

@@ -1,0 +1,50 @@
+//! The metrics of a standby and of its source.
+
+use phalanx_base::timeline::Mode;
+
+use super::api::Registered;
+use crate::standbys::StandbyState;
+
+/// 1 while this node's cluster is a standby; only with a backup or a standby.
+const STANDBY: &str = "phalanx_standby";
+/// 1 while this node's cluster is sealed; only with a backup or a standby.
+const SEALED: &str = "phalanx_sealed";
+/// How far this standby is behind its source; 0 except on the leader of shard 0.
+const LAG_SECONDS: &str = "phalanx_standby_lag_seconds";
+/// 1 while this standby is failing; 0 except on the leader of shard 0.
+const FAILING: &str = "phalanx_standby_failing";
+/// How far a standby of this cluster is behind; from the leader of shard 0. Labels: `standby`.
+const REGISTERED_LAG_SECONDS: &str = "phalanx_backup_standby_lag_seconds";
+/// 1 while a standby of this cluster is failing, or has not reported for 300 s; from the leader of shard 0.
+/// Labels: `standby`.
+const REGISTERED_FAILING: &str = "phalanx_backup_standby_failing";
+
+const MAX_SILENCE_S: f64 = 300.0;
+
+pub(super) fn show_mode(mode: Mode) {
+    metrics::gauge!(STANDBY).set(f64::from(mode == Mode::Standby));
+    metrics::gauge!(SEALED).set(f64::from(mode == Mode::Sealed));
+}
+
+pub(super) fn show_standby(lag_seconds: Option<f64>, is_failing: bool) {
+    metrics::gauge!(LAG_SECONDS).set(lag_seconds.unwrap_or(0.0));
+    metrics::gauge!(FAILING).set(f64::from(is_failing));
+}
+
+/// Also zeroes the gauges of the standbys that are only in `before`.
+pub(super) fn show_registered(before: &[Registered], now: &[Registered]) {
+    let show = |name: &str, lag_seconds: f64, is_failing: bool| {
+        metrics::gauge!(REGISTERED_LAG_SECONDS, "standby" => name.to_owned()).set(lag_seconds);
+        metrics::gauge!(REGISTERED_FAILING, "standby" => name.to_owned())
+            .set(f64::from(is_failing));
+    };
+    for old in before {
+        if now.iter().all(|it| it.name != old.name) {
+            show(&old.name, 0.0, false);
+        }
+    }
+    for it in now {
+        let is_failing = it.state == StandbyState::Failing || it.silent_seconds > MAX_SILENCE_S;
+        show(&it.name, it.lag_seconds.unwrap_or(0.0), is_failing);
+    }
+}

@@ -1,0 +1,73 @@
+//! Finds the time up to which a standby has all of its source's commits.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use crate::follower::Copied;
+use crate::standbys::Shipped;
+
+#[derive(Debug, Default)]
+pub(super) struct Lag {
+    /// By shard of the source; empty until the store has been read.
+    pub(super) shipped: Vec<Option<Shipped>>,
+    /// When the last step began that found nothing to apply.
+    pub(super) empty_step_us: i64,
+    /// By shard of the source; 0 while unknown.
+    current_us: Vec<i64>,
+}
+
+impl Lag {
+    pub(super) fn advance(&mut self, copied: &Copied) {
+        self.current_us.resize(self.shipped.len(), 0);
+        let shards = self.current_us.iter_mut().zip(&self.shipped);
+        let applied = copied.positions.iter().zip(&copied.times_us);
+        for ((current_us, shipped), (position, record_us)) in shards.zip(applied) {
+            *current_us = match shipped {
+                // Not the maximum, or a wrong time in the future would hide all lag until then.
+                Some(shipped) if shipped.position == *position => shipped.time_us,
+                Some(shipped) if shipped.position < *position => shipped.time_us.max(*record_us),
+                // The source is of an older release, or has not seen the registration yet.
+                None if copied.has_caught_up => self.empty_step_us.max(*record_us),
+                _ => (*current_us).max(*record_us),
+            };
+        }
+    }
+
+    pub(super) fn current_as_of_us(&self) -> Option<i64> {
+        self.current_us.iter().copied().filter(|it| *it > 0).min()
+    }
+}
+
+pub(super) fn seconds_since(time_us: i64, now: Timestamp) -> f64 {
+    let age_us = now.as_microsecond().saturating_sub(time_us);
+    Duration::from_micros(age_us.max(0).unsigned_abs()).as_secs_f64()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_source_causes_no_lag_and_a_dead_one_does() {
+        let copied = Copied {
+            positions: vec![5],
+            times_us: vec![10],
+            has_caught_up: true,
+            ..Copied::default()
+        };
+        let mut lag = Lag::default();
+        let mut after = |shipped: Option<(u64, i64)>, empty_step_us| {
+            lag.shipped = vec![shipped.map(|(position, time_us)| Shipped { position, time_us })];
+            lag.empty_step_us = empty_step_us;
+            lag.advance(&copied);
+            lag.current_as_of_us()
+        };
+        assert_eq!(after(None, 20), Some(20));
+        assert_eq!(after(Some((5, 30)), 40), Some(30));
+        assert_eq!(after(Some((5, 30)), 50), Some(30), "a dead source");
+        assert_eq!(after(Some((6, 60)), 70), Some(30), "not applied yet");
+        assert_eq!(after(Some((5, 9000)), 80), Some(9000));
+        assert_eq!(after(Some((5, 85)), 90), Some(85), "a corrected clock");
+    }
+}

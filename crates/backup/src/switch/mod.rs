@@ -1,0 +1,380 @@
+//! Runs a standby, and moves the service to it from its source. The two clusters share only the source's backup.
+//!
+//! ```text
+//! source:   seal N --> ship ---.                    unseal
+//!                              v                      v
+//! standby:  follow --> apply the seal --> create switches/N --> finish the copy --> promote
+//! ```
+//!
+//! Invariant: of an unseal and the promotions at one seal, only the one that created its object goes on.
+
+mod api;
+mod blockers;
+mod calls;
+mod context;
+mod driver;
+mod gauges;
+mod lag;
+mod monitor;
+mod registration;
+mod role;
+mod source;
+mod succession;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join;
+use parking_lot::Mutex;
+use phalanx_actors::format::phase::Phase;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::{Settings, StandbySettings};
+use phalanx_base::timeline::{Mode, STANDBY_GAP};
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_cluster::manager::ClusterManager;
+use phalanx_cluster::routing::calls::{Replying, ServiceCall as _};
+use phalanx_cluster::routing::{LeaderService, Router};
+use phalanx_journal::Journal;
+use phalanx_net::NodeId;
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+pub use self::api::{PromoteRequest, Registered, Seal, SealRequest, SwitchError, SwitchStatus};
+use self::api::{Refusal, not_ready};
+use self::calls::{Call, FORMAT_WITH_PHASES, MemberCall, Summary, left, push_role, source_of};
+use self::context::{Context, IDLE_INTERVAL};
+use self::lag::seconds_since;
+use self::monitor::Finding;
+pub use self::registration::{StandbyError, register};
+use self::role::RoleCache;
+pub use self::role::load_role;
+use self::source::{Source, seal_of};
+use crate::service::Backup;
+pub use crate::standbys::StandbyState;
+use crate::store::Store;
+
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_BATCH_BYTES: usize = 256 << 10;
+/// How long a status waits for a member, a shard or the store.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What the switch needs of the other parts of its node.
+pub trait Host: Debug + Send + Sync {
+    /// Whether all members have completed every purge that is in the cluster's logs.
+    fn is_purged(&self) -> BoxFuture<'_, bool>;
+
+    /// Why this node's code or views could not serve yet.
+    fn blockers(&self) -> Vec<String>;
+
+    /// A member that is known to run a release without seals.
+    fn old_member(&self) -> Option<NodeId>;
+}
+
+#[derive(Debug)]
+pub struct SwitchDeps {
+    pub router: Router,
+    pub manager: Arc<ClusterManager>,
+    pub journal: Journal,
+    pub backup: Arc<Backup>,
+    pub host: Arc<dyn Host>,
+    /// The store in `standby.from`.
+    pub source_store: Option<Store>,
+}
+
+/// One node's part in a switch, at either end. Any node takes the requests, and all are safe to repeat.
+#[derive(Debug)]
+pub struct Switch {
+    router: Router,
+    manager: Arc<ClusterManager>,
+    backup: Arc<Backup>,
+    host: Arc<dyn Host>,
+    role: RoleCache,
+    source: Source,
+    /// `None` without `standby.from`.
+    standby: Option<Arc<Context>>,
+    /// The router holds them only weakly.
+    _services: [Arc<dyn LeaderService>; 2],
+}
+
+impl Switch {
+    /// Starts the tasks, which run until they are aborted.
+    pub fn start(
+        settings: &Settings,
+        standby: &StandbySettings,
+        deps: SwitchDeps,
+    ) -> (Arc<Self>, Vec<JoinHandle<()>>) {
+        let (router, backup, host) = (deps.router, deps.backup, deps.host);
+        let timeline = backup.timeline().clone();
+        let standby = deps.source_store.map(|store| {
+            store.require_directory();
+            Arc::new(Context {
+                router: router.clone(),
+                timeline: timeline.clone(),
+                host: Arc::clone(&host),
+                store,
+                settings: standby.clone(),
+                batch_bytes: settings.raft.max_batch_bytes.min(MAX_BATCH_BYTES),
+                progress: Mutex::default(),
+                requests: Mutex::default(),
+                wake: Notify::new(),
+            })
+        });
+        let this = Arc::new(Self {
+            _services: [
+                phalanx_cluster::phase::serve(&router),
+                crate::follower::serve(&router, deps.journal),
+            ],
+            role: RoleCache::new(router.clone(), timeline, settings.node.data_dir.clone()),
+            source: Source::new(router.clone(), Arc::clone(&backup), Arc::clone(&host)),
+            manager: deps.manager,
+            router,
+            backup,
+            host,
+            standby,
+        });
+        (this.router).serve_leader_calls(Call::SERVICE, Arc::<Self>::downgrade(&this));
+        let tasks = Tasks::current();
+        let running = Arc::clone(&this).run(settings.backup.interval_s);
+        let mut handles = vec![tasks.spawn("cluster-role", running)];
+        if let Some(context) = &this.standby {
+            handles.push(tasks.spawn("standby-follower", driver::run(Arc::clone(context))));
+        }
+        (this, handles)
+    }
+
+    /// Fails only without a leader of shard 0.
+    pub async fn status(&self, within: Duration) -> Result<SwitchStatus, Failure> {
+        let deadline = Instant::now() + within;
+        let has_phases = self.is_involved() && self.router.accepts_format_now(FORMAT_WITH_PHASES);
+        let mut summary = Summary::default();
+        if has_phases {
+            let is_fresh = true;
+            let call = |reply| Call::Summary { is_fresh, reply };
+            summary = self.router.ask(0, call, within).await?;
+        }
+        let within = ANSWER_TIMEOUT.min(left(deadline) / 2);
+        let (mut blockers, mut seal) = (Vec::new(), seal_of(&summary.phase));
+        if summary.phase.is_standby() {
+            blockers.extend(summary.blocker());
+            blockers.extend(self.blockers(within).await);
+        } else {
+            let of_shards = async {
+                if has_phases {
+                    seal = seal.max(self.source.known_seal(Instant::now() + within).await);
+                }
+            };
+            let of_store = timeout(within, self.source.read_store());
+            let _in_time = Box::pin(join(of_shards, of_store)).await;
+        }
+        let promotion = summary.phase.promotion();
+        Ok(SwitchStatus {
+            state: summary.state(),
+            lag_seconds: self.lag_seconds(&summary),
+            cause: summary.cause,
+            timeline: self.backup.timeline().start(),
+            source_timeline: source_of(&summary.phase).or(promotion.map(|it| it.origin.source)),
+            positions: summary.positions,
+            blockers,
+            source_lost: promotion.is_some_and(|it| it.predecessors.is_empty()),
+            left_out: promotion.map(|it| it.left_out.clone()).unwrap_or_default(),
+            seal,
+            successor: self.source.successor(),
+            standbys: self.source.standbys(),
+        })
+    }
+
+    /// Stops this cluster from serving, in favour of a registered standby.
+    pub async fn seal(&self, request: SealRequest, within: Duration) -> Result<Seal, SwitchError> {
+        let deadline = Instant::now() + within;
+        limited(within, Box::pin(self.source.seal(request, deadline))).await
+    }
+
+    /// Lets a sealed cluster serve again, unless it has a successor.
+    pub async fn unseal(&self, within: Duration) -> Result<(), SwitchError> {
+        let deadline = Instant::now() + within;
+        limited(within, Box::pin(self.source.unseal(deadline))).await
+    }
+
+    /// Removes a standby's registration from this cluster's backup, so that purges no longer wait for it.
+    pub async fn forget(&self, name: &str) -> Result<(), SwitchError> {
+        limited(FORGET_TIMEOUT, Box::pin(self.source.forget(name))).await
+    }
+
+    /// Makes this standby serve. The promotion goes on if the future is dropped.
+    pub async fn promote(
+        &self,
+        request: PromoteRequest,
+        within: Duration,
+    ) -> Result<(), SwitchError> {
+        if !self.router.accepts_format(FORMAT_WITH_PHASES).await {
+            return Err(Refusal::NotAStandby.into());
+        }
+        let (deadline, is_dry_run) = (Instant::now() + within, request.dry_run);
+        let call = |reply| Call::Promote {
+            request,
+            // Leaves time for the leader's explanation, and for what follows.
+            within: within / 2,
+            reply,
+        };
+        let refusal: Option<Refusal> = self.router.ask(0, call, within).await?;
+        if let Some(refusal) = refusal {
+            return Err(refusal.into());
+        }
+        if !is_dry_run {
+            push_role(&self.router).await;
+            return Ok(());
+        }
+        // The views need a moment for the events that have just been applied.
+        let within = ANSWER_TIMEOUT.min(left(deadline) / 3);
+        let last_attempt = Instant::now() + within;
+        loop {
+            let blockers = self.blockers(within).await;
+            if blockers.is_empty() || self.backup.timeline().role().promotion.is_some() {
+                return Ok(());
+            }
+            if Instant::now() >= last_attempt {
+                return Err(Refusal::NotReady(blockers.join("; ")).into());
+            }
+            sleep(IDLE_INTERVAL).await;
+        }
+    }
+
+    async fn blockers(&self, within: Duration) -> Vec<String> {
+        Box::pin(blockers::find(&self.router, &self.manager, within)).await
+    }
+
+    fn lag_seconds(&self, summary: &Summary) -> Option<f64> {
+        Some(seconds_since(summary.current_as_of_us?, self.router.now()))
+    }
+
+    /// Whether the cluster may be at either end of a switch. A joining node learns its timeline only later.
+    fn is_involved(&self) -> bool {
+        let timeline = self.backup.timeline();
+        self.standby.is_some()
+            || self.backup.url().is_some()
+            || timeline.start() >= STANDBY_GAP
+            || timeline.mode() != Mode::Serving
+    }
+
+    async fn run(self: Arc<Self>, backup_interval_s: u64) {
+        let watching = async {
+            if self.backup.url().is_some() {
+                Box::pin(self.source.watch(backup_interval_s)).await;
+            }
+        };
+        join(Box::pin(self.keep_refreshing()), watching).await;
+    }
+
+    async fn keep_refreshing(&self) {
+        let (mut ticks, mut shown) = (AlignedInterval::every(TICK_INTERVAL), Vec::new());
+        loop {
+            ticks.next().await;
+            if !self.is_involved() {
+                continue;
+            }
+            gauges::show_mode(self.backup.timeline().mode());
+            self.source.show(&mut shown);
+            if self.standby.is_some() || self.backup.timeline().start() >= STANDBY_GAP {
+                let leadership = self.router.local_leadership(0);
+                let summary = leadership.map(|it| self.summary(it.phase()));
+                let summary = summary.unwrap_or_default();
+                gauges::show_standby(self.lag_seconds(&summary), summary.cause.is_some());
+            }
+            if self.router.accepts_format_now(FORMAT_WITH_PHASES) {
+                // Without a leader, the role stays as it is.
+                let _refreshed = Box::pin(self.role.refresh(false)).await;
+            }
+        }
+    }
+
+    /// On the leader of shard 0, which is in this phase.
+    fn summary(&self, phase: &Phase) -> Summary {
+        let cause = match (&self.standby, phase.is_standby()) {
+            (Some(context), true) => return context.summary(phase.clone()),
+            (Some(_), false) if phase.promotion().is_none() => {
+                Some(Finding::Serving(0).to_string())
+            }
+            (None, true) => Some(format!(
+                "node {} leads shard 0 and has no standby.from; give all members the same [standby]",
+                self.router.node_id()
+            )),
+            (_, false) => None,
+        };
+        Summary {
+            phase: phase.clone(),
+            cause,
+            ..Summary::default()
+        }
+    }
+
+    async fn answer(&self, leadership: Leadership, request: Bytes) -> Result<Bytes, Failure> {
+        let phase = leadership.phase();
+        match Call::decode(&request)? {
+            Call::Summary { is_fresh, reply } => {
+                if is_fresh {
+                    leadership.barrier().await?;
+                }
+                reply.with(self.summary(phase))
+            }
+            Call::Promote {
+                request,
+                within,
+                reply,
+            } => reply.with(match (phase, &self.standby) {
+                (Phase::Standby(origin), Some(context)) => {
+                    context.promote(*origin, &request, within).await?
+                }
+                _ if phase.promotion().is_some() => None,
+                _ if phase.is_standby() => {
+                    let blocker = self.summary(phase).blocker();
+                    Some(Refusal::NotReady(blocker.unwrap_or_default()))
+                }
+                _ => Some(Refusal::NotAStandby),
+            }),
+        }
+    }
+
+    async fn answer_member(&self, request: Bytes) -> Result<Bytes, Failure> {
+        match MemberCall::decode(&request)? {
+            MemberCall::RefreshRole(reply) => {
+                Box::pin(self.role.refresh(true)).await?;
+                reply.with(())
+            }
+            MemberCall::Blockers(reply) => {
+                // A standby without blockers is known to be following on all its members.
+                if !self.backup.timeline().role().has_caught_up {
+                    Box::pin(self.role.refresh(false)).await?;
+                }
+                reply.with(self.host.blockers())
+            }
+        }
+    }
+}
+
+impl LeaderService for Switch {
+    fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
+        Box::pin(self.answer(leadership, request))
+    }
+
+    fn call_member(&self, _shard: ShardId, request: Bytes) -> Replying<'_> {
+        Box::pin(self.answer_member(request))
+    }
+}
+
+async fn limited<T>(
+    within: Duration,
+    work: impl Future<Output = Result<T, SwitchError>>,
+) -> Result<T, SwitchError> {
+    match timeout(within, work).await {
+        Ok(result) => result,
+        Err(_) => Err(not_ready("the backup's store or a leader did not answer in time").into()),
+    }
+}

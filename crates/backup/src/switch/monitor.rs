@@ -1,0 +1,210 @@
+//! Runs beside a standby's driver: measures the lag, checks the registration and the source's timeline, and reports
+//! to the source.
+
+use std::time::Duration;
+
+use futures_util::future::join3;
+use phalanx_actors::format::phase::{Origin, Phase};
+use phalanx_actors::names::ShardId;
+use phalanx_base::util::log_throttle::LogThrottle;
+use tokio::time::{sleep, timeout};
+
+use super::calls::for_shards;
+use super::context::{Context, IDLE_INTERVAL};
+use crate::error::BackupError;
+use crate::manifest::Manifest;
+use crate::standbys::{CurrentSeal, Report, Shipped, SourceFolder, Standby};
+
+const POLLS_PER_REPORT: u32 = 5;
+/// Well below the silence that the source takes for a failure.
+const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(30);
+const STALL_TIME: Duration = Duration::from_secs(10);
+
+/// Why a standby is failing, other than by an error of its follower.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Finding {
+    #[error(transparent)]
+    Store(#[from] BackupError),
+    #[error("the store in standby.from does not answer")]
+    Stalled,
+    #[error(
+        "the source's backup has no registration of this standby; check standby.from and standby.name. If it was \
+         forgotten, empty its data directories and start it again"
+    )]
+    Unregistered,
+    #[error(
+        "another standby owns the name `{0}`. Empty this one's data directories, and start it with another \
+         standby.name, or after `phalanx standby forget {0}` if the other is gone"
+    )]
+    NameTaken(String),
+    #[error(
+        "the source has another successor, with timeline {0}; start a new standby of that cluster"
+    )]
+    Succeeded(u64),
+    #[error(
+        "timeline {0} has begun in the source's backup, so the source may have been restored or recovered; start a \
+         new standby with that standby.timeline, or delete that timeline if it is unused"
+    )]
+    NewTimeline(u64),
+    #[error(
+        "shard {0} is not a standby's: only empty nodes that all have [standby] can found one. Remove the section, \
+         or start with empty data directories"
+    )]
+    Serving(ShardId),
+}
+
+/// Runs until cancelled.
+pub(super) async fn run(context: &Context) {
+    join3(
+        Box::pin(keep_reading_lag(context)),
+        Box::pin(keep_reporting(context)),
+        Box::pin(keep_confirming_purges(context)),
+    )
+    .await;
+}
+
+/// Waits until this node drives a founded standby.
+async fn driving(context: &Context) -> Origin {
+    loop {
+        if is_driver(context)
+            && let Some(origin) = context.read(|it| it.origin)
+        {
+            return origin;
+        }
+        sleep(IDLE_INTERVAL).await;
+    }
+}
+
+fn is_driver(context: &Context) -> bool {
+    let leadership = context.router.local_leadership(0);
+    leadership.is_some_and(|it| it.phase().is_standby())
+}
+
+fn report_interval(context: &Context) -> Duration {
+    (context.poll_interval() * POLLS_PER_REPORT).min(MAX_REPORT_INTERVAL)
+}
+
+async fn keep_reading_lag(context: &Context) {
+    loop {
+        let origin = driving(context).await;
+        let folder = context.folder(origin);
+        let read = for_shards(0..origin.source_shards, |shard| folder.shipped(shard)).await;
+        let read: Result<Vec<Option<Shipped>>, BackupError> = read.into_iter().collect();
+        // An error shows as a growing lag.
+        if let Ok(shipped) = read {
+            context.update(|it| it.lag.shipped = shipped);
+        }
+        sleep(context.poll_interval()).await;
+    }
+}
+
+/// The positions are taken first, so the answer covers every purge record up to them.
+async fn keep_confirming_purges(context: &Context) {
+    loop {
+        driving(context).await;
+        let positions = context.read(|it| it.copied.positions.clone());
+        if context.read(|it| it.purged != positions) && context.host.is_purged().await {
+            context.update(|it| it.purged = positions);
+        }
+        sleep(report_interval(context)).await;
+    }
+}
+
+async fn keep_reporting(context: &Context) {
+    let throttle = LogThrottle::default();
+    loop {
+        let origin = driving(context).await;
+        // A stalled request is not cancelled: on a hung mount, each new one would block another thread.
+        let mut round = Box::pin(report(context, origin));
+        let reported = match timeout(STALL_TIME, &mut round).await {
+            Ok(reported) => reported,
+            Err(_) => {
+                context.update(|it| it.finding = Some(Finding::Stalled.to_string()));
+                round.await
+            }
+        };
+        let finding = reported.err().map(|it| it.to_string());
+        if let Some(error) = &finding
+            && throttle.is_news("failing")
+        {
+            phalanx_base::warn!(%error, "the standby is failing");
+        }
+        context.update(|it| it.finding = finding);
+        // After a reset of the progress, the driver waits for the next check.
+        let reset = async {
+            while context.read(|it| it.is_owner || it.finding.is_some()) {
+                sleep(IDLE_INTERVAL).await;
+            }
+        };
+        let _due = timeout(report_interval(context), reset).await;
+    }
+}
+
+/// This cluster's registration in a folder.
+pub(super) async fn registered(
+    context: &Context,
+    folder: &SourceFolder,
+) -> Result<Option<Standby>, BackupError> {
+    let standby = folder.standby(&context.settings.name).await?;
+    Ok(standby.filter(|it| it.registration.timeline == context.timeline.start()))
+}
+
+async fn report(context: &Context, origin: Origin) -> Result<(), Finding> {
+    let (folder, name) = (context.folder(origin), &context.settings.name);
+    let standby = registered(context, &folder).await?;
+    let is_owner = standby.is_some() && folder.claim(name, origin.instance).await?;
+    if context.read(|it| it.is_owner) != is_owner {
+        context.update(|it| it.is_owner = is_owner);
+        context.wake.notify_one();
+    }
+    let standby = standby.ok_or(Finding::Unregistered)?;
+    if !is_owner {
+        return Err(Finding::NameTaken(name.clone()));
+    }
+    let checked = Box::pin(check_source(context, origin, &standby)).await;
+    let mut summary = context.summary(Phase::Standby(origin));
+    summary.cause = match &checked {
+        Ok(()) => context.read(|it| it.error.clone()),
+        Err(finding) => Some(finding.to_string()),
+    };
+    // What an earlier driver has confirmed stays confirmed.
+    let mut purged = context.read(|it| it.purged.clone());
+    purged.resize(origin.source_shards as usize, 0);
+    for (shard, position) in (0..).zip(&mut purged) {
+        *position = standby.purged(shard).max(*position);
+    }
+    let report = Report {
+        timeline: standby.registration.timeline,
+        state: summary.state(),
+        cause: summary.cause,
+        time: context.router.now(),
+        current_as_of_us: summary.current_as_of_us,
+        purged,
+    };
+    if is_driver(context) {
+        folder.report(name, &report).await?;
+    }
+    checked
+}
+
+/// Fails if the source's history goes on elsewhere.
+async fn check_source(context: &Context, origin: Origin, standby: &Standby) -> Result<(), Finding> {
+    let CurrentSeal { number, successor } = context.folder(origin).current_seal().await?;
+    if let Some(successor) = successor {
+        if successor != context.as_successor(origin) {
+            return Err(Finding::Succeeded(successor.timeline));
+        }
+        context.update(|it| it.won_seal = Some(number));
+        context.wake.notify_one();
+    }
+    let registration = standby.registration;
+    for timeline in Manifest::list(&context.store).await? {
+        if ![origin.source, registration.timeline].contains(&timeline)
+            && let Ok(manifest) = Manifest::read(&context.store, timeline).await
+            && manifest.started > Some(registration.time)
+        {
+            return Err(Finding::NewTimeline(timeline));
+        }
+    }
+    Ok(())
+}

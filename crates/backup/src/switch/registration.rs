@@ -1,0 +1,150 @@
+//! Registers a new standby in its source's backup, which gives all its founders the same timeline.
+
+use std::io;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use phalanx_actors::layout::{Layout, describe};
+use phalanx_base::settings::StandbySettings;
+use phalanx_base::timeline::{STANDBY_GAP, choose_start};
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_base::util::log_throttle::LogThrottle;
+
+use crate::catalog::{self, Listed};
+use crate::error::BackupError;
+use crate::objects::ShardFolder;
+use crate::standbys::{Registration, SourceFolder};
+use crate::store::Store;
+
+/// How long a founder waits for a store that is empty or unreachable.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Why a node cannot start as a standby.
+#[derive(Debug, thiserror::Error)]
+pub enum StandbyError {
+    #[error("standby.from cannot be used: {0}")]
+    Store(#[from] BackupError),
+    #[error("the store in standby.from does not answer")]
+    Timeout,
+    #[error(
+        "standby.from has the timelines {0:?}; set standby.timeline to the one that the source is on"
+    )]
+    Ambiguous(Vec<u64>),
+    #[error(
+        "cluster.shards of a standby must be a multiple of its source's, which is {shards}, and cluster.boundaries \
+         must be the source's, which are {boundaries}. Correct them and empty the data directory, or use \
+         `phalanx restore --shards`"
+    )]
+    Layout { shards: u32, boundaries: String },
+    #[error("failed to prepare the data directory of a standby: {0}")]
+    Directory(#[from] io::Error),
+}
+
+/// Creates or reads the registration, and returns the standby's timeline.
+pub async fn register(
+    store: &Store,
+    settings: &StandbySettings,
+    layout: &Layout,
+) -> Result<u64, StandbyError> {
+    let (mut last, throttle) = (StandbyError::Timeout, LogThrottle::default());
+    let attempts = async {
+        loop {
+            match Box::pin(attempt(store, settings, layout)).await {
+                Err(StandbyError::Store(error)) if is_transient(&error) => {
+                    if throttle.is_news("waiting") {
+                        phalanx_base::warn!(%error, "waiting for the backup in standby.from");
+                    }
+                    last = error.into();
+                }
+                result => return result,
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    };
+    let registered = tokio::time::timeout(TIMEOUT, attempts).await;
+    registered.unwrap_or(Err(last))
+}
+
+fn is_transient(error: &BackupError) -> bool {
+    matches!(
+        error,
+        BackupError::Empty { .. }
+            | BackupError::UnknownTimeline { .. }
+            | BackupError::Store { .. }
+            | BackupError::Conflict { .. }
+            | BackupError::Unmounted { .. }
+    )
+}
+
+async fn attempt(
+    store: &Store,
+    settings: &StandbySettings,
+    layout: &Layout,
+) -> Result<u64, StandbyError> {
+    let listed = catalog::timelines(store, u64::try_from(settings.timeline).ok()).await?;
+    let manifest = match <[Listed; 1]>::try_from(listed) {
+        Ok([only]) => only.manifest?,
+        Err(several) => {
+            let timelines = several.iter().map(|it| it.timeline).collect();
+            return Err(StandbyError::Ambiguous(timelines));
+        }
+    };
+    if !layout.refines(&manifest.layout()) {
+        return Err(StandbyError::Layout {
+            shards: manifest.shards,
+            boundaries: describe(&manifest.boundaries),
+        });
+    }
+    let mut highest = manifest.timeline;
+    for shard in 0..manifest.shards {
+        let folder = ShardFolder {
+            store: store.clone(),
+            timeline: manifest.timeline,
+            shard,
+        };
+        let head = folder.head().await?.unwrap_or_default();
+        highest = highest.max(head.position).max(head.first_copy_end);
+    }
+    let wanted = Registration {
+        timeline: choose_start(highest + STANDBY_GAP),
+        time: Timestamp::now(),
+    };
+    let folder = SourceFolder::new(store, manifest.timeline);
+    let registration = folder.register(&settings.name, wanted).await?;
+    crash_point!("standby::registered");
+    Ok(registration.timeline)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::manifest::Manifest;
+    use crate::objects;
+
+    #[tokio::test]
+    async fn founders_get_one_timeline_if_the_source_is_clear_and_the_layout_fits() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut settings = StandbySettings::default();
+        settings.from = format!("file://{}", directory.path().display());
+        let store = Store::open(&settings.store()).unwrap();
+        for timeline in [0, STANDBY_GAP] {
+            let manifest = objects::seal(&Manifest::new("c", &Layout::new(2), timeline));
+            let name = Manifest::name(timeline);
+            store.replace(&name, manifest).await.unwrap();
+        }
+        let (fitting, odd) = (Layout::new(4), Layout::new(3));
+        let unclear = register(&store, &settings, &fitting).await;
+        assert!(matches!(unclear, Err(StandbyError::Ambiguous(_))));
+
+        settings.timeline = i64::try_from(STANDBY_GAP).unwrap();
+        let unfit = register(&store, &settings, &odd).await;
+        assert!(matches!(unfit, Err(StandbyError::Layout { shards: 2, .. })));
+        let folder = SourceFolder::new(&store, STANDBY_GAP);
+        assert!(folder.standbys().await.unwrap().is_empty());
+
+        let first = register(&store, &settings, &fitting).await.unwrap();
+        assert!(first > 2 * STANDBY_GAP);
+        assert_eq!(register(&store, &settings, &fitting).await.unwrap(), first);
+    }
+}

@@ -1,0 +1,364 @@
+//! A cluster's part as a source: it seals and unseals its shards, and watches its backup for standbys and a successor.
+//!
+//! Invariant: a shard is unsealed only after the store has recorded that its seal is undone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use phalanx_actors::format::phase::{Phase, PhaseChange};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::request::Failure;
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_cluster::phase::{self, ShardPhase};
+use phalanx_cluster::routing::Router;
+use tokio::time::Instant;
+
+use super::api::{Refusal, Registered, Seal, SealRequest, SwitchError};
+use super::calls::{CHANGE_TIMEOUT, FORMAT_WITH_PHASES, for_shards, left, push_role};
+use super::lag::seconds_since;
+use super::{Host, TICK_INTERVAL, gauges};
+use crate::catalog::is_point_name;
+use crate::service::Backup;
+use crate::standbys::{CurrentSeal, SourceFolder, Standby, StandbyState};
+
+/// The store is read every `backup.interval_s`, but at least this often.
+const MAX_POLL_INTERVAL_S: u64 = 60;
+const SHIPPING_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(super) struct Source {
+    router: Router,
+    backup: Arc<Backup>,
+    host: Arc<dyn Host>,
+    /// As last read from the store.
+    current: Mutex<Option<CurrentSeal>>,
+    standbys: Mutex<Vec<Standby>>,
+    throttle: LogThrottle,
+}
+
+impl Source {
+    pub(super) fn new(router: Router, backup: Arc<Backup>, host: Arc<dyn Host>) -> Self {
+        Self {
+            router,
+            backup,
+            host,
+            current: Mutex::default(),
+            standbys: Mutex::default(),
+            throttle: LogThrottle::default(),
+        }
+    }
+
+    fn folder(&self) -> Result<SourceFolder, Refusal> {
+        self.backup.source_folder().ok_or(Refusal::BackupOff)
+    }
+
+    pub(super) async fn seal(
+        &self,
+        request: SealRequest,
+        deadline: Instant,
+    ) -> Result<Seal, SwitchError> {
+        let (router, folder) = (&self.router, self.folder()?);
+        if let Err(failure) = router.require_format(FORMAT_WITH_PHASES, "a seal").await {
+            return Err(match self.host.old_member() {
+                Some(node) => Refusal::OldMember(node).into(),
+                None => failure.into(),
+            });
+        }
+        let mut shards = self.phases(deadline).await?;
+        // A seal that has begun is completed even if the backup is failing.
+        if highest_seal(&shards).is_none() {
+            self.ship(&[], deadline).await?;
+        }
+        // The store may lack the objects of earlier seals, whose numbers the shards no longer accept.
+        let lowest = shards.iter().map(|it| next_seal(&it.phase)).max();
+        let lowest = lowest.unwrap_or(1);
+        let current = folder.unseal(lowest.saturating_sub(1)).await?;
+        match current.successor {
+            Some(successor) if successor.timeline == request.standby => {}
+            Some(other) => return Err(Refusal::HasSuccessor(other).into()),
+            None => {
+                let standbys = folder.standbys().await?;
+                let is_meant = |it: &Standby| it.registration.timeline == request.standby;
+                if !standbys.iter().any(is_meant) {
+                    return Err(Refusal::UnknownStandby.into());
+                }
+            }
+        }
+        let seal = current.number.max(lowest);
+        if request.dry_run {
+            self.ship(&shards, deadline).await?;
+        } else {
+            shards = self.change_all(PhaseChange::Seal(seal), deadline).await?;
+            if shards.iter().any(|it| seal_of(&it.phase) != Some(seal)) {
+                return Err(Refusal::Unsealed(seal).into());
+            }
+            phalanx_base::info!(seal, standby = request.standby, "sealed the cluster");
+        }
+        Ok(Seal {
+            timeline: folder.timeline,
+            seal,
+            positions: shards.iter().map(|it| it.head).collect(),
+        })
+    }
+
+    pub(super) async fn unseal(&self, deadline: Instant) -> Result<(), SwitchError> {
+        if !self.router.accepts_format(FORMAT_WITH_PHASES).await {
+            return Ok(());
+        }
+        let Some(seal) = highest_seal(&self.phases(deadline).await?) else {
+            return Ok(());
+        };
+        if let Some(successor) = self.folder()?.unseal(seal).await?.successor {
+            return Err(Refusal::HasSuccessor(successor).into());
+        }
+        crash_point!("switch::unseal_named");
+        self.change_all(PhaseChange::Unseal(seal), deadline).await?;
+        phalanx_base::info!(seal, "unsealed the cluster");
+        Ok(())
+    }
+
+    pub(super) async fn forget(&self, name: &str) -> Result<(), SwitchError> {
+        let folder = self.folder()?;
+        if !is_point_name(name) || !folder.forget(name).await? {
+            return Err(Refusal::UnknownStandby.into());
+        }
+        phalanx_base::info!(standby = name, "forgot a standby");
+        Ok(())
+    }
+
+    /// The highest seal among the shards that answer in time.
+    pub(super) async fn known_seal(&self, deadline: Instant) -> Option<u64> {
+        let shards = self.ask_phases(deadline).await;
+        highest_seal(&Vec::from_iter(shards.into_iter().flatten()))
+    }
+
+    async fn phases(&self, deadline: Instant) -> Result<Vec<ShardPhase>, Failure> {
+        self.ask_phases(deadline).await.into_iter().collect()
+    }
+
+    async fn ask_phases(&self, deadline: Instant) -> Vec<Result<ShardPhase, Failure>> {
+        let read = |shard| phase::read(&self.router, shard, left(deadline));
+        for_shards(0..self.router.shards(), read).await
+    }
+
+    async fn change_all(
+        &self,
+        change: PhaseChange,
+        deadline: Instant,
+    ) -> Result<Vec<ShardPhase>, Failure> {
+        let apply = |shard| self.change(shard, change.clone(), left(deadline));
+        let changed = for_shards(0..self.router.shards(), apply).await;
+        push_role(&self.router).await;
+        changed.into_iter().collect()
+    }
+
+    async fn change(
+        &self,
+        shard: ShardId,
+        change: PhaseChange,
+        within: Duration,
+    ) -> Result<ShardPhase, Failure> {
+        let changed = phase::change(&self.router, shard, change, within).await?;
+        if seal_of(&changed.phase).is_some() {
+            crash_point!("switch::shard_sealed");
+        }
+        Ok(changed)
+    }
+
+    /// Waits until the backup of every shard works, and has the heads of `shards`.
+    async fn ship(&self, shards: &[ShardPhase], deadline: Instant) -> Result<(), SwitchError> {
+        let ship = |shard: ShardId| {
+            let head = shards.get(shard as usize).map_or(0, |it| it.head);
+            self.ship_shard(shard, head, deadline)
+        };
+        let shipped = for_shards(0..self.router.shards(), ship).await;
+        shipped.into_iter().collect()
+    }
+
+    async fn ship_shard(
+        &self,
+        shard: ShardId,
+        head: u64,
+        deadline: Instant,
+    ) -> Result<(), SwitchError> {
+        loop {
+            let status = self.backup.ship(shard, head, left(deadline)).await?;
+            if let Some(error) = status.error {
+                return Err(Refusal::BackupFailing(error).into());
+            }
+            if status.stored >= Some(head) {
+                return Ok(());
+            }
+            tokio::time::sleep(SHIPPING_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Updates [`Self::successor`] and [`Self::standbys`], as far as the store answers.
+    pub(super) async fn read_store(&self) {
+        let Ok(folder) = self.folder() else {
+            return;
+        };
+        let (current, standbys) = Box::pin(join(folder.current_seal(), folder.standbys())).await;
+        let current = current.map(|it| *self.current.lock() = Some(it));
+        let standbys = standbys.map(|it| {
+            self.backup.set_has_standbys(!it.is_empty());
+            *self.standbys.lock() = it;
+        });
+        // The shippers report outages.
+        if let Err(error) = current.and(standbys)
+            && error.is_damage()
+            && self.throttle.is_news("damage")
+        {
+            phalanx_base::warn!(%error, "failed to read the standbys or the successor");
+        }
+    }
+
+    pub(super) fn successor(&self) -> Option<u64> {
+        let current = self.current.lock().clone()?;
+        current.successor.map(|it| it.timeline)
+    }
+
+    pub(super) fn standbys(&self) -> Vec<Registered> {
+        let (standbys, now) = (self.standbys.lock(), self.router.now());
+        standbys.iter().map(|it| describe(it, now)).collect()
+    }
+
+    /// Polls the store while this node leads a shard, and applies what was decided there. Runs until cancelled.
+    pub(super) async fn watch(&self, interval_s: u64) {
+        let (router, mut ticks) = (&self.router, AlignedInterval::every(TICK_INTERVAL));
+        let mut ticks_led: u64 = 0;
+        loop {
+            ticks.next().await;
+            if (0..router.shards()).all(|shard| router.local_leadership(shard).is_none()) {
+                ticks_led = 0;
+                continue;
+            }
+            if ticks_led.is_multiple_of(interval_s.min(MAX_POLL_INTERVAL_S)) {
+                self.read_store().await;
+            }
+            ticks_led += 1;
+            for_shards(0..router.shards(), |shard| self.apply_decision(shard)).await;
+        }
+    }
+
+    async fn apply_decision(&self, shard: ShardId) {
+        let (leadership, current) = (
+            self.router.local_leadership(shard),
+            self.current.lock().clone(),
+        );
+        let known = leadership.zip(current);
+        let Some(change) = known.and_then(|(it, current)| due_change(it.phase(), &current)) else {
+            return;
+        };
+        if let Some(successor) = self.successor()
+            && self.throttle.is_news("successor")
+        {
+            phalanx_base::error!(successor, "a standby has taken over; sealing this cluster");
+        }
+        match Box::pin(self.change(shard, change, CHANGE_TIMEOUT)).await {
+            Ok(_) if shard == 0 => push_role(&self.router).await,
+            Err(failure) if self.throttle.is_news("change") => {
+                phalanx_base::warn!(shard, %failure, "failed to seal or unseal a shard; retrying");
+            }
+            _ => {}
+        }
+    }
+
+    /// Updates the gauges of the standbys, which were `shown` before.
+    pub(super) fn show(&self, shown: &mut Vec<Registered>) {
+        let standbys = match self.router.local_leadership(0) {
+            Some(_) => self.standbys(),
+            None => Vec::new(),
+        };
+        gauges::show_registered(shown, &standbys);
+        *shown = standbys;
+    }
+}
+
+/// What brings a shard in line with the store.
+fn due_change(phase: &Phase, current: &CurrentSeal) -> Option<PhaseChange> {
+    let is_undone = seal_of(phase).is_some_and(|seal| seal < current.number);
+    match current.successor {
+        Some(_) if phase.is_serving() || is_undone => {
+            Some(PhaseChange::Seal(current.number.max(next_seal(phase))))
+        }
+        None if is_undone => Some(PhaseChange::Unseal(current.number - 1)),
+        _ => None,
+    }
+}
+
+pub(super) fn seal_of(phase: &Phase) -> Option<u64> {
+    match phase {
+        Phase::Sealed { seal, .. } => Some(*seal),
+        _ => None,
+    }
+}
+
+fn highest_seal(shards: &[ShardPhase]) -> Option<u64> {
+    shards.iter().filter_map(|it| seal_of(&it.phase)).max()
+}
+
+/// The lowest number with which a shard can be, or stay, sealed.
+fn next_seal(phase: &Phase) -> u64 {
+    match phase {
+        Phase::Serving { seal, .. } => seal + 1,
+        _ => seal_of(phase).unwrap_or(1),
+    }
+}
+
+fn describe(standby: &Standby, now: Timestamp) -> Registered {
+    let report = standby.report.as_ref();
+    let state = report.map_or(StandbyState::Copying, |it| it.state);
+    let heard = match state {
+        StandbyState::Promoted => now,
+        _ => report.map_or(standby.registration.time, |it| it.time),
+    };
+    let current_us = report.and_then(|it| it.current_as_of_us);
+    Registered {
+        name: standby.name.clone(),
+        timeline: standby.registration.timeline,
+        state,
+        cause: report.and_then(|it| it.cause.clone()),
+        lag_seconds: current_us.map(|it| seconds_since(it, now)),
+        silent_seconds: seconds_since(heard.as_microsecond(), now),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::standbys::Successor;
+
+    #[test]
+    fn a_successor_seals_every_shard_and_only_an_undone_seal_is_lifted() {
+        let serving = |seal| Phase::Serving {
+            seal,
+            promotion: None,
+        };
+        let sealed = |seal| Phase::Sealed {
+            seal,
+            promotion: None,
+        };
+        let mut current = CurrentSeal {
+            number: 2,
+            successor: None,
+        };
+        let phases = [serving(0), serving(4), sealed(1), sealed(2), sealed(5)];
+        let changes = |current: &CurrentSeal| phases.each_ref().map(|it| due_change(it, current));
+        let unseal = Some(PhaseChange::Unseal(1));
+        assert_eq!(changes(&current), [None, None, unseal, None, None]);
+
+        current.successor = Some(Successor {
+            name: "a".to_owned(),
+            timeline: 7,
+            instance: 1,
+        });
+        let seal = |number| Some(PhaseChange::Seal(number));
+        assert_eq!(changes(&current), [seal(2), seal(5), seal(2), None, None]);
+    }
+}

@@ -1,0 +1,168 @@
+//! Names a standby as its source's successor.
+//!
+//! Invariant: a planned promotion begins only after the standby has applied a seal in all shards, and the store
+//! names it at that seal.
+
+use std::time::Duration;
+
+use phalanx_actors::format::phase::{Origin, Promotion};
+use phalanx_base::util::Backoff;
+use phalanx_base::util::failpoints::crash_point;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::TICK_INTERVAL;
+use super::api::Refusal;
+use super::calls::FIRST_COPY;
+use super::context::{Context, Goal};
+use super::monitor::{self, Finding};
+use crate::error::BackupError;
+use crate::follower::{Copied, FollowError};
+use crate::manifest::Manifest;
+use crate::standbys::{CurrentSeal, Report, StandbyState, Successor};
+
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+const ANNOUNCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+
+pub(super) fn failing(finding: Finding) -> FollowError {
+    FollowError::Failing(finding.to_string())
+}
+
+pub(super) fn is_drained(copied: &Copied, seal: u64) -> bool {
+    !copied.seals.is_empty() && copied.seals.iter().all(|it| *it == Some(seal))
+}
+
+/// Whether a planned promotion may begin. Until the seal is applied, it looks for an unseal at `next_look`.
+pub(super) async fn planned(
+    context: &Context,
+    origin: Origin,
+    copied: &Copied,
+    next_look: &mut Instant,
+) -> Result<bool, FollowError> {
+    // An earlier driver got this far. The source can no longer be unsealed, so waiting for a request gains nothing.
+    if context.read(|it| it.won_seal.is_some_and(|seal| is_drained(copied, seal))) {
+        return Ok(true);
+    }
+    let Some(Goal::Seal(seal)) = context.goal() else {
+        return Ok(false);
+    };
+    let (folder, me) = (context.folder(origin), context.as_successor(origin));
+    let has_seal = is_drained(copied, seal);
+    let current = if has_seal {
+        crash_point!("switch::drained");
+        in_time(Box::pin(folder.succeed(seal, &me))).await
+    } else if Instant::now() >= *next_look {
+        *next_look = Instant::now() + TICK_INTERVAL;
+        in_time(Box::pin(folder.current_seal())).await
+    } else {
+        return Ok(false);
+    };
+    if let Some(refusal) = refusal(current.map_err(failing)?, seal, &me) {
+        context.refuse(Goal::Seal(seal), refusal);
+        return Ok(false);
+    }
+    if has_seal {
+        crash_point!("switch::successor_named");
+    }
+    Ok(has_seal)
+}
+
+fn refusal(current: CurrentSeal, seal: u64, me: &Successor) -> Option<Refusal> {
+    match current.successor {
+        Some(other) if other != *me => Some(Refusal::HasSuccessor(other)),
+        _ => (current.number > seal).then_some(Refusal::Unsealed(seal)),
+    }
+}
+
+/// Takes over from a lost source. Returns the seal's number, or `None` if the backup is lost too.
+pub(super) async fn unplanned(
+    context: &Context,
+    origin: Origin,
+    has_caught_up: bool,
+) -> Result<Option<u64>, Refusal> {
+    if !has_caught_up {
+        return Err(Refusal::NotReady(FIRST_COPY.to_owned()));
+    }
+    let (folder, me) = (context.folder(origin), context.as_successor(origin));
+    let named = async {
+        // An object in an emptied or unmounted store would stop nobody.
+        Manifest::read(&folder.store, folder.timeline).await?;
+        folder.take_over(&me).await
+    };
+    let current = match in_time(Box::pin(named)).await {
+        Ok(current) => current,
+        Err(error) => {
+            phalanx_base::warn!(%error, "promoting without being named as the successor; keep the source stopped");
+            return Ok(None);
+        }
+    };
+    let seal = current.number;
+    if let Some(refusal) = refusal(current, seal, &me) {
+        return Err(refusal);
+    }
+    crash_point!("switch::successor_named");
+    Ok(Some(seal))
+}
+
+async fn in_time(
+    request: impl Future<Output = Result<CurrentSeal, BackupError>>,
+) -> Result<CurrentSeal, Finding> {
+    match timeout(STORE_TIMEOUT, request).await {
+        Ok(answer) => Ok(answer?),
+        Err(_) => Err(Finding::Stalled),
+    }
+}
+
+/// Records a promotion in the source's store, which may have been away. All members try, since any may be lost.
+pub(super) async fn announce(context: &Context, promotion: &Promotion) {
+    let mut backoff = ANNOUNCE_BACKOFF;
+    while !matches!(Box::pin(try_announce(context, promotion)).await, Ok(true)) {
+        sleep(backoff.next()).await;
+    }
+}
+
+/// Returns whether nothing is left to do.
+async fn try_announce(context: &Context, promotion: &Promotion) -> Result<bool, BackupError> {
+    let folder = context.folder(promotion.origin);
+    // Without the registration, the folder is deleted, or another cluster's by now.
+    let Some(standby) = monitor::registered(context, &folder).await? else {
+        return Ok(!promotion.predecessors.is_empty());
+    };
+    let me = context.as_successor(promotion.origin);
+    let current = folder.take_over(&me).await?;
+    if let Some(other) = current.successor.filter(|it| *it != me) {
+        phalanx_base::error!(
+            timeline = other.timeline,
+            "another standby has also taken over from this cluster's source; stop one of the two"
+        );
+    }
+    let report = Report {
+        timeline: me.timeline,
+        state: StandbyState::Promoted,
+        cause: None,
+        time: context.router.now(),
+        current_as_of_us: None,
+        purged: standby.report.map(|it| it.purged).unwrap_or_default(),
+    };
+    folder.report(&me.name, &report).await?;
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_named_instance_is_promoted_and_never_at_an_undone_seal() {
+        let standby = |instance| Successor {
+            name: "a".to_owned(),
+            timeline: 7,
+            instance,
+        };
+        let at = |number, successor| refusal(CurrentSeal { number, successor }, 1, &standby(1));
+        assert_eq!(at(1, Some(standby(1))), None);
+        let other = Refusal::HasSuccessor(standby(2));
+        assert_eq!(at(1, Some(standby(2))), Some(other));
+        assert_eq!(at(2, None), Some(Refusal::Unsealed(1)));
+        assert_eq!(at(2, Some(standby(1))), Some(Refusal::Unsealed(1)));
+    }
+}
