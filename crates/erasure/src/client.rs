@@ -85,6 +85,18 @@ pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Fai
     Ok(total)
 }
 
+/// Whether all purge records of all shards are known to be carried out.
+pub async fn is_purged(router: &Router, within: Duration) -> bool {
+    let deadline = Instant::now() + within;
+    let check = |reply| Call::Check {
+        position: u64::MAX,
+        timeout: answer_timeout(deadline),
+        reply,
+    };
+    let shards: Result<Vec<Vec<Obstacle>>, Failure> = gather(router, check, deadline).await;
+    shards.is_ok_and(|shards| shards.iter().all(Vec::is_empty))
+}
+
 /// The replies of all leaders, by shard. Every shard is called even if one fails.
 pub(super) async fn gather<T: DeserializeOwned>(
     router: &Router,

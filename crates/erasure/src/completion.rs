@@ -104,7 +104,17 @@ async fn backup_obstacles(
     };
     let behind = (purged.through < position).then_some(Obstacle::Backup);
     let timelines = purged.other_timelines.into_iter().map(Obstacle::Timeline);
-    behind.into_iter().chain(timelines).collect()
+    // An older member could not decode the variant.
+    let standby = |timeline| match service.router.accepts_format_now(5) {
+        true => Obstacle::Standby(timeline),
+        false => Obstacle::Backup,
+    };
+    let standbys = purged.standbys.into_iter().map(standby);
+    behind
+        .into_iter()
+        .chain(timelines)
+        .chain(standbys)
+        .collect()
 }
 
 /// This member's answer.

@@ -38,7 +38,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 pub use self::claims::{ClaimCursor, ReleaseBatch, release_claims};
-pub use self::client::{progress, purge_now, status};
+pub use self::client::{is_purged, progress, purge_now, status};
 pub use self::leftovers::{LeftoverSearch, Leftovers};
 pub use self::metrics::NodeGauges;
 pub use self::rebuilds::views_to_rebuild;
@@ -78,6 +78,8 @@ pub enum Obstacle {
     Backup,
     /// The backup has the folder of this other timeline, which only an operator deletes.
     Timeline(u64),
+    /// The standby with this timeline has not confirmed the purge. From data format 5 on.
+    Standby(u64),
 }
 
 impl fmt::Display for Obstacle {
@@ -88,6 +90,7 @@ impl fmt::Display for Obstacle {
             Self::Node(node) => write!(f, "node-{node}"),
             Self::Backup => f.write_str("backup"),
             Self::Timeline(timeline) => write!(f, "timeline-{timeline}"),
+            Self::Standby(timeline) => write!(f, "standby-{timeline}"),
         }
     }
 }

@@ -171,6 +171,7 @@ mod tests {
         pinned(&unlisted, b"\x01\x02\x00\x01");
         pinned(&Located::Listed(vec![position]), b"\x02\x01\x03\x09");
         pinned(&progress, b"\x01\x02\x03\x03\x02\x04\x03\x04\x05");
+        pinned(&Obstacle::Standby(6), b"\x05\x06");
         pinned(&MemberState::Unpurged, b"\x00");
         pinned(&MemberState::Purged, b"\x01");
         pinned(&MemberState::NoReplica, b"\x02");
