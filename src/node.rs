@@ -22,6 +22,7 @@ mod repair;
 mod replicas;
 mod routing;
 pub(crate) mod shapes;
+mod standby;
 mod starter;
 
 use std::net::SocketAddr;

@@ -56,7 +56,8 @@ pub struct NodeBuilder {
     has_samples: bool,
     pub(crate) engines: EngineOptions,
     pub(crate) application: Application,
-    pub(crate) extra: ExtraSettings,
+    /// Boxed to keep the future of [`Self::start`] small.
+    pub(crate) extra: Box<ExtraSettings>,
     settings_file: Option<Box<SettingsFile>>,
     /// The warnings of `check-config`, for the doctor.
     pub(crate) settings_warnings: Vec<String>,
@@ -172,13 +173,13 @@ impl NodeBuilder {
     /// invalid ones. [`cli::run`](crate::cli::run) replaces them with those of the file and the environment.
     #[must_use]
     pub fn extra_settings(mut self, extra: ExtraSettings) -> Self {
-        self.extra = extra;
+        *self.extra = extra;
         self
     }
 
     /// Takes the extra settings of a file, which [`Self::run`] reloads on SIGHUP.
     pub(crate) fn settings_file(mut self, file: SettingsFile) -> Self {
-        self.extra = file.loaded.extra.clone();
+        *self.extra = file.loaded.extra.clone();
         self.settings_file = Some(Box::new(file));
         self
     }

@@ -10,6 +10,7 @@ use phalanx_actors::runtime::tasks::TaskPanic;
 use phalanx_actors::runtime::types::{RegistrationError, SchemaError, TransactionSetupError};
 use phalanx_auth::AuthError;
 use phalanx_backup::BackupError;
+use phalanx_backup::switch::StandbyError;
 use phalanx_base::settings::SettingsError;
 use phalanx_http::InboxSetupError;
 use phalanx_journal::OpenError;
@@ -149,6 +150,8 @@ pub(crate) enum NodeFailure {
     Tracing(#[from] OtlpError),
     #[error(transparent)]
     Backup(#[from] BackupError),
+    #[error(transparent)]
+    Standby(#[from] StandbyError),
     /// `address` is the port that the policy was to protect.
     #[error("{source}")]
     Auth {
@@ -186,6 +189,7 @@ impl From<NodeFailure> for NodeError {
             NodeFailure::Endpoint(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Tracing(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Backup(error) => io::Error::other(error),
+            NodeFailure::Standby(error) => io::Error::other(error),
             NodeFailure::Shapes(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Modules(error) => io::Error::new(InvalidInput, error),
             NodeFailure::OtherCluster(error) => io::Error::new(InvalidInput, error),

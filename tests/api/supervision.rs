@@ -45,6 +45,7 @@ fn the_tasks_of_a_single_node_stop_it() {
         "ballast",
         "clock",
         "clock-file",
+        "cluster-role",
         "damage-watch",
         "effects",
         "expired-keys",
@@ -103,6 +104,20 @@ fn the_tasks_of_a_member_stop_it() {
     let members = [1, 2, 3].map(|id| (id, ports::free_address()));
     assert_each_stops_the_node(&tasks, |directory| {
         NodeSetup::member(directory, 1, &members)
+    });
+}
+
+#[test]
+fn the_task_of_a_standby_stops_it() {
+    if build::lacks_failpoints("panics on a standby") {
+        return;
+    }
+    // A node that waits to join does not need the source's backup to start.
+    let members = [1, 2].map(|id| (id, ports::free_address()));
+    assert_each_stops_the_node(&["standby-follower"], |directory| {
+        NodeSetup::member(directory, 1, &members)
+            .set("CLUSTER__BOOTSTRAP", false)
+            .set("STANDBY__FROM", file_url(&directory.join("store")))
     });
 }
 

@@ -14,6 +14,7 @@ use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_auth::Catalog;
 use phalanx_auth::usage::Pools;
+use phalanx_backup::switch::{Switch, SwitchDeps};
 use phalanx_backup::{Backup, Store};
 use phalanx_base::settings::values::public_url::PublicUrl;
 use phalanx_base::settings::values::roles::Role;
@@ -48,6 +49,7 @@ use crate::node::read_side::ReadSideDeps;
 use crate::node::read_side::config::StoreConfig;
 use crate::node::read_side::runner::ReadSide;
 use crate::node::shapes::ShapeCheck;
+use crate::node::standby::{self, NodeHost, Prepared};
 use crate::node::{Node, NodeError, NodeFailure, members, open_files, outbox, read_side};
 
 impl NodeBuilder {
@@ -91,7 +93,9 @@ impl NodeBuilder {
         let journal = open_journal(&settings, &extra, Arc::clone(&clock) as _).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
         let store = backup_store.as_ref();
-        let joining = Launch::join(&settings, &extra, types, journal, clock, store);
+        let joining = Box::pin(Launch::join(
+            &settings, &extra, types, journal, clock, store,
+        ));
         let (members, outsiders, mut launch) = joining.await?;
         launch
             .core
@@ -117,6 +121,7 @@ impl NodeBuilder {
         ));
         launch.start_unique_values();
         launch.start_erasure(&backup, &read_side, Arc::clone(&modules));
+        let switch = launch.start_switch(&backup, &read_side);
         launch.keep(members.listen(services));
         let refusals = launch.start_checks(outsiders);
         launch.start_upkeep(prometheus.clone());
@@ -138,6 +143,7 @@ impl NodeBuilder {
         app.describes_views = read_side::describes_views(&settings);
         app.modules = Some(modules);
         app.doctor = Some(doctor);
+        app.switch = Some(switch);
         app.inboxes = inboxes;
         app.pools = Pools::new(&settings);
         // Registers the fresh-read counters.
@@ -194,6 +200,7 @@ struct Launch<'a> {
     core: Core,
     peers: Arc<dyn Peers>,
     timeline: Timeline,
+    source_store: Option<Store>,
     shapes: Arc<ShapeCheck>,
     journal: Journal,
     clock: Arc<ClusterClock>,
@@ -211,8 +218,13 @@ impl<'a> Launch<'a> {
     ) -> Result<(Members, Outsiders, Self), NodeFailure> {
         let member_cache = Arc::new(members::member_cache(settings, &journal)?);
         let is_alone = members::is_alone(settings, &member_cache);
-        let shapes = ShapeCheck::begin(settings, types.shapes(), &journal, is_alone)?;
-        let timeline = members::timeline(settings, &journal)?;
+        let Prepared {
+            timeline,
+            source_store,
+            may_be_standby,
+        } = Box::pin(standby::prepare(settings, &extra.standby, &journal)).await?;
+        let has_own_shapes = is_alone && !may_be_standby;
+        let shapes = ShapeCheck::begin(settings, types.shapes(), &journal, has_own_shapes)?;
         if !is_alone {
             lease::await_earlier_grants(settings).await;
         }
@@ -220,6 +232,8 @@ impl<'a> Launch<'a> {
         let outsiders = Outsiders::ask(settings, &journal, &member_cache, members.transport());
         let outsiders = outsiders.await?;
         read_side::check_copy(settings, &journal).await?;
+        // A standby's `backup.url` may hold its source's history.
+        let backup_store = backup_store.filter(|_| !may_be_standby);
         let guard = founding::guard(settings, &journal, &member_cache, backup_store);
         let guard = guard.map_err(NodeError::Journal)?;
         let deps = CoreDeps {
@@ -231,13 +245,18 @@ impl<'a> Launch<'a> {
             key_seed: rand::random(),
         };
         let peers = Arc::clone(&deps.peers);
-        let core = Core::start_guarded(settings, extra, deps, &clock, guard).await?;
+        let mut core_extra = extra.clone();
+        if !may_be_standby {
+            core_extra.standby.from.clear();
+        }
+        let core = Core::start_guarded(settings, &core_extra, deps, &clock, guard).await?;
         let launch = Self {
             settings,
             extra,
             core,
             peers,
             timeline,
+            source_store,
             shapes,
             journal,
             clock,
@@ -327,6 +346,26 @@ impl<'a> Launch<'a> {
         backup
     }
 
+    fn start_switch(&mut self, backup: &Arc<Backup>, read_side: &ReadSide) -> Arc<Switch> {
+        let host = NodeHost {
+            router: self.core.router.clone(),
+            model: self.core.model.clone(),
+            peers: Arc::clone(&self.peers),
+            views: read_side.handle().clone(),
+        };
+        let deps = SwitchDeps {
+            router: self.core.router.clone(),
+            manager: Arc::clone(&self.core.steward),
+            journal: self.journal.clone(),
+            backup: Arc::clone(backup),
+            host: Arc::new(host),
+            source_store: self.source_store.take(),
+        };
+        let (switch, tasks) = Switch::start(self.settings, &self.extra.standby, deps);
+        self.keep(tasks);
+        switch
+    }
+
     fn start_unique_values(&mut self) {
         let (journal, timeline) = (self.journal.clone(), self.timeline.clone());
         let tasks =
@@ -371,6 +410,7 @@ impl<'a> Launch<'a> {
             self.core.router.clone(),
             self.journal.clone(),
             Arc::clone(&self.peers),
+            self.timeline.clone(),
         );
         self.spawn("event-shapes", async move {
             if let Err(failure) = check.await {

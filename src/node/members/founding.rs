@@ -74,7 +74,7 @@ impl Guard {
     }
 
     async fn survey(&self, store: &Store) -> Option<String> {
-        match phalanx_backup::survey(store).await {
+        match Box::pin(phalanx_backup::survey(store)).await {
             Ok(Survey::Unused(leftovers)) => {
                 *self.leftovers.lock() = leftovers;
                 None

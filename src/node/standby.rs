@@ -1,0 +1,113 @@
+//! Prepares the data directory of a standby, and tells the switch about the node's views, code and purges.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::CommandModel;
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_backup::Store;
+use phalanx_backup::switch::{self, Host, StandbyError};
+use phalanx_base::settings::{Settings, StandbySettings};
+use phalanx_base::timeline::{self, STANDBY_GAP, Timeline};
+use phalanx_cluster::routing::Router;
+use phalanx_journal::Journal;
+use phalanx_net::NodeId;
+use phalanx_net::handshake::PROTOCOL_WITH_FORMAT_5;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_projection::{Activity, Coverage, StoreRole, ViewsHandle};
+
+use super::{NodeFailure, members};
+
+/// A view that is further behind blocks a planned switch.
+const MAX_VIEW_LAG_EVENTS: u64 = 10_000;
+const PURGE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a node knows of its cluster before it connects.
+#[derive(Debug)]
+pub(super) struct Prepared {
+    pub(super) timeline: Timeline,
+    /// The store in `standby.from`.
+    pub(super) source_store: Option<Store>,
+    /// False if `[standby]` was added to an ordinary cluster, whose empty shards must go on serving.
+    pub(super) may_be_standby: bool,
+}
+
+/// Opens the timeline and loads the role. The founder of a standby first registers it.
+pub(super) async fn prepare(
+    settings: &Settings,
+    standby: &StandbySettings,
+    journal: &Journal,
+) -> Result<Prepared, NodeFailure> {
+    let data_dir = &settings.node.data_dir;
+    let source_store = Store::configured(&standby.store()).map_err(StandbyError::Store)?;
+    let is_blank = journal.blank_check(settings.cluster.shards)();
+    let mut timeline = members::timeline(settings, journal)?;
+    if is_blank && let Some(store) = &source_store {
+        if settings.cluster.bootstrap && timeline.start() == 0 {
+            let start = Box::pin(switch::register(store, standby, journal.layout())).await?;
+            timeline::store(data_dir, start.into()).map_err(StandbyError::Directory)?;
+            timeline = members::timeline(settings, journal)?;
+        }
+        // The format gate needs the membership, which a shard stores only after its first record of format 5.
+        journal.raise_format(5).map_err(StandbyError::Directory)?;
+    }
+    let may_be_standby = standby.is_on() && (is_blank || timeline.start() >= STANDBY_GAP);
+    switch::load_role(data_dir, &timeline, may_be_standby);
+    Ok(Prepared {
+        timeline,
+        source_store,
+        may_be_standby,
+    })
+}
+
+#[derive(Debug)]
+pub(super) struct NodeHost {
+    pub(super) router: Router,
+    pub(super) model: CommandModel,
+    pub(super) peers: Arc<dyn Peers>,
+    pub(super) views: ViewsHandle,
+}
+
+impl Host for NodeHost {
+    fn is_purged(&self) -> BoxFuture<'_, bool> {
+        Box::pin(phalanx_erasure::is_purged(
+            &self.router,
+            PURGE_CHECK_TIMEOUT,
+        ))
+    }
+
+    fn blockers(&self) -> Vec<String> {
+        let checks = self.model.failed_code_checks();
+        let mut blockers: Vec<String> = checks.filter_map(|(_, check)| check.err()).collect();
+        for (store, views) in &self.views.directory().stores {
+            if matches!(
+                views.standing().state,
+                StoreRole::Starting | StoreRole::Away
+            ) {
+                blockers.push(format!("the view store `{store}` is not available"));
+                continue;
+            }
+            views.look();
+            for view in views.statuses() {
+                let state = match view.state {
+                    Activity::Paused => "paused",
+                    Activity::Failing => "failing",
+                    Activity::Outdated | Activity::Repairing => "being built",
+                    _ if views.coverage(view.name) != Some(Coverage::Whole) => "being built",
+                    _ if view.lag.events > MAX_VIEW_LAG_EVENTS => "far behind",
+                    Activity::Running | Activity::Checking => continue,
+                };
+                blockers.push(format!("the view `{}` is {state}", view.name));
+            }
+        }
+        blockers
+    }
+
+    fn old_member(&self) -> Option<NodeId> {
+        let is_old = |node: &NodeId| {
+            let protocol = self.peers.last_protocol(*node);
+            protocol.is_some_and(|it| it < PROTOCOL_WITH_FORMAT_5)
+        };
+        self.peers.peers().into_iter().find(is_old)
+    }
+}
