@@ -160,7 +160,7 @@ pub struct ProjectionOptions {
 pub struct NodeOptions {
     /// The name of the store.
     pub store: String,
-    /// A shared database of another timeline is refused.
+    /// A shared database of another timeline is refused. On a standby, it also gives the lag behind the source.
     pub timeline: Timeline,
     /// How long views wait for the check at start.
     pub check_wait: Duration,
@@ -258,7 +258,7 @@ impl Projections {
         options: ProjectionOptions,
         deps: ProjectionDeps,
     ) -> Result<Self, StartError> {
-        let owner = Owner::new(&options.cluster, options.shards, node.timeline);
+        let owner = Owner::new(&options.cluster, options.shards, node.timeline.clone());
         let Definitions { stored, on_demand } = Definitions::of(registry, program);
         let was_there = options.path.exists();
         let Opened {
@@ -335,6 +335,7 @@ impl Projections {
             program,
             feed: deps.feed,
             clock: deps.clock,
+            timeline: node.timeline,
             writer: handle.clone(),
             reader_activity,
             readers,

@@ -186,13 +186,6 @@ impl Views {
         Ok((found.and_then(|it| it.values).map(Vec::from), Some(until)))
     }
 
-    fn lag_of_log(&self) -> Lag {
-        Lag {
-            events: 0,
-            seconds: self.0.feed.isolated_for().as_secs_f64(),
-        }
-    }
-
     /// The position up to which a stream is read. Positions of other shards in `after` are irrelevant.
     async fn end_for(
         &self,

@@ -14,6 +14,7 @@ use phalanx_actors::names::Position;
 use phalanx_actors::projection::{Dialect, Key, Table, Value};
 use phalanx_actors::replay::ports::{Clock, Feed, Streams};
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::timeline::{Mode, Timeline};
 use tokio::time::Instant;
 
 use super::json::Layout;
@@ -69,6 +70,7 @@ pub(crate) struct Shared {
     pub(crate) feed: Arc<dyn Feed>,
     pub(crate) streams: Arc<dyn Streams>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) timeline: Timeline,
     pub(crate) writer: WriterHandle,
     pub(crate) reader_activity: ReaderActivity,
     pub(crate) readers: Readers,
@@ -405,8 +407,29 @@ impl Views {
         }
     }
 
+    /// The lag of an answer.
     pub(crate) fn lag(&self, build: &Build, reached: &Reached) -> Lag {
-        reached.lag(build, &*self.0.feed, &*self.0.clock)
+        let mut lag = reached.lag(build, &*self.0.feed, &*self.0.clock);
+        lag.seconds = lag.seconds.max(self.source_lag().as_secs_f64());
+        lag
+    }
+
+    /// The lag of an answer that is folded from the log.
+    pub(super) fn lag_of_log(&self) -> Lag {
+        let behind = self.0.feed.isolated_for().max(self.source_lag());
+        Lag {
+            events: 0,
+            seconds: behind.as_secs_f64(),
+        }
+    }
+
+    /// Reads the clock only on a standby.
+    fn source_lag(&self) -> Duration {
+        let timeline = &self.0.timeline;
+        match timeline.mode() {
+            Mode::Standby => timeline.source_lag(self.0.clock.now().as_microsecond()),
+            Mode::Serving | Mode::Sealed => Duration::ZERO,
+        }
     }
 
     pub(super) fn deadlines(&self, fresh: &Freshness) -> Deadlines {

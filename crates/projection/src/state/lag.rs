@@ -14,7 +14,8 @@ use super::build::Build;
 pub struct Lag {
     /// Committed events that are not in the rows yet, as far as this node has heard of them.
     pub events: u64,
-    /// The age of the oldest of them; on an isolated node, at least the duration of the isolation.
+    /// The age of the oldest of them; on an isolated node, at least the duration of the isolation. In a standby's answers,
+    /// at least its lag behind the source.
     pub seconds: f64,
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_base::timeline::{ClusterRole, Mode};
 use phalanx_domain::views::{AccountTotals, Orders};
 use phalanx_domain::{Order, OrderEvent};
 use rand::rngs::StdRng;
@@ -74,6 +75,32 @@ async fn however_often_it_is_restarted_the_totals_are_the_fold_of_the_journal(mu
         .map(|a| a["balance_cents"].as_i64().unwrap())
         .sum();
     assert_eq!(sum, expected.values().map(|(_, cents)| cents).sum::<i64>());
+    projections.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_answers_of_a_standby_have_its_lag_until_it_is_promoted() {
+    let mut world = World::new();
+    world.open("a-1", "ada", "EUR");
+    let (node, registry) = (NodeOptions::default(), registry());
+    let timeline = node.timeline.clone();
+    timeline.set_role(ClusterRole {
+        mode: Mode::Standby,
+        current_as_of_us: world.deps().clock.now().as_microsecond() - 100_000_000,
+        ..ClusterRole::default()
+    });
+    let started = Projections::start_on(node, &registry, world.options(), world.deps());
+    let projections = started.await.unwrap();
+    super::kit::writes(&projections).await;
+    let (views, fresh) = (projections.views(), world.now());
+
+    let lag = views.row("accounts", "a-1", &fresh).await.unwrap().lag;
+    assert!(lag.events == 0 && lag.seconds > 99.0, "{lag:?}");
+    assert_eq!(views.status("accounts").unwrap().lag, Lag::default());
+
+    timeline.set_role(ClusterRole::default());
+    let lag = views.row("accounts", "a-1", &fresh).await.unwrap().lag;
+    assert_eq!(lag, Lag::default());
     projections.stop().await;
 }
 

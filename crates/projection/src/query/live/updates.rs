@@ -158,7 +158,7 @@ impl Views {
             None => None,
         };
         let health = Health {
-            lag_seconds: self.0.feed.isolated_for().as_secs_f64(),
+            lag_seconds: self.lag_of_log().seconds,
             ..Health::default()
         };
         Ok(ViewUpdate {
