@@ -37,6 +37,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         admin::modules::endpoints(),
         admin::module_logs::endpoints(),
         admin::projections::endpoints(),
+        admin::standby::endpoints(),
         aggregates::command::endpoints(),
         aggregates::compare::endpoints(),
         aggregates::erasure::endpoints(),

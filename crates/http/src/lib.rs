@@ -26,7 +26,7 @@ mod routes;
 mod server;
 
 pub use self::api::admin::doctor::{Doctor, DoctorReport, Finding};
-pub use self::api::admin::health::readiness_checks;
+pub use self::api::admin::health::{readiness_checks, serving_checks};
 pub use self::api::app::App;
 pub use self::api::app::HttpApp;
 pub use self::api::export::{ExportError, Exporter, Omitted, OmittedCounter};

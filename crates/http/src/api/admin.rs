@@ -1,4 +1,4 @@
-//! Handlers for operators: health, the cluster, modules and projections.
+//! Handlers for operators: health, the cluster, its backup and standbys, modules and projections.
 
 pub(crate) mod activity;
 pub(crate) mod backup;
@@ -8,3 +8,4 @@ pub(crate) mod health;
 pub(crate) mod module_logs;
 pub(crate) mod modules;
 pub(crate) mod projections;
+pub(crate) mod standby;

@@ -15,6 +15,7 @@ use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_auth::usage::Pools;
 use phalanx_backup::Backup;
+use phalanx_backup::switch::Switch;
 use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::public_url::PublicUrl;
 use phalanx_base::settings::values::roles::{self, Role};
@@ -107,6 +108,8 @@ pub struct App {
     pub outbox: Option<Arc<Outbox>>,
     /// `None` in a server that no node has started.
     pub doctor: Option<Doctor>,
+    /// `None` in a server that no node has started.
+    pub switch: Option<Arc<Switch>>,
     pub inboxes: Inboxes,
     pub(crate) max_wait: Duration,
     pub(crate) node_id: u64,
@@ -167,6 +170,7 @@ impl App {
             queries: app.queries,
             outbox: None,
             doctor: None,
+            switch: None,
             inboxes: Inboxes::default(),
             max_wait: app.max_wait,
             prometheus: app.metrics,

@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::app::App;
+use super::timeline::undecided;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
@@ -129,8 +130,8 @@ async fn refuse_gap(
     is_of_reader: bool,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    let is_inherited = (1..app.timeline.start()).contains(&position.number);
-    if !is_inherited || position.shard >= app.router.shards() {
+    let is_older = (1..app.timeline.start()).contains(&position.number);
+    if !is_older || position.shard >= app.router.shards() {
         return Ok(());
     }
     let found = Box::pin(Checksums::new(app).find(position, deadline)).await?;
@@ -140,10 +141,17 @@ async fn refuse_gap(
         return Ok(());
     }
     let detail = format!(
-        "position {position} is not in this history: the cluster was restored or recovered, and what \
+        "position {position} is not in this history: the cluster was restored, recovered or promoted, and what \
          the position named was lost or has moved"
     );
-    Err(Problem::new(Code::PositionUnknown, detail).with("position", position.to_string()))
+    Err(unknown(app, position, detail))
+}
+
+/// 409 `position-unknown`, unless the position may be valid at the cluster that serves.
+fn unknown(app: &App, position: Position, detail: String) -> Problem {
+    undecided(&app.timeline.role(), app.timeline.start()).unwrap_or_else(|| {
+        Problem::new(Code::PositionUnknown, detail).with("position", position.to_string())
+    })
 }
 
 async fn require_within_log(
@@ -169,7 +177,7 @@ async fn require_within_log(
         "position {position} is ahead of the log, which ends at {shard}:{head}: it comes from \
          another cluster, or this one was restored from an older copy"
     );
-    Err(Problem::new(Code::PositionUnknown, detail).with("position", position.to_string()))
+    Err(unknown(app, position, detail))
 }
 
 /// Whether a deployment may have followed the state's last event. If so, a client's state at the same sequence

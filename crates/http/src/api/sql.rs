@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::app::App;
 use super::positions::require_kept;
 use super::query_proxy::{self, Forwarded};
+use super::timeline::inherited;
 use super::views::source::{self, WHOLE};
 use crate::response::answers::timed_out;
 use crate::response::code::Code;
@@ -130,12 +131,13 @@ async fn run_here(
     fresh: &Freshness,
     deadline: Instant,
 ) -> Result<SqlRows, Box<Problem>> {
-    for position in &fresh.after {
+    let after = inherited::translate(app, fresh.after.clone())?;
+    for position in &after {
         require_kept(app, *position, deadline).await?;
     }
     // The wait must end first, to be reported as `view-behind`.
     let fresh = Freshness {
-        after: fresh.after.clone(),
+        after,
         wait: Forwarded::until(deadline).remaining_wait(fresh.wait),
     };
     let run = async {

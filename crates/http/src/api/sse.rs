@@ -1,11 +1,12 @@
 //! The machinery shared by all server-sent event streams: the limit on their number, heartbeats and
-//! message formatting. A stream ends when the node stops, or at the first heartbeat at which the
+//! message formatting. A stream ends at its [`EndSignal`], or at the first heartbeat at which the
 //! node is cut off from its cluster.
 //!
 //! Nothing is buffered for a reader: the next chunk is produced when the client has taken the
 //! previous one. A client that stops reading is disconnected by its connection's limits and resumes
 //! with the last `id`. Invariant: a stream holds one chunk in memory, however slow its reader.
 
+mod end;
 mod options;
 
 use std::convert::Infallible;
@@ -19,9 +20,10 @@ use futures_util::FutureExt as _;
 use futures_util::stream::unfold;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName};
 use http::{HeaderValue, Method, Response};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Interval, interval_at};
 
+pub(crate) use self::end::EndSignal;
 pub(crate) use self::options::{LastEventId, Options, is_polyfill_parameter, resume_parameters};
 use phalanx_cluster::routing::Router;
 
@@ -47,11 +49,11 @@ pub(crate) enum Wakeup {
     Stopping,
 }
 
-/// A stream's slot under `http.max_event_streams`, with its heartbeat timer and shutdown signal.
+/// A stream's slot under `http.max_event_streams`, with its heartbeat timer and end signal.
 #[derive(Debug)]
 pub(crate) struct StreamSlot {
     beat: Interval,
-    stop_signal: watch::Receiver<bool>,
+    end: EndSignal,
     router: Router,
     /// Whether the node was partitioned at the last heartbeat. The stream then ends, so that its client
     /// reconnects to a ready node.
@@ -73,7 +75,7 @@ impl StreamSlot {
         })?;
         Ok(Self {
             beat: interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL),
-            stop_signal: app.stop_signal.subscribe(),
+            end: EndSignal::new(&app.stop_signal, &app.timeline),
             router: app.router.clone(),
             is_cut_off: false,
             answering: connection.answering(),
@@ -83,7 +85,7 @@ impl StreamSlot {
 
     /// Whether the stream is to end.
     pub(crate) fn is_over(&self) -> bool {
-        self.is_cut_off || *self.stop_signal.borrow()
+        self.is_cut_off || self.end.is_set()
     }
 
     /// Consumes a due heartbeat, if any, and rechecks for a partition.
@@ -93,7 +95,7 @@ impl StreamSlot {
         heartbeat_due
     }
 
-    /// Waits for `ready`, the next heartbeat or shutdown.
+    /// Waits for `ready`, the next heartbeat or the end signal.
     pub(crate) async fn wait(&mut self, ready: impl Future<Output = ()>) -> Wakeup {
         tokio::select! {
             () = ready => Wakeup::Ready,
@@ -101,18 +103,18 @@ impl StreamSlot {
                 self.is_cut_off |= self.router.is_cut_off();
                 Wakeup::Heartbeat
             }
-            _ = self.stop_signal.wait_for(|over| *over) => Wakeup::Stopping,
+            () = Box::pin(self.end.wait()) => Wakeup::Stopping,
         }
     }
 
-    /// Awaits the future; `None` if the node stops first.
+    /// Awaits the future; `None` if the end signal comes first.
     pub(crate) async fn unless_stopping<T>(
         &mut self,
         future: impl Future<Output = T>,
     ) -> Option<T> {
         tokio::select! {
             value = future => Some(value),
-            _ = self.stop_signal.wait_for(|over| *over) => None,
+            () = Box::pin(self.end.wait()) => None,
         }
     }
 }

@@ -21,6 +21,7 @@ use super::app::App;
 use super::segments::decode;
 use crate::api::Endpoint;
 use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
+use crate::api::sse::EndSignal;
 use crate::request::connection_state::ConnectionState;
 use crate::request::query;
 use crate::response::code::Code;
@@ -433,8 +434,7 @@ async fn pull(
         limit: limit.transpose()?.unwrap_or(DEFAULT_LIMIT) as usize,
         lease,
     };
-    let mut stop_signal = app.stop_signal.subscribe();
-    let stopping = async { drop(stop_signal.wait_for(|is_stopping| *is_stopping).await) };
+    let mut end = EndSignal::new(&app.stop_signal, &app.timeline);
     let pulling = async {
         let wait = Duration::ZERO;
         let at_once = outbox.pull(&name, Pull { wait, ..pull }).await?;
@@ -449,7 +449,7 @@ async fn pull(
     let pulled = tokio::select! {
         biased;
         pulled = Box::pin(pulling) => pulled?,
-        () = stopping => None,
+        () = end.wait() => None,
     };
     access::claims::recheck(&app, &parts).await?;
     access::recheck(&app, &parts)?;

@@ -1,18 +1,32 @@
 //! The `Phalanx-Timeline` header, which guards against the reuse of sequence numbers and ETags after a restore.
 //!
-//! Only a restored or imported cluster sends it. A client that has seen none is on timeline 0.
+//! A client that has seen none is on timeline 0. A standby has its source's sequence numbers, so it stands in for that
+//! timeline, and still accepts it after a planned switch.
+
+pub(crate) mod inherited;
+pub(crate) mod mode;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use phalanx_base::timeline::{ClusterRole, Mode, STANDBY_GAP};
 
 use super::app::App;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
 const TIMELINE: HeaderName = HeaderName::from_static("phalanx-timeline");
+const STANDBY: HeaderName = HeaderName::from_static("phalanx-standby");
 
-/// Names the timeline in a response.
+/// Names the timeline in a response, and marks that of a standby.
 pub(crate) fn announce(app: &App, headers: &mut HeaderMap) {
-    let timeline = app.timeline.start();
+    let mut timeline = app.timeline.start();
+    if app.timeline.mode() == Mode::Standby {
+        let role = app.timeline.role();
+        // It may have been promoted between the two reads.
+        if role.mode == Mode::Standby {
+            timeline = role.source.unwrap_or(0);
+            headers.insert(STANDBY, HeaderValue::from_static("true"));
+        }
+    }
     if timeline > 0 {
         headers.insert(TIMELINE, HeaderValue::from(timeline));
     }
@@ -21,7 +35,7 @@ pub(crate) fn announce(app: &App, headers: &mut HeaderMap) {
 /// Refuses a request that names another timeline.
 ///
 /// # Errors
-/// 409 `position-unknown`; 400 `invalid-header` for a non-numeric value.
+/// 409 `position-unknown`, or the 503 of [`undecided`]; 400 `invalid-header` for a non-numeric value.
 pub(crate) fn check(app: &App, headers: &HeaderMap) -> Result<(), Box<Problem>> {
     for value in headers.get_all(TIMELINE) {
         let number = value
@@ -33,14 +47,68 @@ pub(crate) fn check(app: &App, headers: &HeaderMap) -> Result<(), Box<Problem>> 
             return Err(Box::new(Problem::header("Phalanx-Timeline", detail)));
         };
         let timeline = app.timeline.start();
-        if expected != timeline {
-            let detail = format!(
-                "the request expects timeline {expected}, and this cluster is on timeline {timeline}: \
-                 sequence numbers from there may name other events here"
-            );
-            let problem = Problem::new(Code::PositionUnknown, detail);
-            return Err(Box::new(problem.with("timeline", timeline)));
+        if expected != timeline || app.timeline.mode() == Mode::Standby {
+            require_accepted(&app.timeline.role(), timeline, expected)?;
         }
     }
     Ok(())
+}
+
+fn require_accepted(role: &ClusterRole, timeline: u64, expected: u64) -> Result<(), Problem> {
+    let mut predecessors = role.promotion.iter().flat_map(|it| &it.predecessors);
+    let is_accepted = match role.mode {
+        Mode::Standby => role.source == Some(expected),
+        Mode::Serving | Mode::Sealed => {
+            expected == timeline || predecessors.any(|it| it.timeline == expected)
+        }
+    };
+    if is_accepted {
+        return Ok(());
+    }
+    Err(undecided(role, timeline).unwrap_or_else(|| {
+        let detail = format!(
+            "the request expects timeline {expected}, and this cluster is on timeline {timeline}: \
+             sequence numbers from there may name other events here"
+        );
+        Problem::new(Code::PositionUnknown, detail).with("timeline", timeline)
+    }))
+}
+
+/// The 503 to send in place of `position-unknown`, if this node cannot speak for the cluster that serves. The 409 would
+/// make a client drop a session that is still valid there.
+pub(crate) fn undecided(role: &ClusterRole, timeline: u64) -> Option<Problem> {
+    let may_be_promoted = timeline >= STANDBY_GAP && !role.is_confirmed;
+    let detail = "this node has not yet learned which timelines its cluster continues";
+    mode::refusal(role.mode)
+        .or_else(|| may_be_promoted.then(|| Problem::new(Code::NotReady, detail)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::inherited::tests::promoted;
+    use super::*;
+
+    #[test]
+    fn only_a_serving_cluster_that_knows_its_predecessors_answers_409() {
+        let in_mode = |mode| ClusterRole {
+            mode,
+            source: Some(7),
+            ..ClusterRole::default()
+        };
+        let (own, unknown) = (STANDBY_GAP + 9, Some(Code::PositionUnknown));
+        for (role, timeline, expected, code) in [
+            (in_mode(Mode::Standby), own, 7, None),
+            (in_mode(Mode::Standby), own, own, Some(Code::Standby)),
+            (in_mode(Mode::Sealed), 7, own, Some(Code::Sealed)),
+            (promoted(&[(0, 5), (7, 9)]), own, 0, None),
+            (promoted(&[(0, 5), (7, 9)]), own, 7, None),
+            (promoted(&[(7, 9)]), own, 0, unknown),
+            (promoted(&[]), own, 0, unknown),
+            (ClusterRole::default(), own, 0, Some(Code::NotReady)),
+            (ClusterRole::default(), 7, 0, unknown),
+        ] {
+            let found = require_accepted(&role, timeline, expected).err();
+            assert_eq!(found.map(|it| it.code()), code, "{expected}: {role:?}");
+        }
+    }
 }

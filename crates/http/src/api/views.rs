@@ -28,6 +28,7 @@ use super::segments::decode;
 use crate::api::Endpoint;
 use crate::api::extract::{AppState, Segments};
 use crate::api::positions::require_kept;
+use crate::api::timeline::inherited;
 use crate::request::headers::{PREFER, PREFERENCE_APPLIED};
 use crate::request::query;
 use crate::response::code::Code;
@@ -264,7 +265,7 @@ fn freshness<'a>(app: &App, parts: &'a request::Parts) -> Result<ParsedQuery<'a>
     let wait = wait.unwrap_or(DEFAULT_WAIT).min(most);
     let forwarded = parts.extensions.get::<Forwarded>();
     let fresh = Freshness {
-        after: after.unwrap_or_default(),
+        after: inherited::translate(app, after.unwrap_or_default())?,
         wait: forwarded.map_or(wait, |forwarded| forwarded.remaining_wait(wait)),
     };
     Ok((fresh, rest, applied))

@@ -31,7 +31,7 @@ const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto
 const EXPOSED: HeaderValue = HeaderValue::from_static(
     "ETag, Location, Link, Retry-After, Allow, Accept, Accept-Encoding, WWW-Authenticate, \
      Phalanx-Position, Idempotent-Replay, Preference-Applied, Phalanx-Timeline, Phalanx-Omitted, \
-     Phalanx-Lag, Phalanx-Truncated, Phalanx-Route",
+     Phalanx-Lag, Phalanx-Truncated, Phalanx-Route, Phalanx-Standby",
 );
 
 /// How long a browser may cache a preflight response, in seconds.

@@ -50,6 +50,12 @@ impl From<RequestError> for Problem {
         if failure.is_erased() {
             return Self::new(Code::AggregateErased, failure.detail);
         }
+        if failure.is_standby() {
+            return Self::new(Code::Standby, failure.detail);
+        }
+        if failure.is_sealed() {
+            return Self::new(Code::Sealed, failure.detail);
+        }
         let problem = Self::new(code_of(failure.kind), failure.detail);
         // Only 503s carry `Retry-After`.
         let waits = matches!(
@@ -234,6 +240,18 @@ mod tests {
                 fields: serde_json::Map::new(),
             });
             assert_eq!(rejected.code(), Code::CommandRejected);
+        }
+    }
+
+    #[test]
+    fn the_refusals_of_a_standby_and_a_sealed_shard_have_their_own_codes() {
+        for (failure, code) in [
+            (Failure::standby(), Code::Standby),
+            (Failure::sealed(), Code::Sealed),
+        ] {
+            let problem = refusal(Answer::Failed(failure));
+            assert_eq!(problem.code(), code);
+            assert!(problem.is_retryable() && !problem.may_be_applied());
         }
     }
 

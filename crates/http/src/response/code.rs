@@ -275,6 +275,15 @@ codes! {
          never move; an earlier request that got no response may have created it. `backup-off`: the node \
          has no backup.url."
         "Choose another name, or set backup.url on all members and restart them.";
+    SwitchRefused "switch-refused" CONFLICT false NotApplied
+        "This step of a switch to a standby is refused"
+        "`rejection` says why. `backup-off`, `backup-failing`: the source has no working backup. \
+         `unknown-standby`: no such standby is registered in it. `old-member`: a member of the source runs an \
+         earlier release. `has-successor`: a standby has already taken over. `not-a-standby`: this cluster \
+         follows none. `standby-not-ready`: it lacks events, replicas or views. `unsealed`: the switch was \
+         cancelled at the source."
+        "Remove the cause that `detail` names, and repeat the step. GET /v1/standby shows the state of either \
+         cluster.";
     ErasureRefused "erasure-refused" CONFLICT false NotApplied
         "The aggregate cannot be erased"
         "The aggregate's type allows no erasure, or none in the aggregate's current state. `detail` has \
@@ -405,6 +414,17 @@ codes! {
          database with its read models cannot be reached, or a view has not caught up. /readyz?verbose and \
          /v1/projections say why."
         "Retry as Retry-After says. If the error persists, check the node's log.";
+    Standby "standby" SERVICE_UNAVAILABLE true NotApplied
+        "The cluster is a standby"
+        "It copies another cluster. Until it is promoted it serves only views, histories and events, and none \
+         of them for a position or a stream id of that cluster."
+        "Send the request to the cluster that serves. During a switch, try both in turn, with the same \
+         Idempotency-Key and positions.";
+    Sealed "sealed" SERVICE_UNAVAILABLE true NotApplied
+        "The cluster is sealed"
+        "It serves neither commands nor reads, because a standby is taking over or has done so."
+        "Send the request to the new cluster, with the same Idempotency-Key and positions. Until that has \
+         taken over, an operator can cancel the switch with `phalanx cluster unseal`.";
     RetryableRejection "retryable-rejection" SERVICE_UNAVAILABLE true NotApplied
         "The event cannot be applied yet"
         "An aggregate has rejected a command of the event, and the inbox declares that rejection \

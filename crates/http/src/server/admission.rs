@@ -1,4 +1,5 @@
-//! The checks of a client's request before it is dispatched: its head, its origin, its token and the node's role.
+//! The checks of a client's request before it is dispatched: its head, its origin, its token, the cluster's mode and the
+//! node's role.
 
 use http::header::HOST;
 use http::{HeaderName, HeaderValue, Method, Version, request};
@@ -25,10 +26,11 @@ pub(super) async fn admit(
     check_http2(app, parts)?;
     app.callers.browsers.check(rules.permission, parts)?;
     access::admit(app, connection, rules, parts).await?;
-    timeline::check(app, &parts.headers)?;
     if parts.method == Method::OPTIONS {
-        return Ok(());
+        return timeline::check(app, &parts.headers);
     }
+    timeline::mode::check(app, rules)?;
+    timeline::check(app, &parts.headers)?;
     roles::check(app, rules.role)?;
     if inbox::checks_signature(app, rules, parts) {
         return Ok(());

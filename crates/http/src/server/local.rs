@@ -23,6 +23,7 @@ use crate::api::app::App;
 use crate::api::app::unknown_names::unless_behind;
 use crate::api::effects::wait;
 use crate::api::query_proxy::{InProcess, MAX_ANSWER};
+use crate::api::timeline::{inherited, mode};
 use crate::api::{roles, sql, views};
 use crate::request::headers::TRACEPARENT;
 use crate::request::trace::current_traceparent;
@@ -111,6 +112,7 @@ impl LocalApi {
         wait_for: Option<Duration>,
     ) -> Result<(Answer, Settlement), Box<Problem>> {
         let app = &*self.app;
+        mode::require_serving(app)?;
         self.require_type(&stream).await?;
         self.check_size("command", &envelope.request.body)?;
         envelope.is_internal = !command::is_public(app, &stream, &envelope.request.command);
@@ -144,6 +146,7 @@ impl LocalApi {
         &self,
         mut envelope: TransactionEnvelope,
     ) -> Result<TransactionAnswer, Box<Problem>> {
+        mode::require_serving(&self.app)?;
         self.check_size("transaction", &envelope.request.body)?;
         envelope.request.traceparent = current_traceparent();
         let mut in_flight = InFlight { is_answered: false };
@@ -180,6 +183,7 @@ impl LocalApi {
     ) -> Result<StateView, Box<Problem>> {
         let app = &*self.app;
         let since = std::time::Instant::now();
+        mode::require_serving(app)?;
         self.require_type(stream).await?;
         if let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) {
             if !after.is_empty() {
@@ -189,7 +193,8 @@ impl LocalApi {
             }
         }
         let shard = stream.shard_in(app.router.layout());
-        let after = after.iter().copied().find(|it| it.shard == shard);
+        let after = inherited::translate(app, after.to_vec())?;
+        let after = after.into_iter().find(|it| it.shard == shard);
         let limit = app.limits.request_timeout();
         let read = timeout(limit, state::fresh(app, stream, None, after)).await;
         let (view, _) = read.map_err(|_| timed_out(false, limit))??;
@@ -198,6 +203,7 @@ impl LocalApi {
 
     /// Whether an erased aggregate's data has been purged from all files.
     pub async fn is_purged(&self, stream: &StreamName) -> Result<bool, Problem> {
+        mode::require_serving(&self.app)?;
         self.require_type(stream)
             .await
             .map_err(|problem| *problem)?;
@@ -207,6 +213,7 @@ impl LocalApi {
 
     /// The last position of every shard, according to its leader.
     pub async fn heads(&self) -> Result<Vec<Position>, Box<Problem>> {
+        mode::require_unsealed(&self.app)?;
         let (router, limits) = (&self.app.router, &self.app.limits);
         let head = |shard| async move {
             let number = router.head(shard, limits.answer_within()).await;
@@ -231,6 +238,7 @@ impl LocalApi {
         headers: Vec<(&'static str, String)>,
     ) -> Result<Bytes, Box<Problem>> {
         roles::require_membership(&self.app)?;
+        mode::require_unsealed(&self.app)?;
         let mut request = Request::get(target).extension(InProcess);
         for (name, value) in headers {
             request = request.header(name, value);
@@ -255,6 +263,7 @@ impl LocalApi {
     /// The rows of a statement.
     pub async fn sql(&self, query: &SqlQuery, fresh: &Freshness) -> Result<SqlRows, Box<Problem>> {
         roles::require_membership(&self.app)?;
+        mode::require_unsealed(&self.app)?;
         let since = std::time::Instant::now();
         match sql::run(&self.app, query, fresh).await {
             // The statement may name a module's view.

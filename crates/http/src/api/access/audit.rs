@@ -2,7 +2,7 @@
 //!
 //! Every request that is admitted by `operate`, `erase:` or `deploy:` and is not a read is audited. An action
 //! does not wait for a quorum, because operators must be able to act without one. It is logged before it runs,
-//! and stored afterwards as soon as possible.
+//! and stored afterwards as soon as possible. A standby or a sealed cluster stores none, and logs the outcome too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use http::{StatusCode, request};
 use jiff::Timestamp;
 use phalanx_auth::Need;
 use phalanx_auth::audit::{self, AuditWriter, Entry};
+use phalanx_base::timeline::Mode;
 use phalanx_base::util::Backoff;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -156,9 +157,12 @@ pub(crate) fn begin(
 }
 
 impl Action {
-    /// Records the outcome, and waits a moment so that the client finds the entry.
+    /// Records the outcome, and waits a moment so that the client finds the entry. The reply to a seal does not wait:
+    /// no cluster serves until its client goes on.
     pub(crate) async fn finish(mut self: Box<Self>, status: StatusCode) {
-        if let Some(task) = self.record(Some(status)) {
+        if let Some(task) = self.record(Some(status))
+            && self.app.timeline.mode() == Mode::Serving
+        {
             let _elapsed = tokio::time::timeout(ANSWER_DELAY, task).await;
         }
     }
@@ -195,6 +199,9 @@ async fn store(app: Arc<App>, entry: Entry) {
         let append = writer.append(&app.router, &entry, &key, app.limits.answer_within());
         match Box::pin(append).await {
             Ok(()) => return audit_entries("stored").increment(1),
+            Err(failure) if failure.is_standby() || failure.is_sealed() => {
+                return log_outcome(&entry);
+            }
             Err(failure) => reason = failure.detail,
         }
         let stops = async { stop_signal.wait_for(|over| *over).await.is_ok() };
@@ -219,6 +226,18 @@ async fn store(app: Arc<App>, entry: Entry) {
         status,
         reason,
         "failed to store an audit entry"
+    );
+}
+
+fn log_outcome(entry: &Entry) {
+    let (principal, method, path) = (&*entry.principal, &*entry.method, &*entry.path);
+    let status = entry.status;
+    phalanx_base::info!(
+        principal,
+        method,
+        path,
+        status,
+        "operator action finished; a standby or a sealed cluster stores no audit entry"
     );
 }
 

@@ -19,6 +19,7 @@ use phalanx_projection::{MAX_CLAIM_ROWS, RowFilter};
 use self::lookup::{MAX_AGE, Recency};
 use super::{authorize, caller};
 use crate::api::app::App;
+use crate::api::timeline::inherited;
 use crate::request::query;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -97,12 +98,13 @@ pub(crate) fn require_decided(
     fail_for(claims.filter(|it| it.is_pending() && it.could_allow(need) && !is_allowed()))
 }
 
-/// The positions in `after`. The handler refuses malformed ones.
-fn after(parts: &Parts) -> Vec<Position> {
+/// The positions in `after`. The handler refuses those that are malformed or cannot be translated.
+fn after(app: &App, parts: &Parts) -> Vec<Position> {
     let pairs = query::pairs(parts.uri.query()).unwrap_or_default();
     let lists = pairs.iter().filter(|(name, _)| name == "after");
     let texts = lists.flat_map(|(_, list)| list.split(','));
-    texts.filter_map(|text| text.trim().parse().ok()).collect()
+    let sent = texts.filter_map(|text| text.trim().parse().ok()).collect();
+    inherited::translate(app, sent).unwrap_or_default()
 }
 
 fn covers(reading: &Reading, after: &[Position]) -> bool {
@@ -184,7 +186,7 @@ pub(super) async fn admit(
         caller = match rules.is_stream {
             // With a cached reading, a stream would miss the first events of a team that the caller has just joined.
             true => confirm(app, &caller, claim).await,
-            false => advance(app, &caller, claim, &after(parts)).await,
+            false => advance(app, &caller, claim, &after(app, parts)).await,
         };
         // The attempt may have put a filter on the request.
         parts.uri = sent.clone();
@@ -228,7 +230,7 @@ pub(crate) async fn recheck(app: &App, parts: &Parts) -> Result<(), Box<Problem>
     };
     for (at, claim) in caller.view_claims().iter().enumerate() {
         let is_valid =
-            |it: &Arc<Reading>| it.as_of.elapsed() < MAX_AGE && covers(it, &after(parts));
+            |it: &Arc<Reading>| it.as_of.elapsed() < MAX_AGE && covers(it, &after(app, parts));
         if !claim.reading().is_none_or(is_valid) {
             let now = Box::pin(confirm(app, caller, claim)).await;
             fail_for(

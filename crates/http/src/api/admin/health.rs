@@ -16,7 +16,9 @@ use serde_json::{Value, json};
 
 use crate::api::Endpoint;
 use crate::api::aggregates::route_hint;
+use crate::api::app::App;
 use crate::api::extract::AppState;
+use crate::api::timeline::mode;
 use crate::metrics::set_ready;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -79,7 +81,7 @@ async fn live(State(app): AppState, uri: Uri) -> Answered {
 /// Whether the node can take requests.
 async fn ready(State(app): AppState, uri: Uri) -> Answered {
     let verbose = verbose(&uri);
-    let checks = readiness_checks(&app.router, &app.manager);
+    let checks = serving_checks(&app);
     if checks.iter().all(|(_, result)| result.is_ok()) {
         app.started.store(true, Ordering::Relaxed);
         return Ok(passed("ready", verbose.then_some(checks)));
@@ -108,7 +110,7 @@ async fn started(State(app): AppState, uri: Uri) -> Answered {
 
 /// All metrics in Prometheus' text format.
 async fn metrics(State(app): AppState) -> Reply {
-    let checks = readiness_checks(&app.router, &app.manager);
+    let checks = serving_checks(&app);
     set_ready(checks.iter().all(|(_, result)| result.is_ok()));
     if let Some(outbox) = &app.outbox {
         outbox.measure();
@@ -124,7 +126,17 @@ fn checks(router: &Router, manager: &ClusterManager) -> Checks {
     checks
 }
 
-/// The checks of `/readyz`.
+/// The checks of `/readyz`. A load balancer must not choose a standby or a sealed cluster, however healthy.
+pub fn serving_checks(app: &App) -> Checks {
+    let mut checks = readiness_checks(&app.router, &app.manager);
+    if let Err(problem) = mode::require_serving(app) {
+        let name = problem.code().describe().name;
+        checks.push((name.to_owned(), Err(problem.detail().to_owned())));
+    }
+    checks
+}
+
+/// The checks of `/readyz` that concern the node itself. A healthy node of a standby or a sealed cluster passes them.
 pub fn readiness_checks(router: &Router, manager: &ClusterManager) -> Checks {
     let mut checks = checks(router, manager);
     checks.push(("copies".to_owned(), router.caught_up()));

@@ -73,7 +73,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
          key's schedule is cancelled.",
     );
     let mut waiting_for = array(string());
-    waiting_for["description"] = "`purge`, `effects`, `node-N`, `backup` or `timeline-T`.".into();
+    waiting_for["description"] =
+        "`purge`, `effects`, `node-N`, `backup`, `timeline-T` or `standby-T`.".into();
     let state = json!({"type": "string", "enum": ["erased", "purged"]});
     let status = json!({"state": state, "waiting_for": waiting_for});
     let count = |description: &str| json!({"type": "integer", "description": description});

@@ -21,6 +21,7 @@ use crate::api::access::{self, audience};
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection};
 use crate::api::positions::{may_be_refolded, require_kept, require_reached};
+use crate::api::timeline::{inherited, mode};
 use crate::request::conditions::Tags;
 use crate::request::connection_state::ConnectionState;
 use crate::request::headers::{POSITION, ReadHeaders};
@@ -181,7 +182,7 @@ pub(crate) async fn answer(
     Ok(reply)
 }
 
-/// Checks a fresh read's justification. Returns the position that the read must reflect.
+/// Checks that a fresh read is served and justified. Returns the position that the read must reflect.
 fn justify(
     app: &App,
     stream: &StreamName,
@@ -189,6 +190,7 @@ fn justify(
     justification: Option<&str>,
     caller: Option<&Caller>,
 ) -> Result<Option<Position>, Problem> {
+    mode::require_serving(app)?;
     let served = app.served();
     let Some(reasons) = served.reasons.of(stream.aggregate_type()) else {
         let detail = "this node has no such aggregate type";
@@ -203,12 +205,13 @@ fn justify(
             "a position has the form shard:number, as in 12:90817",
         )
     })?;
-    if position.shard != stream.shard_in(app.router.layout()) {
+    let shard = stream.shard_in(app.router.layout());
+    let Some(position) = inherited::for_fresh_read(app, position, shard)? else {
         return Err(Problem::query(
             "after",
             "the position does not belong to this aggregate's shard",
         ));
-    }
+    };
     if app.after_write.window().is_none() {
         reasons.admit_after_write();
     }

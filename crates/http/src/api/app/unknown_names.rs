@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::App;
+use crate::api::timeline::mode;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
@@ -20,13 +21,19 @@ pub(crate) fn not_ready() -> Problem {
     Problem::new(Code::NotReady, detail)
 }
 
-/// The problem, or 503 `not-ready` if the cluster's modules may allow what it refuses.
+/// The problem, or a 503 if the cluster's modules may allow what it refuses.
 pub(crate) async fn unless_behind(
     app: &App,
     since: Instant,
     problem: impl Into<Box<Problem>>,
 ) -> Box<Problem> {
-    let problem = problem.into();
+    let problem: Box<Problem> = problem.into();
+    // A standby may not have copied the deployment yet.
+    if problem.code() == Code::UnknownAggregateType
+        && let Err(refusal) = mode::require_serving(app)
+    {
+        return Box::new(refusal);
+    }
     match problem.depends_on_modules() && may_be_behind(app, since).await {
         true => Box::new(not_ready()),
         false => problem,

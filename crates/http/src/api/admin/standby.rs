@@ -1,0 +1,167 @@
+//! The routes of a standby and of the switch to it: status, seal, unseal, promote and forget. Each is safe to repeat.
+
+use axum::extract::State;
+use phalanx_backup::switch::{
+    PromoteRequest, Seal, SealRequest, Switch, SwitchError, SwitchStatus,
+};
+
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
+use crate::api::segments::decode;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::Tag;
+use crate::routes::{NodeRole, Permission};
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::get("/v1/standby", status)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "readStandby",
+                Tag::OPERATION,
+                "Show this standby, or the standbys of this cluster",
+            )
+            .reply::<SwitchStatus>(200, "The cluster as a standby, and as a source.")
+            .problems(&[400, 503]),
+        Endpoint::post("/v1/standby/promote", promote)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("promoteStandby", Tag::OPERATION, "Make this standby serve")
+            .details(
+                "Give exactly one of `seal`, `source_lost` and `dry_run`. A dry run checks that the standby is \
+                 ready, and waits until it has the source's `positions`. A promotion may go on after a 503, so \
+                 repeat the request.",
+            )
+            .body::<PromoteRequest>()
+            .reply::<SwitchStatus>(200, "It is promoted, or the dry run has passed.")
+            .problems(&[409, 503, 504]),
+        Endpoint::post("/v1/cluster/seal", seal)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "sealCluster",
+                Tag::OPERATION,
+                "Stop serving, so that a standby can take over",
+            )
+            .details(
+                "`standby` is the standby's timeline. The cluster then answers clients with 503 `sealed`, also \
+                 after a restart. Some shards may be sealed after a 503, so repeat the request, or unseal.",
+            )
+            .body::<SealRequest>()
+            .reply::<Seal>(200, "Every shard is sealed, or the dry run has passed.")
+            .problems(&[409, 503, 504]),
+        Endpoint::post("/v1/cluster/unseal", unseal)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "unsealCluster",
+                Tag::OPERATION,
+                "Serve again, unless a standby has taken over",
+            )
+            .reply::<SwitchStatus>(200, "No shard is sealed.")
+            .problems(&[400, 409, 503, 504]),
+        Endpoint::delete("/v1/backup/standbys/{name}", forget)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "forgetStandby",
+                Tag::OPERATION,
+                "Forget a standby that is gone for good",
+            )
+            .reply::<SwitchStatus>(200, "Purges no longer wait for it.")
+            .problems(&[400, 409, 503]),
+    ]
+}
+
+impl RequestBody for SealRequest {
+    const EXPECTED: &str = r#"{"standby": <the standby's timeline>}"#;
+}
+
+impl RequestBody for PromoteRequest {
+    const EXPECTED: &str = r#"{"seal": <its number>}, {"source_lost": true} or {"dry_run": true}"#;
+}
+
+async fn status(State(app): AppState, _: NoQuery) -> Answered {
+    rendered(&read_status(&app).await?)
+}
+
+async fn promote(
+    State(app): AppState,
+    _: NoQuery,
+    JsonBody(request): JsonBody<PromoteRequest>,
+) -> Answered {
+    validate(&request)?;
+    let is_change = !request.dry_run;
+    let promoted = Box::pin(find(&app)?.promote(request, app.limits.answer_within()));
+    promoted.await.map_err(|error| refusal(error, is_change))?;
+    status_after(&app, is_change).await
+}
+
+async fn seal(
+    State(app): AppState,
+    _: NoQuery,
+    JsonBody(request): JsonBody<SealRequest>,
+) -> Answered {
+    let is_change = !request.dry_run;
+    let sealed = Box::pin(find(&app)?.seal(request, app.limits.answer_within())).await;
+    rendered(&sealed.map_err(|error| refusal(error, is_change))?)
+}
+
+async fn unseal(State(app): AppState, _: NoQuery) -> Answered {
+    let unsealed = Box::pin(find(&app)?.unseal(app.limits.answer_within()));
+    unsealed.await.map_err(|error| refusal(error, true))?;
+    status_after(&app, true).await
+}
+
+async fn forget(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
+    let name = decode(&name).unwrap_or_default();
+    let forgotten = Box::pin(find(&app)?.forget(&name)).await;
+    forgotten.map_err(|error| refusal(error, true))?;
+    status_after(&app, true).await
+}
+
+fn validate(request: &PromoteRequest) -> Result<(), Problem> {
+    let kinds = [request.seal.is_some(), request.source_lost, request.dry_run];
+    let (pointer, detail) = if kinds.into_iter().filter(|is_given| *is_given).count() != 1 {
+        (
+            "",
+            "give exactly one of `seal`, `source_lost` and `dry_run`",
+        )
+    } else if request.seal == Some(0) {
+        ("/seal", "seals are numbered from 1")
+    } else {
+        return Ok(());
+    };
+    Err(Problem::new(Code::MalformedBody, detail).with("pointer", pointer))
+}
+
+fn find(app: &App) -> Result<&Switch, Problem> {
+    let missing = || Problem::new(Code::NotFound, "this server is not part of a node");
+    app.switch.as_deref().ok_or_else(missing)
+}
+
+async fn read_status(app: &App) -> Result<SwitchStatus, Problem> {
+    let status = Box::pin(find(app)?.status(app.limits.answer_within()));
+    status.await.map_err(Problem::from)
+}
+
+async fn status_after(app: &App, is_change: bool) -> Answered {
+    let status = read_status(app).await;
+    rendered(&status.map_err(|problem| interrupted(problem, is_change))?)
+}
+
+fn refusal(error: SwitchError, is_change: bool) -> Problem {
+    match error {
+        SwitchError::Refused { rejection, detail } => {
+            Problem::new(Code::SwitchRefused, detail).with("rejection", rejection)
+        }
+        SwitchError::Failed(failure) => interrupted(failure.into(), is_change),
+    }
+}
+
+/// A change has several steps, and those before the failure stay.
+fn interrupted(problem: Problem, is_change: bool) -> Problem {
+    match is_change {
+        true => problem.outcome_unknown(),
+        false => problem,
+    }
+}

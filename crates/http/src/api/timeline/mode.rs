@@ -1,0 +1,121 @@
+//! Refuses the requests that a standby or a sealed cluster does not serve.
+//!
+//! A node learns its cluster's mode with a delay. So the shards refuse commands and fresh reads themselves, and these
+//! checks only answer earlier. For views, histories and streams there is no other check.
+
+use phalanx_actors::request::Failure;
+use phalanx_base::timeline::Mode;
+
+use crate::api::app::App;
+use crate::response::problem::Problem;
+use crate::routes::{NodeRole, Permission, Rules};
+
+/// 503 `standby` or `sealed`; `None` while the cluster serves.
+pub(crate) fn refusal(mode: Mode) -> Option<Problem> {
+    match mode {
+        Mode::Serving => None,
+        Mode::Standby => Some(Failure::standby().into()),
+        Mode::Sealed => Some(Failure::sealed().into()),
+    }
+}
+
+/// Refuses a request whose endpoint is not served in the cluster's mode.
+pub(crate) fn check(app: &App, rules: &Rules) -> Result<(), Problem> {
+    match app.timeline.mode() {
+        Mode::Serving => Ok(()),
+        _ if !uses_data(rules) => Ok(()),
+        Mode::Standby if is_served_by_standby(rules) => Ok(()),
+        mode => refusal(mode).map_or(Ok(()), Err),
+    }
+}
+
+/// For commands and fresh reads.
+pub(crate) fn require_serving(app: &App) -> Result<(), Problem> {
+    refusal(app.timeline.mode()).map_or(Ok(()), Err)
+}
+
+/// For the reads that a standby serves too.
+pub(crate) fn require_unsealed(app: &App) -> Result<(), Problem> {
+    match app.timeline.mode() {
+        Mode::Serving | Mode::Standby => Ok(()),
+        Mode::Sealed => Err(Failure::sealed().into()),
+    }
+}
+
+/// Whether the endpoint shows or changes what aggregates hold, or deploys their code.
+fn uses_data(rules: &Rules) -> bool {
+    match rules.permission {
+        Permission::Deploy | Permission::SomeDeploy => !rules.is_read_only,
+        // Live queries are authorized one by one, so their endpoint's permission does not tell.
+        other => other.needs_principal() || rules.role == NodeRole::Events,
+    }
+}
+
+/// The handler of `State` refuses fresh reads, and the typed client those of an application's `Route`.
+fn is_served_by_standby(rules: &Rules) -> bool {
+    matches!(
+        rules.role,
+        NodeRole::Events | NodeRole::Views | NodeRole::ViewChanges
+    ) || matches!(
+        rules.permission,
+        Permission::State | Permission::History | Permission::AggregateList | Permission::Route(_)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a standby, and whether a sealed cluster, admits the endpoint.
+    fn admitted(line: &str) -> (bool, bool) {
+        let mut endpoints = crate::api::endpoints();
+        let found = endpoints.find(|it| format!("{} {}", it.method, it.rules.template) == line);
+        let rules = found.expect(line).rules;
+        let always = !uses_data(&rules);
+        (always || is_served_by_standby(&rules), always)
+    }
+
+    #[test]
+    fn a_standby_admits_no_write_of_data() {
+        for endpoint in crate::api::endpoints().filter(|it| !it.rules.is_read_only) {
+            let id = endpoint.operation.id;
+            assert!(!is_served_by_standby(&endpoint.rules), "{id}");
+        }
+        for line in [
+            "POST /v1/commands",
+            "PUT /v1/modules/{module}",
+            "POST /v1/modules/{module}/activate",
+            "POST /v1/subscriptions/{subscription}/pull",
+            "GET /v1/aggregates/{type}/{id}/watch",
+        ] {
+            assert_eq!(admitted(line), (false, false), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_sealed_cluster_refuses_the_reads_that_a_standby_serves() {
+        for line in [
+            "GET /v1/views/{view}",
+            "GET /v1/views/{view}/changes",
+            "POST /v1/live",
+            "GET /v1/events",
+            "GET /v1/aggregates/{type}",
+            "GET /v1/aggregates/{type}/{id}/events",
+        ] {
+            assert_eq!(admitted(line), (true, false), "{line}");
+        }
+    }
+
+    #[test]
+    fn operators_are_admitted_in_every_mode() {
+        for line in [
+            "GET /livez",
+            "GET /v1/modules",
+            "POST /v1/nodes",
+            "POST /v1/standby/promote",
+            "POST /v1/cluster/unseal",
+        ] {
+            assert_eq!(admitted(line), (true, true), "{line}");
+        }
+    }
+}
