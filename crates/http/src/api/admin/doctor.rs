@@ -6,6 +6,7 @@
 mod finding;
 mod health;
 mod member;
+mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -14,7 +15,8 @@ use std::time::Duration;
 use axum::extract::State;
 use futures_util::future::join_all;
 use http::Uri;
-use phalanx_actors::request::FailureKind;
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_base::timeline::Mode;
 use phalanx_cluster::effects::client::EffectsClient;
 use phalanx_cluster::membership::advice::too_few_shards;
 use phalanx_cluster::unique::{self, UniqueStatus};
@@ -86,7 +88,7 @@ async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     let ((members, mut findings), health, search, effects, values, subscriptions, shape) = tokio::join!(
         Box::pin(ask_members(app)),
         Box::pin(health::check(app)),
-        Box::pin(doctor.leftovers.resume(&app.router, within)),
+        Box::pin(search_leftovers(app, doctor)),
         Box::pin(of_effects(app)),
         Box::pin(of_unique_values(app)),
         timeout(within, Box::pin(of_subscriptions(app))),
@@ -141,6 +143,15 @@ fn is_drill(app: &App) -> bool {
         .is_some_and(|it| it.timeline().is_drill())
 }
 
+/// A standby or a sealed cluster runs no effects, subscriptions, passes or purger, so their checks do not apply.
+fn is_serving(app: &App) -> bool {
+    app.timeline.mode() == Mode::Serving
+}
+
+fn has_backup(app: &App) -> bool {
+    app.backup.as_ref().is_some_and(|it| it.url().is_some())
+}
+
 fn time_limit(app: &App) -> Duration {
     app.limits.answer_within().min(MAX_DURATION)
 }
@@ -179,6 +190,13 @@ fn differences(members: &Members, digest: fn(&MemberReport) -> Option<Digest>) -
     (groups.len() > 1).then(|| groups.join(" and "))
 }
 
+async fn search_leftovers(app: &App, doctor: &Doctor) -> Result<Option<Leftovers>, Failure> {
+    if !is_serving(app) {
+        return Ok(Some(Leftovers::default()));
+    }
+    Box::pin(doctor.leftovers.resume(&app.router, time_limit(app))).await
+}
+
 fn of_erasures(leftovers: &Leftovers) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(names) = named(&leftovers.refused) {
@@ -199,6 +217,9 @@ fn named(aggregates: &BTreeSet<impl Display>) -> Option<String> {
 }
 
 async fn of_unique_values(app: &App) -> Vec<Finding> {
+    if !is_serving(app) {
+        return Vec::new();
+    }
     match unique::status(&app.router, time_limit(app)).await {
         Ok(all) => all.iter().flat_map(of_unique_type).collect(),
         Err(failure) => vec![unchecked("the unique values", failure)],
@@ -229,6 +250,9 @@ fn of_unique_type(status: &UniqueStatus) -> Vec<Finding> {
 }
 
 async fn of_effects(app: &App) -> Vec<Finding> {
+    if !is_serving(app) {
+        return Vec::new();
+    }
     let (router, within) = (&app.router, time_limit(app));
     let counts = match (EffectsClient { router, within }).counts().await {
         Ok(counts) => counts,
@@ -245,7 +269,7 @@ async fn of_effects(app: &App) -> Vec<Finding> {
 }
 
 async fn of_subscriptions(app: &App) -> Vec<Finding> {
-    let Some(outbox) = &app.outbox else {
+    let Some(outbox) = app.outbox.as_ref().filter(|_| is_serving(app)) else {
         return Vec::new();
     };
     let subscriptions = match outbox.operations.list(None).await {

@@ -241,3 +241,32 @@ pub(super) const PURGE_WAITS_FOR_TIMELINE: Kind = Kind(
     "purge-waits-for-timeline",
     "Delete that folder once no restore needs it. See docs/backup/erasure.md.",
 );
+pub(super) const PURGE_WAITS_FOR_STANDBY: Kind = Kind(
+    "purge-waits-for-standby",
+    "A standby that follows purges by itself; `phalanx standby status` shows whether it does. If it is gone \
+     for good, delete its data, and run `phalanx standby forget NAME`.",
+);
+pub(super) const STANDBY_FAILING: Kind = Kind(
+    "standby-failing",
+    "Remove the cause, and the standby goes on. See docs/backup/standby.md.",
+);
+pub(super) const STANDBY_BEHIND: Kind = Kind(
+    "standby-behind",
+    "Wait if it is making its first copy. Otherwise run `phalanx backup status` at the source, and check the \
+     standby's load and the clocks of both.",
+);
+pub(super) const STANDBY_SILENT: Kind = Kind(
+    "standby-silent",
+    "Start it, or restore its access to the backup's store. If it is gone for good, run `phalanx standby \
+     forget NAME`: purges wait for it until then.",
+);
+pub(super) const CLUSTER_SEALED: Kind = Kind(
+    "cluster-sealed",
+    "Finish the switch with `phalanx standby promote`, or cancel it with `phalanx cluster unseal`. Once the \
+     standby serves, shut this cluster down.",
+);
+pub(super) const SUCCESSOR_EXISTS: Kind = Kind(
+    "successor-exists",
+    "Move all clients to the successor, and stop this cluster: what it still accepts never reaches the \
+     successor.",
+);

@@ -12,7 +12,7 @@ use phalanx_net::status::{MemberState, ShardView};
 use tokio::time::timeout;
 
 use super::finding::{self, Finding, unchecked};
-use super::{Doctor, time_limit};
+use super::{Doctor, has_backup, is_serving, standby, time_limit};
 use crate::api::admin::activity;
 use crate::api::app::App;
 use crate::api::inbox::refusals::Refused;
@@ -29,14 +29,20 @@ const MAX_OUTAGE_S: f64 = 60.0;
 pub(super) async fn check(app: &App) -> Vec<Finding> {
     let within = time_limit(app).min(MAX_DURATION);
     let ask = |node| ask_member(app, node, within);
-    let (members, replicas, sinks, purges) = tokio::join!(
+    let (members, replicas, sinks, purges, standbys) = tokio::join!(
         join_all(super::member_ids(app).into_iter().map(ask)),
         Box::pin(of_replicas(app)),
         timeout(within, Box::pin(of_sinks(app))),
         timeout(within, Box::pin(of_purges(app, within))),
+        // Half the limit, so that the status arrives even if the store is silent.
+        timeout(within, Box::pin(standby::check(app, within / 2))),
     );
     let mut findings = [members.concat(), replicas].concat();
-    for (what, found) in [("the subscriptions", sinks), ("the purges", purges)] {
+    for (what, found) in [
+        ("the subscriptions", sinks),
+        ("the purges", purges),
+        ("the standbys", standbys),
+    ] {
         findings.extend(found.unwrap_or_else(|_| vec![unchecked(what, "timed out")]));
     }
     findings
@@ -170,7 +176,7 @@ async fn of_replicas(app: &App) -> Vec<Finding> {
 }
 
 async fn of_sinks(app: &App) -> Vec<Finding> {
-    let Some(outbox) = &app.outbox else {
+    let Some(outbox) = app.outbox.as_ref().filter(|_| is_serving(app)) else {
         return Vec::new();
     };
     let mut failing = match outbox.operations.list(None).await {
@@ -188,18 +194,21 @@ async fn of_sinks(app: &App) -> Vec<Finding> {
 }
 
 async fn of_purges(app: &App, within: Duration) -> Vec<Finding> {
-    if app.backup.as_ref().is_none_or(|it| it.url().is_none()) {
+    if !has_backup(app) || !is_serving(app) {
         return Vec::new();
     }
     let obstacles = match phalanx_erasure::progress(&app.router, within).await {
         Ok(progress) => progress.waiting_for.into_iter(),
         Err(failure) => return vec![unchecked("the purges", failure)],
     };
-    let timelines = obstacles.filter(|it| matches!(it, Obstacle::Timeline(_)));
-    let details = timelines.map(|it| {
-        format!("a purge waits, because the backup's folder `{it}` may hold erased data")
-    });
-    details
-        .map(|it| finding::PURGE_WAITS_FOR_TIMELINE.found(it))
-        .collect()
+    let of_obstacle = |it: Obstacle| match it {
+        Obstacle::Timeline(_) => Some(finding::PURGE_WAITS_FOR_TIMELINE.found(format!(
+            "a purge waits, because the backup's folder `{it}` may hold erased data"
+        ))),
+        Obstacle::Standby(timeline) => Some(finding::PURGE_WAITS_FOR_STANDBY.found(format!(
+            "a purge waits, because the standby with timeline {timeline} may hold erased data"
+        ))),
+        _ => None,
+    };
+    obstacles.filter_map(of_obstacle).collect()
 }

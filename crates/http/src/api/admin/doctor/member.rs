@@ -7,6 +7,7 @@ use http::StatusCode;
 use phalanx_auth::{Catalog, policy};
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{AuthSettings, ExtraSettings, IssuerSettings, Settings};
+use phalanx_base::timeline::Mode;
 use phalanx_cluster::clock::ClusterClock;
 use phalanx_cluster::protocol::QueryResponse;
 use phalanx_erasure::LeftoverSearch;
@@ -59,6 +60,11 @@ impl Doctor {
             journal,
             clock,
         }
+    }
+
+    /// Whether the node's settings have `[standby]`.
+    pub(super) fn has_source(&self) -> bool {
+        self.extra.standby.is_on()
     }
 }
 
@@ -201,6 +207,10 @@ fn of_calls(app: &App, doctor: &Doctor) -> Vec<Finding> {
 }
 
 async fn of_backup(app: &App) -> Option<Finding> {
+    // Its own backup begins at its promotion.
+    if app.timeline.mode() == Mode::Standby {
+        return None;
+    }
     // Half the limit, so that the report arrives before the requesting member times out.
     let status = match app.backup.as_ref()?.status(time_limit(app) / 2).await {
         Ok(status) => status,

@@ -1,0 +1,130 @@
+//! The findings about a standby, at the standby and at its source, and about an unfinished switch.
+
+use std::time::Duration;
+
+use phalanx_backup::switch::{StandbyState, SwitchStatus};
+
+use super::finding::{self, Finding, unchecked};
+use super::{Doctor, has_backup, is_serving};
+use crate::api::app::App;
+
+/// As in the shipped alerts.
+const MAX_LAG_S: f64 = 300.0;
+const MAX_SILENCE_S: f64 = 300.0;
+
+pub(super) async fn check(app: &App, within: Duration) -> Vec<Finding> {
+    let has_source = app.doctor.as_ref().is_some_and(Doctor::has_source);
+    let applies = has_source || has_backup(app) || !is_serving(app);
+    let Some(switch) = app.switch.as_deref().filter(|_| applies) else {
+        return Vec::new();
+    };
+    match Box::pin(switch.status(within)).await {
+        Ok(status) => of_status(&status),
+        Err(failure) => vec![unchecked("the standbys", failure)],
+    }
+}
+
+fn of_status(status: &SwitchStatus) -> Vec<Finding> {
+    let cause = status.cause.as_deref();
+    let own = of_progress("this standby", status.state, cause, status.lag_seconds);
+    let mut findings = Vec::from_iter(own);
+    findings.extend(of_switch(status));
+    // A successor no longer reports.
+    let standbys = status.standbys.iter();
+    for standby in standbys.filter(|it| Some(it.timeline) != status.successor) {
+        let what = format!("the standby `{}`", standby.name);
+        if standby.silent_seconds > MAX_SILENCE_S {
+            let detail = format!("{what} has not reported for over five minutes");
+            findings.push(finding::STANDBY_SILENT.found(detail));
+        } else {
+            let cause = standby.cause.as_deref();
+            findings.extend(of_progress(
+                &what,
+                standby.state,
+                cause,
+                standby.lag_seconds,
+            ));
+        }
+    }
+    findings
+}
+
+fn of_progress(
+    what: &str,
+    state: StandbyState,
+    cause: Option<&str>,
+    lag_seconds: Option<f64>,
+) -> Option<Finding> {
+    match state {
+        StandbyState::Off | StandbyState::Promoted => None,
+        StandbyState::Failing => {
+            let cause = cause.unwrap_or("see its log");
+            Some(finding::STANDBY_FAILING.found(format!("{what} is failing: {cause}")))
+        }
+        StandbyState::Copying | StandbyState::Following => {
+            let detail = format!("{what} is over five minutes behind its source");
+            (lag_seconds? > MAX_LAG_S).then(|| finding::STANDBY_BEHIND.found(detail))
+        }
+    }
+}
+
+fn of_switch(status: &SwitchStatus) -> Option<Finding> {
+    let (kind, state) = match (status.seal, status.successor) {
+        (None, None) => return None,
+        (Some(_), _) => (finding::CLUSTER_SEALED, "is sealed"),
+        (None, Some(_)) => (finding::SUCCESSOR_EXISTS, "still serves"),
+    };
+    Some(kind.found(match status.successor {
+        Some(timeline) => format!("this cluster {state}, and timeline {timeline} has taken over"),
+        None => format!("this cluster {state}, and knows of no successor"),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// The codes for a cluster that differs in `changes` from one without standbys.
+    fn codes(changes: &Value) -> Vec<String> {
+        let mut status = json!({
+            "state": "off", "timeline": 0, "positions": [], "blockers": [], "source_lost": false,
+            "left_out": [], "standbys": [],
+        });
+        for (name, value) in changes.as_object().unwrap() {
+            status[name] = value.clone();
+        }
+        let findings = of_status(&serde_json::from_value(status).unwrap());
+        findings.into_iter().map(|it| it.code).collect()
+    }
+
+    fn standby(state: &str, lag: u32, silence: u32) -> Value {
+        json!({"name": "b", "timeline": 9, "state": state, "lag_seconds": lag, "silent_seconds": silence})
+    }
+
+    #[test]
+    fn both_ends_find_a_failing_or_lagging_standby() {
+        for (state, lag, expected) in [
+            ("following", 300, ""),
+            ("following", 301, "standby-behind"),
+            ("failing", 301, "standby-failing"),
+            ("promoted", 301, ""),
+        ] {
+            let own = json!({"state": state, "lag_seconds": lag});
+            assert_eq!(codes(&own).concat(), expected);
+            let source = json!({"standbys": [standby(state, lag, 1)]});
+            assert_eq!(codes(&source).concat(), expected);
+        }
+    }
+
+    #[test]
+    fn silence_is_a_finding_unless_the_standby_has_taken_over() {
+        let mut source = json!({"standbys": [standby("following", 400, 400)]});
+        assert_eq!(codes(&source), ["standby-silent"]);
+        source["successor"] = json!(9);
+        assert_eq!(codes(&source), ["successor-exists"]);
+        source["seal"] = json!(1);
+        assert_eq!(codes(&source), ["cluster-sealed"]);
+    }
+}
