@@ -4,8 +4,8 @@
 //! a variant of `Command`, a module and an arm in `run_with`.
 //!
 //! Exit codes: 0 done, 1 failed, 2 wrong arguments or settings. 3 means not found for `entity`, not yet purged for
-//! `erase` and `purge`, not all released for `claims`, and findings for `doctor`. Invariant: results go to standard
-//! output and messages to standard error; a broken pipe is not an error.
+//! `erase` and `purge`, not all released for `claims`, findings for `doctor`, and failing or incomplete for `standby`.
+//! Invariant: results go to standard output and messages to standard error; a broken pipe is not an error.
 
 mod backup;
 #[doc(hidden)]
@@ -26,6 +26,7 @@ mod recover;
 mod refusal;
 mod serve;
 mod settings;
+mod standby;
 mod subscriptions;
 mod table;
 mod token;
@@ -114,6 +115,8 @@ enum Command {
     Token(token::Arguments),
     /// Show the backup's status, create a restore point, or verify a backup
     Backup(backup::Arguments),
+    /// Show a standby's state and lag, promote it, or forget it
+    Standby(standby::Arguments),
     /// Restore a backup into an empty data directory
     Restore(backup::restore::Arguments),
     /// Print the events of a node, a backup or a data directory as CloudEvents, one per line
@@ -187,6 +190,7 @@ where
         Command::Token(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),
         Command::Backup(arguments) => arguments.run(),
+        Command::Standby(arguments) => arguments.run(),
         Command::Restore(arguments) => arguments.run(),
         Command::Export(arguments) => arguments.run(node()),
         Command::Import(arguments) => arguments.run(node()),

@@ -18,7 +18,9 @@ use tokio::time::timeout;
 use tokio_rustls::rustls;
 
 pub(crate) use self::node_url::NodeUrl;
-pub(crate) use self::options::{ClientOptions, OptionsError, authorization, ca_file};
+pub(crate) use self::options::{
+    ClientOptions, OptionsError, authorization, authorization_from, ca_file,
+};
 use phalanx_net::http_client;
 
 /// The largest response body.
@@ -98,7 +100,7 @@ pub(crate) fn get(url: &str, path: &str, time_limit: Duration) -> Result<Vec<u8>
     get_with(url, path, &[], time_limit)
 }
 
-/// [`get`] with extra headers.
+/// [`get`] with extra headers, which may override the token.
 pub(crate) fn get_with(
     url: &str,
     path: &str,
@@ -189,7 +191,9 @@ fn ask(
         }
         request = request.header(*name, *value);
     }
-    if let Some(value) = authorization()? {
+    if !headers.iter().any(|(name, _)| AUTHORIZATION == *name)
+        && let Some(value) = authorization()?
+    {
         request = request.header(AUTHORIZATION, value);
     }
     if let Some(json) = json {

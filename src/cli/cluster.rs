@@ -26,7 +26,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::table::table;
-use super::{output, refusal};
+use super::{output, refusal, standby};
 use crate::cli::client::{NodeUrl, get};
 
 /// How long a node may take to answer; it asks its peers first.
@@ -56,6 +56,8 @@ enum Command {
     Drain(leaders::Drain),
     /// Let a drained member lead shards again
     Undrain(leaders::Undrain),
+    /// Cancel a switch: let a sealed cluster serve again, unless its standby has taken over
+    Unseal(standby::Target),
     /// Transfer a shard's leadership to another member
     Transfer(leaders::Transfer),
     /// Start three local nodes, send commands, kill a leader, continue, and stop them
@@ -85,6 +87,7 @@ impl Arguments {
             Command::Leave(arguments) => arguments.run(),
             Command::Drain(arguments) => arguments.run(),
             Command::Undrain(arguments) => arguments.run(),
+            Command::Unseal(target) => target.unseal(),
             Command::Transfer(arguments) => arguments.run(),
             Command::Tour(arguments) => arguments.run(),
         }

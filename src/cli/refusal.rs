@@ -171,6 +171,18 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
         ("membership-refused", "older-release") => {
             "restart that node; it can then lead again.".to_owned()
         }
+        ("switch-refused", "backup-off" | "backup-failing") => {
+            format!("a switch needs a working backup; see `phalanx backup status --url {url}`.")
+        }
+        ("switch-refused", "old-member") => {
+            "upgrade every member of the source, and retry.".to_owned()
+        }
+        ("switch-refused", _) => {
+            format!("`phalanx standby status --url {url}` shows the state of that cluster.")
+        }
+        ("standby" | "sealed", _) => format!(
+            "ask the cluster that serves; `phalanx standby status --url {url}` shows the state of this one."
+        ),
         ("member-unreachable", _) => format!(
             "{status} shows why it is unreachable; if it runs, ask it directly with --url. \
              Retrying is safe."

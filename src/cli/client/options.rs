@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
 use http::HeaderValue;
@@ -104,6 +104,15 @@ pub(crate) fn authorization() -> Result<Option<HeaderValue>, OptionsError> {
         options.authorization = options.read_token()?;
     }
     Ok(options.authorization.clone())
+}
+
+/// The value of `Authorization` for a second cluster, whose token is in `file`.
+pub(crate) fn authorization_from(file: &Path) -> Result<Option<HeaderValue>, OptionsError> {
+    let options = ClientOptions {
+        token_file: Some(file.as_os_str().to_owned()),
+        ..ClientOptions::default()
+    };
+    options.read_token()
 }
 
 /// The CA file, if one was given.

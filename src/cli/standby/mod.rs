@@ -1,0 +1,118 @@
+//! `phalanx standby status|promote|forget`, and `phalanx cluster unseal`.
+
+mod node;
+mod promote;
+mod status;
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use phalanx_backup::is_point_name;
+use phalanx_backup::switch::SwitchStatus;
+use serde_json::json;
+
+use self::node::Node;
+use super::client::{NodeUrl, RequestError};
+use super::{output, refusal};
+
+/// Exit code for a failing standby, and for a promotion that has left something out.
+const EXIT_NEEDS_ATTENTION: u8 = 3;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 with status: a standby is \
+                  failing; with promote: promoted, but something was left out."
+)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    _url: NodeUrl,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show a standby's state and lag; at a source, those of its standbys
+    Status(Target),
+    /// Make the standby at --url serve in place of its source; safe to repeat
+    Promote(promote::Promotion),
+    /// Make the source at --url forget a standby that is gone for good, so that purges no longer wait for it
+    Forget {
+        /// Its `standby.name`
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Target {
+    #[arg(from_global)]
+    url: String,
+    /// Print the node's response as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Arguments {
+    pub(super) fn run(self) -> ExitCode {
+        match self.command {
+            Command::Status(target) => target.show_status(),
+            Command::Promote(arguments) => arguments.run(),
+            Command::Forget { name, target } => target.forget(name.trim()),
+        }
+    }
+}
+
+impl Target {
+    fn show_status(&self) -> ExitCode {
+        match Node::new(&self.url).status() {
+            Ok(found) => self.print(
+                &found,
+                &status::describe(&found),
+                status::is_failing(&found),
+            ),
+            Err(error) => self.refused(&self.url, &error),
+        }
+    }
+
+    fn forget(&self, name: &str) -> ExitCode {
+        if !is_point_name(name) {
+            return output::unusable(
+                &"a standby's name is 1 to 100 of A-Z a-z 0-9 . _ : - and starts with a letter or digit",
+            );
+        }
+        match Node::new(&self.url).forget(name) {
+            Ok(found) => self.print(&found, &format!("the standby {name} is forgotten\n"), false),
+            Err(error) => self.refused(&self.url, &error),
+        }
+    }
+
+    pub(super) fn unseal(&self) -> ExitCode {
+        match Node::new(&self.url).unseal() {
+            Ok(found) => self.print(&found, "the cluster is not sealed\n", false),
+            Err(error) => self.refused(&self.url, &error),
+        }
+    }
+
+    fn print(&self, status: &SwitchStatus, words: &str, needs_attention: bool) -> ExitCode {
+        let written = match self.json {
+            true => output::result(format!("{}\n", json!(status)).as_bytes()),
+            false => output::result(words.as_bytes()),
+        };
+        match needs_attention {
+            true => ExitCode::from(EXIT_NEEDS_ATTENTION),
+            false => written,
+        }
+    }
+
+    /// Prints the error of a request to `url`.
+    fn refused(&self, url: &str, error: &RequestError) -> ExitCode {
+        if !self.json && refusal::problem(error).is_some_and(|it| it["code"] == "not-found") {
+            return output::failed(&format_args!(
+                "{url} runs a release without standbys; upgrade every member of its cluster first"
+            ));
+        }
+        refusal::show(error, refusal::Subject::Node(url), self.json)
+    }
+}

@@ -1,0 +1,156 @@
+//! `phalanx standby promote`: the steps of a planned switch, and the promotion after a lost source.
+//!
+//! The clusters hold all state, so a second run continues the first. Invariant: the source is sealed only after a dry
+//! run has passed at both ends, and is never unsealed from here.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::{ArgGroup, Args, ValueHint};
+use phalanx_backup::switch::{PromoteRequest, StandbyState, SwitchStatus};
+use phalanx_base::util::duration;
+
+use super::node::Node;
+use super::{Target, status};
+use crate::cli::client::{RequestError, authorization_from};
+use crate::cli::{output, refusal};
+
+/// A dry run that takes less than this leaves little to copy after the seal.
+const QUICK_DRY_RUN: Duration = Duration::from_secs(1);
+const MAX_DRY_RUNS: usize = 5;
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("kind").required(true)))]
+pub(super) struct Promotion {
+    /// HTTP address of a node of the source, which is sealed first; nothing is lost
+    #[arg(long, group = "kind", value_name = "URL", value_hint = ValueHint::Url)]
+    source: Option<String>,
+    /// File with the source's bearer token, if it is not the standby's
+    #[arg(long, conflicts_with = "source_lost", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    source_token_file: Option<PathBuf>,
+    /// The source is gone for good: what its backup lacks is lost, and effects and subscriptions are paused
+    #[arg(long, group = "kind")]
+    source_lost: bool,
+    /// Give up once a step has been repeated for this long
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse_argument)]
+    timeout: Duration,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// An `Err` of these methods has been printed.
+impl Promotion {
+    pub(super) fn run(&self) -> ExitCode {
+        match self.promote() {
+            Ok(done) => {
+                let words = status::describe_promotion(&done);
+                self.target.print(&done, &words, !done.left_out.is_empty())
+            }
+            Err(code) => code,
+        }
+    }
+
+    fn promote(&self) -> Result<SwitchStatus, ExitCode> {
+        let token = self.source_token_file.as_deref();
+        let token = token.map_or(Ok(None), authorization_from);
+        let token = token.map_err(|error| output::unusable(&error))?;
+        let standby = Node::with_retries(&self.target.url, None, self.timeout);
+        let found = self.checked(&standby, standby.status())?;
+        if found.state == StandbyState::Promoted {
+            return Ok(found);
+        }
+        if let Some(url) = &self.source {
+            let source = Node::with_retries(url, token, self.timeout);
+            return self.switch(&source, &standby, found);
+        }
+        let request = PromoteRequest {
+            source_lost: self.source_lost,
+            ..PromoteRequest::default()
+        };
+        self.checked(&standby, standby.promote(&request))
+    }
+
+    fn switch(
+        &self,
+        source: &Node<'_>,
+        standby: &Node<'_>,
+        mut found: SwitchStatus,
+    ) -> Result<SwitchStatus, ExitCode> {
+        if found.source_timeline.is_none() {
+            // Its refusal says why it has no source.
+            found = self.dry_run(standby, Vec::new())?;
+        }
+        let of_source = self.checked(source, source.status())?;
+        if found.source_timeline != Some(of_source.timeline) {
+            return Err(output::failed(&format_args!(
+                "{} is not the source of this standby: it is on timeline {}, and the standby follows timeline {}",
+                source.url(),
+                of_source.timeline,
+                found.source_timeline.unwrap_or_default()
+            )));
+        }
+        if of_source.seal.is_none() {
+            self.catch_up(source, standby, found.timeline)?;
+        }
+        let sealed = source.seal(found.timeline, false);
+        let sealed = sealed.map_err(|error| self.interrupted(source, source, &error))?;
+        let request = PromoteRequest {
+            seal: Some(sealed.seal),
+            ..PromoteRequest::default()
+        };
+        let promoted = standby.promote(&request);
+        promoted.map_err(|error| self.interrupted(source, standby, &error))
+    }
+
+    /// Has the backlog shipped and applied while the source still serves, which keeps the backup's interval out of the pause.
+    fn catch_up(
+        &self,
+        source: &Node<'_>,
+        standby: &Node<'_>,
+        timeline: u64,
+    ) -> Result<(), ExitCode> {
+        for _ in 0..MAX_DRY_RUNS {
+            let started = Instant::now();
+            let heads = self.checked(source, source.seal(timeline, true))?;
+            self.dry_run(standby, heads.positions)?;
+            if started.elapsed() < QUICK_DRY_RUN {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn dry_run(&self, standby: &Node<'_>, positions: Vec<u64>) -> Result<SwitchStatus, ExitCode> {
+        let request = PromoteRequest {
+            dry_run: true,
+            positions,
+            ..PromoteRequest::default()
+        };
+        self.checked(standby, standby.promote(&request))
+    }
+
+    fn checked<T>(&self, asked: &Node<'_>, answer: Result<T, RequestError>) -> Result<T, ExitCode> {
+        answer.map_err(|error| self.target.refused(asked.url(), &error))
+    }
+
+    /// Reports a failure of the seal or after it, with the two ways to go on.
+    fn interrupted(&self, source: &Node<'_>, asked: &Node<'_>, error: &RequestError) -> ExitCode {
+        let code = self.target.refused(asked.url(), error);
+        let problem = refusal::problem(error).unwrap_or_default();
+        if matches!(
+            problem["rejection"].as_str(),
+            Some("unsealed" | "has-successor")
+        ) {
+            return code;
+        }
+        output::failed(&format_args!(
+            "the source may be sealed, and then neither cluster serves. Repeat this `phalanx standby promote` to \
+             finish the switch, or cancel it with `phalanx cluster unseal --url {}`",
+            source.url()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,93 @@
+//! Renders the answer of `GET /v1/standby` as text.
+
+use phalanx_backup::switch::{Registered, StandbyState, SwitchStatus};
+
+use crate::cli::output::printable;
+use crate::cli::table::table;
+
+/// A standby that has not reported for longer counts as failing, as in the source's metrics.
+const MAX_SILENCE_S: f64 = 300.0;
+
+/// Whether this standby is failing, or one that follows this cluster.
+pub(super) fn is_failing(status: &SwitchStatus) -> bool {
+    let fails = |standby: &Registered| {
+        Some(standby.timeline) != status.successor
+            && (standby.state == StandbyState::Failing || standby.silent_seconds > MAX_SILENCE_S)
+    };
+    status.state == StandbyState::Failing || status.standbys.iter().any(fails)
+}
+
+pub(super) fn describe(status: &SwitchStatus) -> String {
+    let mut text = match status.state {
+        StandbyState::Off => format!("not a standby: timeline {}\n", status.timeline),
+        StandbyState::Promoted => format!("promoted: timeline {}\n", status.timeline),
+        state => format!(
+            "{}: timeline {}, source timeline {}, lag {}\n",
+            name(state),
+            status.timeline,
+            status
+                .source_timeline
+                .map_or("unknown".to_owned(), |it| it.to_string()),
+            seconds(status.lag_seconds)
+        ),
+    };
+    text += &lines("cause", status.cause.as_slice());
+    text += &lines("not ready for a switch", &status.blockers);
+    text += &lines("left out", &status.left_out);
+    if let Some(seal) = status.seal {
+        text += &format!("this cluster is sealed (seal {seal})\n");
+    }
+    if let Some(timeline) = status.successor {
+        text += &format!("its successor is timeline {timeline}\n");
+    }
+    if !status.standbys.is_empty() {
+        text.push('\n');
+        let header = ["STANDBY", "TIMELINE", "STATE", "LAG", "SILENT FOR", "CAUSE"];
+        table(
+            &mut text,
+            &header,
+            status.standbys.iter().map(row).collect(),
+        );
+    }
+    text
+}
+
+pub(super) fn describe_promotion(status: &SwitchStatus) -> String {
+    let mut text = describe(status);
+    if status.source_lost {
+        text += "The promotion has paused effects and subscriptions, because the source may have sent more than its \
+                 backup shows.\nNext: check that, then run `phalanx effects resume` and `phalanx subscriptions \
+                 resume NAME`.\n";
+    }
+    text
+}
+
+fn row(standby: &Registered) -> Vec<String> {
+    vec![
+        standby.name.clone(),
+        standby.timeline.to_string(),
+        name(standby.state).to_owned(),
+        seconds(standby.lag_seconds),
+        seconds(Some(standby.silent_seconds)),
+        standby.cause.clone().unwrap_or_default(),
+    ]
+}
+
+fn lines(label: &str, items: &[String]) -> String {
+    let line = |item: &String| format!("{label}: {}\n", printable(item));
+    items.iter().map(line).collect()
+}
+
+fn seconds(value: Option<f64>) -> String {
+    value.map_or("unknown".to_owned(), |value| format!("{value:.1} s"))
+}
+
+fn name(state: StandbyState) -> &'static str {
+    match state {
+        StandbyState::Off => "off",
+        StandbyState::Copying => "copying",
+        StandbyState::Following => "following",
+        StandbyState::Failing => "failing",
+        StandbyState::Promoted => "promoted",
+    }
+}
