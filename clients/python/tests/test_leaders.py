@@ -38,6 +38,7 @@ class Nodes:
 
     def __init__(self, shards=1, urls=URLS, **options):
         self.shards, self.leader, self.names, self.faults, self.probes = shards, "n3", {}, {}, []
+        self.timeline = "0"
         client = httpx.Client(transport=httpx.MockTransport(self.answer))
         self.db = connect(urls, token="secret", max_backoff=0.05, http_client=lambda: client, **options)
 
@@ -50,7 +51,7 @@ class Nodes:
         if port in self.faults:
             return self.faults[port]()
         hint = f"node={self.names.get(port, f'n{port}')}, leader={self.leader}, shard=0, shards={self.shards}, later=1"
-        return httpx.Response(200, json=BODY, headers={"Phalanx-Route": hint})
+        return httpx.Response(200, json=BODY, headers={"Phalanx-Route": hint, "Phalanx-Timeline": self.timeline})
 
     def ports(self, words):
         """Runs each of `CALLS`, or a deposit to that id. Returns where the requests went."""
@@ -117,6 +118,12 @@ class Leaders(unittest.TestCase):
         leading.leader, old.faults = "n1", {1: older}
         for nodes in (Nodes(urls=URLS[0]), Nodes(follow_leaders=False), leading, old):
             self.assertEqual((nodes.ports("a a"), nodes.probes), ("11", []))
+
+    def test_another_timeline_voids_the_known_shards_and_allows_probes_at_once(self):
+        nodes = Nodes(8)
+        self.assertEqual(nodes.ports("a a"), "13")
+        nodes.timeline, nodes.leader, nodes.names = "5000", "new2", {2: "new2"}
+        self.assertEqual(nodes.ports("b b a"), "121")
 
     def test_a_probe_that_cannot_start_fails_no_command(self):
         self.spawn.side_effect = RuntimeError("can't start new thread")

@@ -132,7 +132,8 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
     }
     if (open.some((slot) => slot.result?.status === "accepted")) transport.announceWrite();
     if (isUnavailable) transport.leave(reply.url);
-    open = again.size > 0 && (await call.pause()) ? [...again.keys()] : [];
+    const [cause] = again.values();
+    open = cause && (await call.pause(cause)) ? [...again.keys()] : [];
     // Giving up can make the call uncertain.
     if (open.length === 0) for (const [slot, error] of again) fail(slot, error);
   }

@@ -80,6 +80,11 @@ export function hasCode<Code extends string>(error: unknown, code: Code): error 
   return error instanceof PhalanxError && error.code === code;
 }
 
+/** Whether the node's whole cluster refuses, because it is a standby or was sealed for a switch to one. */
+export function isNotServing({ code }: { code: string }): boolean {
+  return code === "standby" || code === "sealed";
+}
+
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }

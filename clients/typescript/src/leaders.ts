@@ -34,6 +34,8 @@ export class Leaders {
   readonly #nodes = new Map<string, string | undefined>();
   readonly #nextProbeAt = new Map<string, number>();
   #hasOneShard = false;
+  /** The timeline and the number of shards of the latest hint. */
+  #cluster: string | undefined;
 
   constructor(settings: Settings) {
     this.#settings = settings;
@@ -51,6 +53,7 @@ export class Leaders {
     const { urls, followLeaders } = this.#settings;
     if (key === undefined || !followLeaders || urls.length === 1) return;
     const { node, leader, shard, shards, by } = hintOf(response);
+    if (shards) this.#noteCluster(`${response.headers.get("Phalanx-Timeline") ?? 0} ${shards}`);
     // A balancer, or a node that was replaced.
     if ((this.#nodes.get(url) ?? node) !== node) return this.avoid(url);
     if (!leader || !shard) return;
@@ -79,6 +82,14 @@ export class Leaders {
   /** After a failover, whose URL may be of another cluster. */
   forgetLeaders(): void {
     this.#leaders.clear();
+  }
+
+  /** Another cluster has its own layout, and its nodes may have refused requests while it was a standby. */
+  #noteCluster(cluster: string): void {
+    if ((this.#cluster ?? cluster) !== cluster) {
+      for (const known of [this.#shards, this.#leaders, this.#nodes, this.#nextProbeAt]) known.clear();
+    }
+    this.#cluster = cluster;
   }
 
   #urlOf(node: string | undefined): string | undefined {

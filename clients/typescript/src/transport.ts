@@ -1,7 +1,7 @@
 // Requests with retries, failover and token refresh. Every request of the library goes through `Call.send`.
 
 import { Credentials, type Token, subjectOf } from "./credentials.js";
-import { PhalanxError, isProblem, messageOf, notify, problemError } from "./errors.js";
+import { PhalanxError, isNotServing, isProblem, messageOf, notify, problemError } from "./errors.js";
 import { parse, refuseBigInts, trapBigInts } from "./json.js";
 import { Leaders } from "./leaders.js";
 import { IS_BROWSER, askIfUnanswered } from "./live/crowding.js";
@@ -31,6 +31,8 @@ export interface Reply {
   body: unknown;
   response: Response;
   timeline: string;
+  /** The positions of a standby mean nothing to its source. */
+  isStandby: boolean;
   url: string;
   token: string | undefined;
 }
@@ -63,6 +65,8 @@ const BAD_CERTIFICATE = [
 ];
 /** A cancelled attempt triggers failover if it outlasted its `wait` by this much, as with one-second deadlines. */
 const OVERDUE_MS = 900;
+/** The pause after every URL has answered `standby` or `sealed`. It does not grow, since it adds to a switch's downtime. */
+const SWITCH_PAUSE_MS = 250;
 
 export class Transport {
   readonly settings: Settings;
@@ -156,6 +160,7 @@ export class Call {
   #refusal: PhalanxError | undefined;
   #deadline: number;
   #failures = 0;
+  #notServingAnswers = 0;
   #hasSent = false;
   #token: "cached" | "refresh" | "refreshed" = "cached";
 
@@ -180,11 +185,16 @@ export class Call {
   async send(request: Request): Promise<Reply> {
     const { signal } = this.#settings;
     if (this.#refusal) throw this.#refusal;
-    for (;;) {
+    for (let standbys = 0; ; ) {
       if (signal?.aborted) throw cancelled(signal);
       const url = this.#transport.leaders.urlFor(request.shardKey) ?? this.#transport.url;
       const result = await this.#attempt(url, request);
-      if (!("error" in result)) return result;
+      if (!("error" in result)) {
+        // A stream stays where it was opened, so it tries the other URLs before it accepts a standby.
+        if (!result.isStandby || request.streams !== "text/event-stream" || ++standbys >= this.#transport.settings.urls.length) return result;
+        result.response.body?.cancel().catch(() => {});
+        continue;
+      }
 
       const { error } = result;
       this.isUncertain ||= result.isUncertain === true;
@@ -196,22 +206,30 @@ export class Call {
       }
       if (!error.retryable) throw error;
       this.onRetry?.(error);
-      if (!(await this.pause(result.retryAfterMs))) throw signal?.aborted ? cancelled(signal) : error;
+      if (!(await this.pause(error, result.retryAfterMs))) throw signal?.aborted ? cancelled(signal) : error;
     }
   }
 
   /** Waits before the next attempt. Returns false if the budget has no room for one, or the call is cancelled. */
-  async pause(retryAfterMs = 0): Promise<boolean> {
+  async pause(error: PhalanxError, retryAfterMs = 0): Promise<boolean> {
     const leftMs = this.#deadline - performance.now();
     const { signal } = this.#settings;
     if (leftMs > retryAfterMs) {
-      const pauseMs = retryAfterMs + backoffMs(++this.#failures, this.#transport.settings.maxBackoffMs);
-      await sleep(Math.min(pauseMs, leftMs), signal, retryAfterMs === 0);
+      const pauseMs = retryAfterMs + this.#backoffMs(error);
+      if (pauseMs > 0) await sleep(Math.min(pauseMs, leftMs), signal, retryAfterMs === 0);
       if (!signal?.aborted) return true;
     }
     // A browser silently resends a request when a reused connection breaks, so an outage may hide a lost reply.
     this.isUncertain ||= IS_BROWSER && this.#hasSent;
     return false;
+  }
+
+  #backoffMs(error: PhalanxError): number {
+    const { urls, maxBackoffMs } = this.#transport.settings;
+    if (!isNotServing(error)) return backoffMs(++this.#failures, maxBackoffMs);
+    // Otherwise the dead URLs of a lost source would make each turn slower.
+    this.#failures = 0;
+    return ++this.#notServingAnswers % urls.length === 0 ? backoffMs(Infinity, Math.min(SWITCH_PAUSE_MS, maxBackoffMs)) : 0;
   }
 
   async #attempt(url: string, request: Request): Promise<Reply | Failure> {
@@ -291,22 +309,27 @@ export class Call {
     this.#transport.reached.add(url);
     const named = headers.get("Phalanx-Timeline");
     const timeline = named ?? "0";
+    const isStandby = headers.has("Phalanx-Standby");
     const isStream = ok && request.streams && headers.get("Content-Type")?.startsWith(request.streams);
     const body = isStream ? undefined : parseIfJson(await response.text());
     const isExpected = typeof body === "object" && body !== null && (!request.expects || request.expects in body);
     if (isStream || (ok && !request.streams && isExpected)) {
-      this.#transport.session.observe(timeline, before);
-      this.#transport.leaders.learn(request.shardKey, url, response);
-      return { body, response, timeline, url, token: this.#sentToken };
+      // A standby names its source's timeline, which a restore may have ended.
+      if (!isStandby || this.#transport.session.timeline === undefined) this.#transport.session.observe(timeline, before);
+      if (isStandby) this.#transport.leave(url);
+      else this.#transport.leaders.learn(request.shardKey, url, response);
+      return { body, response, timeline, isStandby, url, token: this.#sentToken };
     }
 
     const retryAfterMs = retryAfter(headers.get("Retry-After"));
     const isGateway = status >= 502 && status <= 504;
     if (!ok && isProblem(body) && typeof body.outcome === "string") {
+      const failure = { error: problemError(body, status), isUncertain: body.outcome !== "not_applied" };
+      if (isNotServing(body)) return { ...failure, movesOn: true };
+      if (isStandby) return { ...failure, movesOn: true, retryAfterMs };
       // A request refused for its headers gets no timeline, whatever the cluster's is.
       if (named !== null || body.code === "position-unknown") this.#transport.session.observe(timeline, before);
-      const error = problemError(body, status);
-      return { error, isUncertain: body.outcome !== "not_applied", movesOn: isGateway, retryAfterMs };
+      return { ...failure, movesOn: isGateway, retryAfterMs };
     }
     // Not from a node. A proxy may have passed the request on, unless it blames the request. Status 0 is a redirect.
     const movesOn = isGateway || ok;

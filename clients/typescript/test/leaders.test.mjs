@@ -9,7 +9,7 @@ const item = (id) => ({ type: "account", id, command: "Deposit" });
 
 /** The node at port N is `nN`, unless `names` has another. `ports` runs calls, and returns where their requests went. */
 function cluster(t, shards, options) {
-  const it = { leader: "n3", names: {}, faults: {}, probes: [], now: 0 };
+  const it = { leader: "n3", names: {}, faults: {}, probes: [], now: 0, timeline: "0" };
   let sent = "";
   t.mock.method(performance, "now", () => it.now);
   const answer = ({ port, pathname }, { headers }) => {
@@ -17,7 +17,7 @@ function cluster(t, shards, options) {
     else sent += port;
     const hint = `node=${it.names[port] ?? `n${port}`}, leader=${it.leader}, shard=0, shards=${shards}, later=1`;
     const body = { ...STORED, state: {}, rows: [], results: [{ ...STORED, status: 200, body: STORED }] };
-    return it.faults[port]?.() ?? Response.json(body, { headers: { "Phalanx-Route": hint } });
+    return it.faults[port]?.() ?? Response.json(body, { headers: { "Phalanx-Route": hint, "Phalanx-Timeline": it.timeline } });
   };
   it.db = fakeClient(answer, { urls, token: "secret", retryForMs: 1000, ...options });
   it.ports = async (...calls) => {
@@ -98,4 +98,11 @@ test("nothing is probed with one URL, without the option, at the leader or at an
     const it = Object.assign(cluster(t, 1, options), state);
     assert.deepEqual([await it.ports("a", "a"), it.probes], ["11", []]);
   }
+});
+
+test("another timeline voids the known shards, and allows probes at once", async (t) => {
+  const it = cluster(t, 8);
+  assert.equal(await it.ports("a", "a"), "13");
+  Object.assign(it, { timeline: "5000", leader: "new2", names: { 2: "new2" } });
+  assert.equal(await it.ports("b", "b", "a"), "121");
 });

@@ -21,7 +21,7 @@ function setUp(t, options) {
       stream.push = (rows, cursor = "0:1") => stream.send("result", { result: { rows }, cursor });
     };
     node.streams.push(stream);
-    return new Response(new ReadableStream({ start, cancel: () => void (stream.isOpen = false) }), { headers: { "Content-Type": "text/event-stream" } });
+    return new Response(new ReadableStream({ start, cancel: () => void (stream.isOpen = false) }), { headers: { "Content-Type": "text/event-stream", ...node.headers } });
   };
   const db = fakeClient(undefined, { fetch, silenceMs: 600_000, ...options });
   const follow = (query) => {
@@ -206,4 +206,41 @@ test("a command counts once while a linked view is behind", async (t) => {
   send("status", { following: true, cursor: STORED.position });
   await until(() => overlay.getSnapshot().commands.length === 0);
   assert.deepEqual([[...counts], overlay.getSnapshot().live.rows], [[0, 1], [{ count: 1 }]]);
+});
+
+test("a refused cursor is dropped first, and the positions only if they are refused too", async (t) => {
+  const reported = [];
+  const { follow, stream } = setUp(t, { onError: ({ code }) => reported.push(code) });
+  const refusal = { problem: { code: "position-unknown", detail: "", status: 409 }, final: true };
+  follow();
+  (await stream(0)).push([], "0:9");
+  (await stream(0)).end();
+  (await stream(1)).send("error", refusal);
+  const { queries, cursors, send } = await stream(2);
+  assert.deepEqual([decodeURIComponent(queries[0]), cursors, reported], ["/v1/views/accounts?after=0:9", {}, []]);
+  send("error", refusal);
+  assert.deepEqual([(await stream(3)).queries[0], reported], ["/v1/views/accounts", ["position-unknown"]]);
+});
+
+test("a query that a sealed cluster refuses moves on with its cursor", async (t) => {
+  const { follow, stream } = setUp(t);
+  follow();
+  const first = await stream(0);
+  first.push([], "0:9");
+  first.send("error", { problem: { code: "sealed", detail: "", status: 503, retryable: true }, final: true });
+  const { url, cursors } = await stream(1);
+  assert.deepEqual([url === first.url, cursors], [false, { 0: "0:9" }]);
+});
+
+test("a stream accepts a standby last, keeps no position of it, and leaves it after a write", async (t) => {
+  const { db, node, follow, stream } = setUp(t);
+  node.headers = { "Phalanx-Standby": "true" };
+  const live = follow();
+  (await stream(1)).push([], "0:5000,1:5000");
+  await is(live, "live");
+  node.headers = {};
+  await Promise.all([db.aggregate("account", "a").send("Deposit"), until(() => node.replies[0]).then(() => node.replies[0]())]);
+  const { queries, cursors } = await stream(2);
+  assert.deepEqual([decodeURIComponent(queries[0]), cursors], ["/v1/views/accounts?after=0:7", {}]);
+  assert.deepEqual(node.streams.map(({ isOpen }) => isOpen), [false, false, true]);
 });

@@ -140,7 +140,7 @@ class AsyncClient:
             items = list(name_or_items)
             listed = _commands.transaction_body(items)
             request = _commands.keyed_request("/v1/transactions", listed, key, resend, wait, occurred_at)
-            request.headers.update(_commands.timeline_header(item.if_match for item in items))
+            request = replace(request, timelines=_commands.timelines_of(item.if_match for item in items))
         aggregates = [(item.aggregate_type, id_of(item.aggregate_id)) for item in items]
         return await _commands.send_transaction(self._cluster, self._positions, aggregates, request, resend)
 
@@ -156,7 +156,7 @@ class AsyncClient:
         """Streams committed events. Without a `cursor`, it begins at `after`: `start`, `now`, or positions."""
         filters = {"aggregate_type": aggregate_type, "event_type": event_type, "shards": shards}
         query = [(name, joined(value)) for name, value in filters.items() if value is not None]
-        return AsyncStream(self._cluster, self._positions, "/v1/events", [*query, ("after", after)], cursor)
+        return AsyncStream(self._cluster, "/v1/events", [*query, ("after", after)], cursor)
 
     def worker(
         self,
@@ -222,7 +222,7 @@ class AsyncAggregate:
         if if_match is not None:
             number = condition(if_match)
             request.headers.update({"If-Match": f'"{number:d}"'} if number else {"If-None-Match": "*"})
-            request.headers.update(_commands.timeline_header([number]))
+            request = replace(request, timelines=_commands.timelines_of([number]))
         if state:
             request = replace(request, query=[*request.query, ("state", "true")])
         return await _commands.send_command(self._cluster, self._positions, self._name, request, resend)
@@ -247,4 +247,4 @@ class AsyncAggregate:
 
     def watch(self, *, cursor: str | None = None) -> AsyncStream:
         """Streams the aggregate's `state`, and then each `change`."""
-        return AsyncStream(self._cluster, self._positions, f"{self._path}/watch", [], cursor, is_watch=True)
+        return AsyncStream(self._cluster, f"{self._path}/watch", [], cursor, is_watch=True)

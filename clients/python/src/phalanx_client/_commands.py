@@ -52,13 +52,12 @@ def make_key(given: str | None, resend: bool) -> str:
     return given
 
 
-def timeline_header(conditions: Iterable[int | str | None]) -> dict[str, str]:
-    """Guards conditions with the timeline of their own numbers. 0 means "does not exist" in every timeline."""
-    timelines = {number.timeline for it in conditions if it is not None and (number := condition(it))}
-    if len(timelines) > 1:
-        detail = f"the conditions are from the timelines {sorted(timelines)}; a plain number is from timeline 0"
-        raise failure_of(409, {"code": "position-unknown", "outcome": "not_applied", "detail": detail}, 0).error()
-    return {"Phalanx-Timeline": str(timelines.pop())} if timelines else {}
+def timelines_of(conditions: Iterable[int | str | None]) -> list[int]:
+    """The timelines that guard these conditions. 0 means "does not exist" in every timeline.
+
+    After a planned switch, the cluster accepts several.
+    """
+    return sorted({number.timeline for it in conditions if it is not None and (number := condition(it))})
 
 
 def item_of(item: Command | Condition) -> dict[str, object]:
@@ -218,7 +217,7 @@ async def send_batch(
     cluster: Cluster, positions: Positions, commands: Sequence[Command], lasting: bool, resend: bool
 ) -> list[BatchResult]:
     items = [_batch_item(cluster, command, resend) for command in commands]
-    headers = timeline_header(command.if_match for command in commands)
+    timelines = timelines_of(command.if_match for command in commands)
     start = b'{"keys":"lasting","commands":[' if lasting else b'{"commands":['
     call, pending = Call(cluster), items
 
@@ -239,7 +238,7 @@ async def send_batch(
                 item.in_doubt |= item.key in cluster.keys_in_doubt
             while pending:
                 body = start + b",".join(item.json for item in pending) + b"]}"
-                request = Request("POST", "/v1/commands", headers=headers, body=body, shard_key=ANY_SHARD)
+                request = Request("POST", "/v1/commands", body=body, shard_key=ANY_SHARD, timelines=timelines)
                 answer = await call.attempt(request, parse)
                 for index, item in enumerate(pending):
                     item.result = answer if isinstance(answer, Failure) else answer[index]
@@ -255,6 +254,9 @@ async def send_batch(
                     pending, answer = [item for item, _ in repeated], repeated[0][1]
                     if any(failure.status == 503 for _, failure in repeated):
                         cluster.leave(call.node)
+                elif len(timelines) > 1 and answer.code == "position-unknown" and not is_any_stored():
+                    # Conditions of unrelated histories are a mistake of the call, not of one item.
+                    raise answer.error()
                 if not await call.should_retry(request, answer):
                     break
             return [

@@ -42,7 +42,7 @@ class NotAppliedError(PhalanxError):
 class PositionUnknownError(NotAppliedError):
     """A position, stream id or sequence number is from another history, as after a restore.
 
-    Earlier writes may be lost. The client has dropped the positions concerned; read the current state again.
+    Earlier writes may be lost; read the current state again. A read or a write drops the positions concerned.
     """
 
 

@@ -14,7 +14,8 @@ from urllib.parse import urlencode
 
 import httpx
 
-from ._http import Call, Cluster, Failure, Reply, Request, failure_of, timeline_of
+from . import _positions
+from ._http import Call, Cluster, Failure, Reply, Request, failure_of, is_of_standby, timeline_of
 from ._identity import is_same_user
 from ._io import Exchange, Signal
 from ._json import decode_object, encode
@@ -172,7 +173,7 @@ class Feed:
 
     async def _follow(self, exchange: Exchange, subscribers: dict[str, Subscriber]) -> Failure | None:
         exchange.set_read_timeout(min(self._cluster.silence, _SILENCE_S))
-        parser, timeline, began = Parser(), timeline_of(exchange.response), time.monotonic()
+        parser, began = Parser(), time.monotonic()
         for subscriber in subscribers.values():
             subscriber.is_following = True
         try:
@@ -180,32 +181,41 @@ class Feed:
                 if (chunk := await exchange.read()) is None:
                     return Failure("the node ended the stream")
                 for frame in parser.feed(chunk):
-                    self._deliver(frame, subscribers, timeline)
+                    if failure := self._deliver(frame, subscribers, exchange.response):
+                        return failure
                 if time.monotonic() - began > _BEHIND_S:
                     self._unanswered, self._failures = set(), 0
         except (httpx.RequestError, ValueError, LookupError, TypeError) as error:
             return Failure(f"the stream broke off: {error!r}", cause=error)
         return None
 
-    def _deliver(self, frame: Frame, subscribers: dict[str, Subscriber], timeline: int) -> None:
+    def _deliver(self, frame: Frame, subscribers: dict[str, Subscriber], response: httpx.Response) -> Failure | None:
+        """Returns a failure that needs another node."""
         if frame.type not in ("result", "status", "error"):
-            return
-        data = decode_object(frame.data or b"")
+            return None
+        data, timeline = decode_object(frame.data or b""), timeline_of(response)
         subscriber = subscribers[data["name"]]
         self._unanswered.discard(data["name"])
-        subscriber.cursor = data.get("cursor") or subscriber.cursor
+        # The positions of a standby mean nothing to its source.
+        if not is_of_standby(response):
+            subscriber.cursor = data.get("cursor") or subscriber.cursor
         if frame.type == "result":
             subscriber.show_result(Reply(data["result"], timeline))
         elif frame.type == "status":
             subscriber.show_lag(data["lag"], data["following"])
         else:
-            self._refuse(subscriber, failure_of(data["problem"]["status"], data["problem"], timeline))
+            failure = failure_of(data["problem"]["status"], data["problem"], timeline)
+            if failure.is_not_serving:
+                return failure
+            self._refuse(subscriber, failure)
+        return None
 
     def _refuse(self, subscriber: Subscriber, failure: Failure) -> None:
         if failure.code in ("position-unknown", "invalid-query") and (subscriber.after or subscriber.cursor):
-            # The positions may be from another history. The session keeps its own, so its next read reports lost
-            # writes.
-            subscriber.after, subscriber.cursor, self._is_outdated = "", None, True
+            # After a switch, only the cursor is void, and its positions hold as `after`. If that is refused too, they
+            # are from another history. The session keeps its own, so its next read reports lost writes.
+            kept = _positions.parse(subscriber.after, *subscriber.cursor.split("/")) if subscriber.cursor else {}
+            subscriber.after, subscriber.cursor, self._is_outdated = _positions.render(kept), None, True
         elif failure.is_retryable or (failure.is_of_token and callable(self._cluster.identity.source)):
             subscriber.show_failure(failure)
         else:

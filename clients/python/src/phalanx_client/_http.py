@@ -33,6 +33,8 @@ FIRST_BACKOFF_S = 0.05
 _MAX_KEYS_IN_DOUBT = 10_000
 # A cancelled attempt triggers failover if it outlasted its `wait` by this much, as with one-second deadlines.
 _OVERDUE_S = 0.9
+# The pause after every URL has answered `standby` or `sealed`. It does not grow, since it adds to a switch's downtime.
+_SWITCH_PAUSE_S = 0.25
 _GATEWAY_STATUSES = (502, 503, 504)
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
 # The node marks these retryable, but they are valid results.
@@ -144,6 +146,8 @@ class Request:
     timeout: float = math.inf
     # Set if a shard's leader answers the request; see `shard_key_of`.
     shard_key: str | None = None
+    # Those of its conditions. Each is a header line of its own, and the node must accept all.
+    timelines: Sequence[int] = ()
 
 
 @dataclass(frozen=True)
@@ -173,6 +177,11 @@ class Failure:
     @property
     def code(self) -> str | None:
         return self.problem.code if self.problem else None
+
+    @property
+    def is_not_serving(self) -> bool:
+        """Whether the node's whole cluster refuses, because it is a standby or was sealed for a switch to one."""
+        return self.code in ("standby", "sealed")
 
     def error(self, keys: Sequence[str] = ()) -> NotAppliedError:
         kind = PositionUnknownError if self.code == "position-unknown" else NotAppliedError
@@ -207,6 +216,10 @@ def failure_of(status: int, body: dict[str, Any], timeline: int) -> Failure:
 
 def timeline_of(response: httpx.Response) -> int:
     return int(response.headers.get("phalanx-timeline", "0"))
+
+
+def is_of_standby(response: httpx.Response) -> bool:
+    return "phalanx-standby" in response.headers
 
 
 def retry_after(value: str) -> float:
@@ -245,6 +258,7 @@ class Call:
         self._is_stopped = is_stopped
         self._deadline = time.monotonic() + (cluster.retry_for if retry_for is None else retry_for)
         self._failures = 0
+        self._not_serving_answers = 0
         self._was_unauthorized = False
         self._sent_at = 0.0
 
@@ -264,9 +278,14 @@ class Call:
             timeline_of(exchange.response)
             return exchange
 
+        # An endless stream stays where it was opened, so it tries the other URLs before it accepts a standby.
+        other_urls = len(self._cluster.urls) - 1 if self._is_endless else 0
         while True:
             result = await self._attempt(request, keep)
-            if not isinstance(result, Failure) or not await self.should_retry(request, result):
+            if other_urls and not isinstance(result, Failure) and is_of_standby(result.response):
+                other_urls -= 1
+                await result.close()
+            elif not isinstance(result, Failure) or not await self.should_retry(request, result):
                 return result
 
     async def attempt(self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
@@ -287,17 +306,28 @@ class Call:
         self._was_unauthorized = failure.status == 401
         if can_renew and is_first_401:
             return not self._is_stopped()
-        pause = max(failure.retry_after, cluster.backoff(self._failures))
+        pause = self._next_pause(failure)
         is_proxy_error = failure.problem is None and failure.is_unknown
         is_retryable = failure.is_retryable or (self._is_endless and (can_renew or is_proxy_error))
         if not is_retryable or self._is_stopped() or time.monotonic() + pause > self._deadline:
             return False
-        self._failures += 1
         self._on_retry(failure)
-        level = logging.WARNING if self._is_endless else logging.INFO
+        level = logging.WARNING if self._is_endless and pause else logging.INFO
         log.log(level, "retrying %s %s in %.2f s: %s", request.method, request.path, pause, failure.message)
         await cluster.io.pause(pause, lambda: self._is_stopped() or cluster.io.is_closed)
         return not self._is_stopped()
+
+    def _next_pause(self, failure: Failure) -> float:
+        cluster = self._cluster
+        if not failure.is_not_serving:
+            self._failures += 1
+            return max(failure.retry_after, cluster.backoff(self._failures - 1))
+        # Otherwise the dead URLs of a lost source would make each turn slower.
+        self._failures = 0
+        self._not_serving_answers += 1
+        if self._not_serving_answers % len(cluster.urls):
+            return 0
+        return min(_SWITCH_PAUSE_S, cluster.max_backoff) * random.uniform(0.5, 1)
 
     async def _attempt(self, request: Request, accept: Callable[[Exchange], Awaitable[T]]) -> T | Failure:
         if self._cluster.io.is_closed:
@@ -352,10 +382,12 @@ class Call:
             cluster.urls[self.node] + request.path,
             is_stream=self._is_endless,
             params=list(request.query),
-            headers=headers,
+            headers=[*headers.items(), *(("Phalanx-Timeline", str(it)) for it in request.timelines)],
             content=request.body,
             timeout=httpx.Timeout(timeout, read=timeout + request.wait),
         )
+        if is_of_standby(exchange.response):
+            cluster.leave(self.node)
         result: T | Failure | None = None
         try:
             result = await (accept(exchange) if exchange.response.is_success else self._refusal(request, exchange))

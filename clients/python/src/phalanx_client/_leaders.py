@@ -55,6 +55,8 @@ class Leaders:
         self._names: list[str | None] = [None] * len(urls)
         self._next_probe_at = [-math.inf] * len(urls)
         self._has_one_shard = False
+        # The timeline and the number of shards of the latest hint.
+        self._cluster: str | None = None
 
     def node_for(self, key: str | None, fallback: int) -> int:
         if key is None:
@@ -69,6 +71,8 @@ class Leaders:
         if key is None or not self._is_enabled:
             return
         name, leader, shard, shards, by = map(_hint_of(response).get, ("node", "leader", "shard", "shards", "by"))
+        if shards:
+            self._note_cluster(f"{response.headers.get('phalanx-timeline')} {shards}")
         if self._names[node] not in (None, name):
             # A balancer, or a node that was replaced.
             self.avoid(node)
@@ -86,7 +90,9 @@ class Leaders:
             self._shards.pop(part, None)
             self._shards[part] = shard
             if len(self._shards) > _MAX_KEYS:
-                self._shards.popitem(last=False)
+                # Another thread may have cleared it.
+                with suppress(KeyError):
+                    self._shards.popitem(last=False)
         if leader != name and leader not in self._names:
             self._probe_all_but(node)
 
@@ -98,6 +104,15 @@ class Leaders:
     def forget_leaders(self) -> None:
         """After a failover, whose URL may be of another cluster."""
         self._leaders.clear()
+
+    def _note_cluster(self, cluster: str) -> None:
+        """Another cluster has its own layout, and its nodes may have refused requests while it was a standby."""
+        if self._cluster not in (None, cluster):
+            self._shards.clear()
+            self._leaders.clear()
+            self._names = [None] * len(self._urls)
+            self._next_probe_at = [-math.inf] * len(self._urls)
+        self._cluster = cluster
 
     def _probe_all_but(self, answering: int) -> None:
         now = time.monotonic()

@@ -209,9 +209,7 @@ class AsyncView:
 
     def changes(self, where: Mapping[str, object] | None = None, *, cursor: str | None = None) -> AsyncStream:
         """Streams the keys of changed rows; after a `reset`, read all rows again. `where` filters the key column."""
-        return AsyncStream(
-            self._cluster, self._positions, f"{self._path}/changes", key_filters_of(where), cursor, is_of_view=True
-        )
+        return AsyncStream(self._cluster, f"{self._path}/changes", key_filters_of(where), cursor, is_of_view=True)
 
     def _json(self, parse: Callable[[Reply], T]) -> _Send[T]:
         return lambda request: Call(self._cluster).fetch(request, parse)

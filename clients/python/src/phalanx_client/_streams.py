@@ -17,7 +17,6 @@ from ._http import Call, Cluster, Failure, Request, log, timeline_of
 from ._identity import is_same_user
 from ._io import Exchange, inherited
 from ._json import decode_object
-from ._positions import Positions
 from ._sse import Frame, Parser
 from ._values import Message, with_timeline
 
@@ -36,7 +35,6 @@ class AsyncStream:
     def __init__(
         self,
         cluster: Cluster,
-        positions: Positions,
         path: str,
         query: Sequence[tuple[str, str]],
         cursor: str | None,
@@ -47,7 +45,6 @@ class AsyncStream:
         if cursor is not None and not re.fullmatch(r"[!-~]+", cursor):
             raise ValueError(f"{cursor!r} is not a stream's cursor")
         self._cluster = cluster
-        self._positions = positions
         self._path = path
         self._query = [*query, ("checkpoints", "true")]
         self._cursor = cursor
@@ -207,8 +204,6 @@ class AsyncStream:
         call = Call(cluster, retry_for=math.inf, is_stopped=lambda: self._is_closed)
         opened = await call.open(self._request())
         if isinstance(opened, Failure):
-            if opened.code == "position-unknown":
-                self._positions.drop("", opened.timeline)
             if not self._is_closed:
                 raise opened.error()
             return

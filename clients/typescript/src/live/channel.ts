@@ -1,7 +1,7 @@
 // One `POST /v1/live` stream. The node is stateless, so changing the queries, token or node opens a new stream with the
 // old cursors. While the route is missing, queries are refetched after each change.
 
-import { PhalanxError, type Problem, hasCode, problemError } from "../errors.js";
+import { PhalanxError, type Problem, hasCode, isNotServing, problemError } from "../errors.js";
 import { refusesPositions } from "../session.js";
 import { dataOf, messagesOf } from "../stream.js";
 import { backoffMs, sleep, startTimer } from "../time.js";
@@ -42,17 +42,27 @@ export class Channel {
   #entries: Entry[] = [];
   #running: AbortController | undefined;
   #stopGrace: (() => void) | undefined;
+  #isOnStandby = false;
 
   constructor(transport: Transport, floors: Floors, refetcher: Refetcher) {
     this.#transport = transport;
     this.#floors = floors;
     this.#refetcher = refetcher;
+    // A standby cannot tell when its rows include a write, and the cluster that took the write can.
+    transport.writeListeners.add(() => {
+      if (this.#isOnStandby) this.#restart(this.#entries);
+    });
   }
 
   /** Replaces the entries. Without any, it holds no connection. */
   carry(entries: Entry[]): void {
     if (entries.length === this.#entries.length && entries.every((entry, index) => entry === this.#entries[index])) return;
+    this.#restart(entries);
+  }
+
+  #restart(entries: Entry[]): void {
     this.#entries = entries;
+    this.#isOnStandby = false;
     this.#running?.abort();
     const { signal } = (this.#running = new AbortController());
     if (this.#refetching.size > 0) this.#refetch(entries);
@@ -121,19 +131,31 @@ export class Channel {
       if (!signal.aborted) this.#interrupt(new PhalanxError("unreachable", `the live stream of ${reply.url} ended or fell silent`, { retryable: true }));
     };
     let isRoutine = false;
+    this.#isOnStandby = reply.isStandby;
     for await (const message of messagesOf(this.#transport, reply, signal, this.#transport.settings.liveSilenceMs, () => (isRoutine = true))) {
       this.#stopGrace?.();
       if (!["result", "status", "error"].includes(message.event)) continue;
       const data = dataOf(message) as LiveMessage | undefined;
       const slot = slots[Number(data?.name)];
       if (!data || !slot) continue;
+      if (reply.isStandby) delete data.cursor;
       if (message.event === "status") {
         this.#onStatus(slot, data);
         continue;
       }
       slot.isAnswered = true;
-      if (data.problem) this.#onProblem(slots, slot, problemError(data.problem), data.final === true);
-      else slot.entry.showResult(data.result, data.cursor ?? "", reply.timeline);
+      if (!data.problem) {
+        slot.entry.showResult(data.result, data.cursor ?? "", reply.timeline);
+      } else if (isNotServing(data.problem)) {
+        this.#transport.leave(reply.url);
+        return this.#interrupt(problemError(data.problem));
+      } else if (data.final && slot.entry.cursor) {
+        // After a switch, only the cursors are void. The next stream sends the same positions as `after`.
+        for (const { entry } of slots) entry.cursor = undefined;
+        return this.#interrupt(asRetryable(problemError(data.problem)));
+      } else {
+        this.#onProblem(slots, slot, problemError(data.problem), data.final === true);
+      }
     }
     if (signal.aborted) return;
     this.#stopGrace?.();
@@ -150,10 +172,10 @@ export class Channel {
 
   /** Throws a retryable error if the query needs a new stream. */
   #onProblem(slots: Slot[], { entry, after }: Slot, error: PhalanxError, isFinal: boolean): void {
-    if (isFinal && (entry.cursor || (after && refusesPositions(error)))) {
+    if (isFinal && after && refusesPositions(error)) {
       this.#floors.forget();
       for (const slot of slots) slot.entry.cursor = undefined;
-      throw new PhalanxError(error.code, error.message, { ...error, retryable: true });
+      throw asRetryable(error);
     }
     if (isFinal || !error.retryable) return entry.fail(error);
     entry.interrupt(error);
@@ -179,4 +201,8 @@ export class Channel {
       this.#refetching.delete(entry);
     }
   }
+}
+
+function asRetryable(error: PhalanxError): PhalanxError {
+  return new PhalanxError(error.code, error.message, { ...error, retryable: true });
 }
