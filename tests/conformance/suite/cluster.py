@@ -50,9 +50,15 @@ class Cluster:
     def __init__(self, binary: Path, directory: Path, size: int, principals: list[str], origin: str) -> None:
         self.binary, self.directory, self.principals, self.origin = binary, directory, principals, origin
         self.nodes = [Node(number, directory / f"data-{number}") for number in range(1, size + 1)]
+        self.shards = 1 if size == 1 else 4
+        self.settings = ""
         self.expired = {token_of(principal, "expired") for principal in principals}
         (directory / "backup").mkdir(parents=True)
         self.write_policy()
+
+    def ports(self) -> list[int]:
+        """Those of all nodes that a client is told of."""
+        return [node.port for node in self.nodes]
 
     def write_policy(self) -> None:
         tokens = [("admin", "admin", ADMIN_TOKEN)]
@@ -78,9 +84,10 @@ class Cluster:
             journal.reserve_free_bytes = 0
             # A busy machine should cause no election.
             raft = {{ election_timeout_min_ms = 900, election_timeout_max_ms = 1200 }}
+            {self.settings}
             [cluster]
             listen = "{wire.HOST}:{node.cluster_port}"
-            shards = {1 if is_alone else 4}
+            shards = {self.shards}
             balance_interval_ms = 0
         """
         for peer in self.nodes:

@@ -16,6 +16,7 @@ from .processes import free_port
 from .proxy import Proxy
 from .requests_seen import Seen, summary
 from .scenario import Scenario
+from .switch import Pair
 from .wire import HOST
 
 EXPECTATIONS = ("ok", "error", "answer")
@@ -243,6 +244,14 @@ class Play:
 
     async def step_restore(self) -> None:
         await self.cluster.restore(self.me)
+
+    async def step_seal(self) -> None:
+        assert isinstance(self.cluster, Pair)
+        await self.cluster.seal()
+
+    async def step_promote(self) -> None:
+        assert isinstance(self.cluster, Pair)
+        await self.cluster.promote()
 
     async def step_now(self) -> float:
         return time.time()

@@ -25,7 +25,7 @@ class Scenario:
     slow: bool = False
 
     def __post_init__(self) -> None:
-        if self.cluster not in ("shared", "exclusive", "single"):
+        if self.cluster not in ("shared", "exclusive", "single", "pair"):
             raise ValueError(f"{self.name}: there is no kind of cluster {self.cluster}")
 
     @property

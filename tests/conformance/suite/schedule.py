@@ -67,8 +67,9 @@ class Schedule:
     async def play(self, scenario: Scenario, patience_s: float) -> tuple[Failure | None, list[str]]:
         async with contextlib.AsyncExitStack() as stack:
             cluster, driver = self.cluster, self.driver
-            if scenario.cluster == "single":
-                cluster = await stack.enter_async_context(self.stage.cluster(1, scenario.principals))
+            if scenario.cluster in ("single", "pair"):
+                own = self.stage.cluster(1, scenario.principals, is_pair=scenario.cluster == "pair")
+                cluster = await stack.enter_async_context(own)
             if scenario.needs_own_driver:
                 driver = await stack.enter_async_context(self.stage.driver())
             proxy = await stack.enter_async_context(proxy_before(cluster, scenario.keep_alive))

@@ -13,6 +13,7 @@ from typing import Any
 from .cluster import Cluster
 from .driver import Driver
 from .proxy import Proxy
+from .switch import Pair
 from .wire import HOST
 
 
@@ -25,8 +26,13 @@ class Stage:
     numbers: Iterator[int] = field(default_factory=itertools.count)
 
     @contextlib.asynccontextmanager
-    async def cluster(self, size: int, principals: list[str]) -> AsyncIterator[Cluster]:
-        cluster = Cluster(self.binary, self.directory / f"cluster-{next(self.numbers)}", size, principals, self.origin)
+    async def cluster(self, size: int, principals: list[str], is_pair: bool = False) -> AsyncIterator[Cluster]:
+        directory = self.directory / f"cluster-{next(self.numbers)}"
+        cluster = (
+            Pair(self.binary, directory, principals, self.origin)
+            if is_pair
+            else Cluster(self.binary, directory, size, principals, self.origin)
+        )
         try:
             await cluster.start()
             yield cluster
@@ -48,7 +54,7 @@ class Stage:
 async def proxy_before(cluster: Cluster, keep_alive: bool) -> AsyncIterator[Proxy]:
     proxy = Proxy(keep_alive)
     try:
-        await proxy.listen([node.port for node in cluster.nodes])
+        await proxy.listen(cluster.ports())
         yield proxy
     finally:
         await proxy.close()
