@@ -21,11 +21,11 @@ export async function until(what, check) {
   }
 }
 
-export function client(token) {
+export function client(token, url = node) {
   const ask = (method, path, body, type = "application/json") => {
     const headers = { "Content-Type": type, "Idempotency-Key": crypto.randomUUID(), ...(token && { Authorization: `Bearer ${token}` }) };
     return until(`${method} ${path}`, async () => {
-      const answer = await fetch(node + path, { method, headers, body: typeof body === "object" ? JSON.stringify(body) : body });
+      const answer = await fetch(url + path, { method, headers, body: typeof body === "object" ? JSON.stringify(body) : body });
       const text = await answer.text();
       if ([503, 504].includes(answer.status)) return null;
       assert(answer.ok, `${method} ${path}: ${text}`);

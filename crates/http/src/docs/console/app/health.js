@@ -1,7 +1,7 @@
 // The cluster's overall health, with reasons. A check that could not run is also a reason.
 
 import { count, duration } from "../lib/format.js";
-import { monitor } from "./monitor.js";
+import { idleMode, monitor } from "./monitor.js";
 import { href } from "./router.js";
 import { may, serves, session } from "./session.js";
 
@@ -28,7 +28,7 @@ export function isLed(shard, members) {
 
 /** @param {Status} status @returns {Generator<Reason>} */
 function* ofCluster({ readiness, cluster, shards }) {
-  const failed = readiness?.checks.filter((check) => !check.ok) ?? [];
+  const failed = readiness?.checks.filter((check) => !check.ok && check.check !== idleMode()) ?? [];
   if (failed[0]) {
     const others = failed.length > 1 ? ` (and ${count(failed.length - 1, "other check")})` : "";
     yield { tone: "bad", text: `Node ${session.node} is not ready. ${failed[0].check}: ${failed[0].reason}${others}` };
@@ -117,9 +117,11 @@ export function verdict() {
   if (!status.readiness) return { tone: "quiet", title: "Checking", reasons: [] };
   const reasons = [...ofCluster(status), ...ofDoctor(status), ...ofViews(status), ...ofDelivery(status), ...ofCalls(status)];
   for (const [part, error] of errors) reasons.push({ tone: "warn", text: `Could not check the ${part}. ${error}` });
+  if (idleMode() === "sealed") return { tone: "warn", title: "Sealed", reasons };
   if (reasons.some((reason) => reason.tone === "bad")) return { tone: "bad", title: "Unavailable", reasons };
   if (reasons.some((reason) => reason.tone === "warn")) return { tone: "warn", title: "Degraded", reasons };
   const isChecked = status.cluster && (status.health || !serves("/v1/doctor"));
+  if (idleMode() && (isChecked || !may("operate"))) return { tone: "info", title: "Standby", reasons };
   if (may("operate")) return isChecked ? { tone: "good", title: "Healthy", reasons } : { tone: "quiet", title: "Checking", reasons };
   const text = "This covers one node. The health of the cluster needs the permission “operate”.";
   return { tone: "info", title: `Node ${session.node} is ready`, reasons: [{ tone: "info", text }] };

@@ -21,7 +21,7 @@ import { subscriptionsView } from "../views/subscriptions.js";
 import { offeredTransactions, transactionsView } from "../views/transactions.js";
 import { viewsView } from "../views/views.js";
 import { verdict } from "./health.js";
-import { monitor, startMonitor } from "./monitor.js";
+import { idleMode, monitor, startMonitor } from "./monitor.js";
 import { current, href } from "./router.js";
 import { load, may, mayOpen, refresh, serves, session, viewNames } from "./session.js";
 
@@ -70,6 +70,10 @@ let isTouched = false;
 
 const reopen = h("button", { type: "button", class: "small" }, "Refresh this page");
 const outdated = notice("info", "A deployment has changed the types or views. ", reopen);
+const banners = {
+  standby: notice("info", "This cluster is a standby. It serves views and history, and takes no commands until it is promoted."),
+  sealed: notice("warn", "This cluster is sealed. It refuses commands and reads, so that its standby can take over."),
+};
 
 /** @param {string} outline */
 function icon(outline) {
@@ -85,6 +89,13 @@ function showHealth() {
   const image = svg("svg", { viewBox: "2 2 20 20" }, svg("path", { d: LOGO, fill: alarm || "#6366f1" }));
   const address = `data:image/svg+xml,${encodeURIComponent(new XMLSerializer().serializeToString(image))}`;
   if (favicon?.getAttribute("href") !== address) favicon?.setAttribute("href", address);
+}
+
+function showBanner() {
+  for (const [mode, banner] of Object.entries(banners)) {
+    if (mode !== idleMode()) banner.remove();
+    else if (!banner.isConnected) main.prepend(banner);
+  }
 }
 
 /** Renders the available sections, and returns the one named in the URL. */
@@ -107,6 +118,7 @@ function openView() {
   if (!section) replace(main, empty("There is no such page"));
   else if (section.isOffered()) replace(main, section.view({ path, query, signal: opened.signal }));
   else replace(main, empty(`${section.title} is not available`, "Your roles do not allow it, or this node does not offer it."));
+  showBanner();
 }
 
 /** Brings the open view up to date after a deployment, unless that would discard the user's work. @param {AbortSignal} signal */
@@ -164,6 +176,7 @@ async function start() {
   replace(document.body, frame());
   startMonitor(signal);
   monitor.addEventListener("update", showHealth, { signal });
+  monitor.addEventListener("update", showBanner, { signal });
   window.addEventListener("hashchange", () => {
     const before = pageTitle;
     openView();

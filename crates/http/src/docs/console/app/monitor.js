@@ -47,6 +47,12 @@ export const monitor = Object.assign(new EventTarget(), {
   moves: [],
 });
 
+/** Why the whole cluster refuses commands, if it does. */
+export function idleMode() {
+  const checks = monitor.status.readiness?.checks ?? [];
+  return /** @type {const} */ (["standby", "sealed"]).find((mode) => checks.some(({ check, ok }) => check === mode && !ok));
+}
+
 /** @param {string} target */
 async function read(target) {
   return (await send(target, { signal: AbortSignal.timeout(TIMEOUT_MS) })).text();
@@ -71,6 +77,14 @@ async function update(part, target) {
   } catch (error) {
     monitor.errors.set(part, describe(error));
   }
+}
+
+/** For a part that is held while the cluster does not serve. @param {keyof Status} part @param {string} target */
+async function updateIfServing(part, target) {
+  if (!idleMode()) await update(part, target);
+  if (!idleMode()) return;
+  delete monitor.status[part];
+  monitor.errors.delete(part);
 }
 
 /** @param {Map<number, number>} leaders The last known leader of each shard. */
@@ -127,9 +141,9 @@ export function startMonitor(signal) {
   poll(signal, async () => {
     // One at a time: without a quorum each waits, and a browser has six connections.
     if (serves("/v1/doctor")) await update("health", "/v1/doctor?health_only=true");
-    if (serves("/v1/effects")) await update("effects", "/v1/effects?state=parked&limit=1");
-    if (serves("/v1/calls")) await update("calls", "/v1/calls");
-    if (serves("/v1/subscriptions")) await update("subscriptions", "/v1/subscriptions");
+    if (serves("/v1/effects")) await updateIfServing("effects", "/v1/effects?state=parked&limit=1");
+    if (serves("/v1/calls")) await updateIfServing("calls", "/v1/calls");
+    if (serves("/v1/subscriptions")) await updateIfServing("subscriptions", "/v1/subscriptions");
     if (serves("/v1/backup")) await update("backup", "/v1/backup");
     monitor.dispatchEvent(new Event("update"));
   }, SLOW_INTERVAL_MS);

@@ -1,5 +1,7 @@
-// The backup's progress.
+// The backup's progress, and the standbys that follow it.
 
+import { idleMode } from "../app/monitor.js";
+import { serves } from "../app/session.js";
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { duration, lag } from "../lib/format.js";
@@ -8,12 +10,54 @@ import { badge, card, empty, heading, notice, stats, table } from "../lib/widget
 
 /** @import { Backup, Page } from "../lib/types.js" */
 
+/** @typedef {{state: "off" | "copying" | "following" | "failing" | "promoted", cause: string | null, lag_seconds: number | null}} Progress */
+/**
+ * @typedef {Progress & {source_timeline: number | null, blockers: string[], source_lost: boolean, left_out: string[], seal: number | null,
+ *   successor: number | null, standbys: (Progress & {name: string, silent_seconds: number})[]}} Switch
+ */
+
 const MAX_ERRORS = 3;
+/** As in the doctor and the alerts. */
+const MAX_SILENCE_S = 300;
+
+/** @param {Progress} progress */
+function stateOf({ state }) {
+  return badge(state === "failing" ? "bad" : state === "copying" ? "info" : "good", state);
+}
+
+/** @param {Progress} progress */
+function lagOf({ state, lag_seconds: seconds }) {
+  if (state === "promoted") return "none";
+  return seconds === null ? "unknown" : duration(seconds);
+}
+
+/** The cluster as a standby, and as the source of others. */
+async function drawStandby() {
+  /** @type {Switch} */
+  const status = await call("/v1/standby");
+  const { state, cause, seal, successor, standbys } = status;
+  if (state === "off" && seal === null && successor === null && !standbys.length) return card("Standby", null, empty("No standby follows this cluster"));
+  return card("Standby", null,
+    state !== "off" && [
+      stats([["State", stateOf(status)], ["Lag", lagOf(status)], ["Source's timeline", status.source_timeline ?? "unknown"]]),
+      cause && notice("bad", cause),
+      state === "following" && status.blockers.map((blocker) => notice("warn", `Not ready for a switch: ${blocker}`)),
+      status.source_lost && notice("info", "It was promoted after the loss of its source."),
+      status.left_out.map((text) => notice("warn", text)),
+    ],
+    successor !== null && notice("warn", `Timeline ${successor} has taken over.`),
+    successor === null && seal !== null && notice("warn", "A switch has begun. Finish it with ", h("code", {}, "phalanx standby promote"),
+      ", or cancel it with ", h("code", {}, "phalanx cluster unseal"), "."),
+    standbys.length > 0 && table(["Name", "State", "Lag", "Last report"], standbys.map((one) => [
+      one.name, successor === null && one.silent_seconds > MAX_SILENCE_S ? badge("bad", "silent") : stateOf(one), lagOf(one), `${duration(one.silent_seconds)} ago`])),
+    standbys.map((one) => one.cause && notice("bad", `${one.name}: ${one.cause}`)));
+}
 
 async function draw() {
   /** @type {Backup} */
   const backup = await call("/v1/backup");
   if (backup.drill) return card("Store", null, empty("The backup is off", ["This cluster comes from ", h("code", {}, "restore --drill"), "."]));
+  if (!backup.lag && idleMode() === "standby") return card("Store", null, empty("The backup is off", "A standby's own backup begins at its promotion."));
   if (!backup.lag) return card("Store", null, empty("The backup is off", ["Set ", h("code", {}, "[backup] url"), " on every node to turn it on."]));
   // Shards usually fail for one reason.
   const errors = [...new Set(backup.shards.flatMap((shard) => shard.error ?? []))].slice(0, MAX_ERRORS);
@@ -29,5 +73,6 @@ async function draw() {
 
 /** @param {Page} page */
 export function backupView({ signal }) {
-  return [heading("Backup", "The lag is what a loss of all disks would lose now."), live(signal, draw).element];
+  return [heading("Backup", "The lag is what a loss of all disks would lose now."), live(signal, draw).element,
+    serves("/v1/standby") && live(signal, drawStandby).element];
 }
