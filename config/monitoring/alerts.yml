@@ -30,7 +30,7 @@ groups:
           runbook: docs/runbook.md#nodes-and-leaders
 
       - alert: PhalanxNodeNotReady
-        expr: phalanx_ready == 0
+        expr: phalanx_ready == 0 unless on (job, instance) (phalanx_standby == 1 or phalanx_sealed == 1)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -171,10 +171,38 @@ groups:
           summary: "{{ $value }} shards of {{ $labels.job }} are not backed up, or cannot be restored."
           runbook: docs/runbook.md#backup
 
+  # A standby and its source both report, so one monitored site is enough. After a switch, the source's view is outdated.
+  - name: phalanx-standby
+    rules:
+      - alert: PhalanxStandbyFailing
+        expr: max by (job) (phalanx_standby_failing or phalanx_backup_standby_failing) == 1 unless on (job) phalanx_sealed == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} reports a standby that is failing or silent. `phalanx standby status` has the cause."
+          runbook: docs/backup/standby.md
+
+      - alert: PhalanxStandbyBehind
+        expr: max by (job) (phalanx_standby_lag_seconds or phalanx_backup_standby_lag_seconds) > 300 unless on (job) phalanx_sealed == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} reports a standby that is {{ $value | humanizeDuration }} behind."
+          runbook: docs/backup/standby.md
+
+      - alert: PhalanxSealed
+        expr: max by (job) (phalanx_sealed) == 1
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} is sealed and serves no client. Finish the switch and retire it, or unseal it."
+          runbook: docs/backup/standby.md
+
   - name: phalanx-read-models
     rules:
       - alert: PhalanxProjectionLagging
-        expr: phalanx_projection_lag_seconds > 60
+        # The lag is the age of an event, and a standby copies old ones.
+        expr: phalanx_projection_lag_seconds > 60 unless on (job, instance) phalanx_standby == 1
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -436,3 +436,63 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{ labels: '{alertname="PhalanxJournalDamaged",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_standby_failing{job="phalanx-bad"}', values: 1x60 }
+      - { series: 'phalanx_standby_failing{job="phalanx-ok"}', values: 0x27 1x32 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxStandbyFailing",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_standby_lag_seconds{job="phalanx-bad"}', values: 600x60 }
+      - { series: 'phalanx_standby_lag_seconds{job="phalanx-ok"}', values: 60x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxStandbyBehind",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_backup_standby_failing{job="phalanx-bad",standby="west"}', values: 1x60 }
+      - { series: 'phalanx_backup_standby_failing{job="phalanx-ok",standby="west"}', values: 0x27 1x32 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxStandbyFailing",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_backup_standby_lag_seconds{job="phalanx-bad",standby="west"}', values: 600x60 }
+      - { series: 'phalanx_backup_standby_lag_seconds{job="phalanx-ok",standby="west"}', values: 60x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxStandbyBehind",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_sealed{job="phalanx-bad"}', values: 1x60 }
+      - { series: 'phalanx_ready{job="phalanx-bad"}', values: 0x60 }
+      - { series: 'phalanx_backup_standby_failing{job="phalanx-bad",standby="west"}', values: 1x60 }
+      - { series: 'phalanx_backup_standby_lag_seconds{job="phalanx-bad",standby="west"}', values: 600x60 }
+      - { series: 'phalanx_sealed{job="phalanx-ok"}', values: 0x20 1x39 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxSealed",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_ready{job="phalanx-bad"}', values: 0x60 }
+      - { series: 'phalanx_standby{job="phalanx-bad"}', values: 0x60 }
+      - { series: 'phalanx_ready{job="phalanx-ok"}', values: 0x60 }
+      - { series: 'phalanx_standby{job="phalanx-ok"}', values: 1x60 }
+      - { series: 'phalanx_projection_lag_seconds{job="phalanx-ok",projection="accounts"}', values: 600x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxNodeNotReady",job="phalanx-bad"}', value: 1 }]

@@ -20,6 +20,7 @@ from nodes import ROOT, Client, until
 
 MONITORING = ROOT / "config/monitoring"
 RULES = [rule for group in yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"] for rule in group["rules"]]
+METRICS_PAGE = (ROOT / "docs/reference/metrics.md").read_text()
 DASHBOARD = json.loads((MONITORING / "dashboard.json").read_text())
 TARGETS = [target for panel in DASHBOARD["panels"] for target in panel.get("targets", [])]
 # Only the series of a named store have the label `store`.
@@ -61,10 +62,15 @@ class Prometheus:
 def check_runbook_and_unit_tests() -> None:
     unit_tests = (ROOT / "tests/deploy/alerts.yml").read_text()
     for rule in RULES:
-        page, anchor = rule["annotations"]["runbook"].split("#")
+        page, _, anchor = rule["annotations"]["runbook"].partition("#")
         headings = re.findall(r"^#+ (.*)$", (ROOT / page).read_text(), re.MULTILINE)
-        assert anchor in [heading.lower().replace(" ", "-") for heading in headings], rule
+        assert not anchor or anchor in [heading.lower().replace(" ", "-") for heading in headings], rule
         assert f'alertname="{rule["alert"]}"' in unit_tests, f"{rule['alert']} has no unit test"
+
+
+def is_standby_gauge(selector: str) -> bool:
+    """A cluster without a standby need not have these series, so their names are checked against the manual."""
+    return bool(re.search("standby|sealed", selector) and re.search(rf"`{selector}\b", METRICS_PAGE))
 
 
 def unknown_names(prometheus: Prometheus, expression: str, template: str) -> list[str]:
@@ -73,10 +79,10 @@ def unknown_names(prometheus: Prometheus, expression: str, template: str) -> lis
     selectors = re.findall(SELECTOR, expression)
     assert selectors, expression
     found = {selector: prometheus.query(selector) for selector in selectors}
-    labels = {label for series in found.values() for each in series for label in each["metric"]}
+    labels = {"job"} | {label for series in found.values() for each in series for label in each["metric"]}
     groupings = [re.findall(r"\w+", group) for group in re.findall(r" by \((.*?)\)", expression)]
     shown = re.findall(r"\{\{(?: \$labels\.)?(\w+)", template)
-    unknown = [selector for selector, series in found.items() if not series]
+    unknown = [selector for selector, series in found.items() if not series and not is_standby_gauge(selector)]
     unknown += [label for label in itertools.chain(shown, *groupings) if label not in labels]
     return unknown + [label for label in shown if any(label not in group for group in groupings)]
 
