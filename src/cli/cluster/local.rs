@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use phalanx_base::settings::VARIABLE_PREFIX;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -155,6 +156,14 @@ impl LocalCluster {
         &self.directory
     }
 
+    /// Makes a directory for the backup, and returns its URL.
+    pub(super) fn create_backup_store(&self) -> Result<String, LocalError> {
+        let path = self.directory.join("backup");
+        std::fs::create_dir(&path).map_err(LocalError::Prepare)?;
+        let path = path.to_string_lossy().replace('%', "%25");
+        Ok(format!("file://{path}"))
+    }
+
     /// The command that runs a node from a settings file, with its data in the temporary directory.
     pub(super) fn command(&self, number: usize, config: &Path) -> Result<Command, LocalError> {
         let mut command = Command::new(std::env::current_exe().map_err(LocalError::Prepare)?);
@@ -199,19 +208,25 @@ impl LocalCluster {
         nodes.running.iter().map(|node| node.url.clone()).collect()
     }
 
+    /// Fails with the log of a node that has ended.
+    pub(super) fn check_running(&self) -> Result<(), LocalError> {
+        let Some((node, status)) = self.nodes.lock().take_ended() else {
+            return Ok(());
+        };
+        Err(LocalError::Ended {
+            node: node.number,
+            status,
+            log: std::fs::read_to_string(&node.log).unwrap_or_default(),
+        })
+    }
+
     /// Waits until a node says that it is ready. Fails when any node ends meanwhile.
     pub(super) fn wait_until_ready(&self, number: usize) -> Result<(), LocalError> {
         let started = Instant::now();
         loop {
+            self.check_running()?;
             let url = {
-                let mut nodes = self.nodes.lock();
-                if let Some((node, status)) = nodes.take_ended() {
-                    return Err(LocalError::Ended {
-                        node: node.number,
-                        status,
-                        log: std::fs::read_to_string(&node.log).unwrap_or_default(),
-                    });
-                }
+                let nodes = self.nodes.lock();
                 let node = nodes.running.iter().find(|node| node.number == number);
                 node.ok_or(LocalError::Interrupted)?.url.clone()
             };
@@ -257,6 +272,16 @@ impl LocalCluster {
             }
         }
         nodes.kill();
+    }
+}
+
+/// Inherited variables could send the sample data to a real database or backup store.
+pub(super) fn ignore_overrides(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        let is_own = command.get_envs().any(|(own, _)| own == name);
+        if !is_own && name.to_string_lossy().starts_with(VARIABLE_PREFIX) {
+            command.env_remove(name);
+        }
     }
 }
 

@@ -1,8 +1,10 @@
-//! `phalanx cluster tour`: a half-minute demo of a local three-node cluster, from start to
-//! failover.
+//! `phalanx cluster tour`: a half-minute demo of a local three-node cluster, with a failover and a
+//! switch to more shards.
 //!
 //! Runs this executable three times with `config/node-1.toml` to `node-3.toml` and a temporary data
 //! directory.
+
+mod growing;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -49,6 +51,8 @@ enum TourError {
     },
     #[error(transparent)]
     Request(#[from] RequestError),
+    #[error("the standby is not ready for a switch: {0}")]
+    Standby(String),
     #[error("an answer lacks {0}")]
     Answer(&'static str),
 }
@@ -65,14 +69,9 @@ impl Arguments {
 fn tour(config: &Path, cluster: &LocalCluster) -> Result<(), TourError> {
     (1..=3).try_for_each(|number| is_free(config, number))?;
     say("Starting three nodes ...");
+    let backup = cluster.create_backup_store()?;
     for number in 1..=3 {
-        let file = config.join(format!("node-{number}.toml"));
-        let url = format!(
-            "http://{}",
-            LoadedSettings::load(Some(&file))?.settings.http.listen
-        );
-        let process = cluster.start(number, &url, &mut cluster.command(number, &file)?)?;
-        say(&format!("  node {number}: process {process}, {url}"));
+        start(config, cluster, number, &backup)?;
     }
     let started = Instant::now();
     for number in 1..=3 {
@@ -82,7 +81,8 @@ fn tour(config: &Path, cluster: &LocalCluster) -> Result<(), TourError> {
     }
     let urls = cluster.urls();
     say("\nWhere shards live, as `phalanx cluster status` shows it:\n");
-    status(urls.first().ok_or(TourError::Answer("a node"))?)?;
+    let first = urls.first().ok_or(TourError::Answer("a node"))?;
+    status(first)?;
     say("Commands, each sent to a different node than the previous one:");
     for (n, url) in urls.iter().cycle().take(6).enumerate() {
         let id = format!("tour-{}", n / 3);
@@ -93,10 +93,31 @@ fn tour(config: &Path, cluster: &LocalCluster) -> Result<(), TourError> {
         };
         command(url, &id, name, &fields)?;
     }
-    fail_over(cluster, &urls)?;
-    say("\nStopping the others ...");
+    let killed = fail_over(cluster, &urls)?;
+    say(&format!("Starting node {killed} again ..."));
+    start(config, cluster, killed, &backup)?;
+    cluster.wait_until_ready(killed)?;
+    growing::grow(cluster, first, &backup)?;
+    say("\nStopping the nodes ...");
     cluster.stop();
     say("Done. Nothing is left behind.");
+    Ok(())
+}
+
+fn start(
+    config: &Path,
+    cluster: &LocalCluster,
+    number: usize,
+    backup: &str,
+) -> Result<(), TourError> {
+    let file = config.join(format!("node-{number}.toml"));
+    let settings = LoadedSettings::load(Some(&file))?.settings;
+    let url = format!("http://{}", settings.http.listen);
+    let mut serve = cluster.command(number, &file)?;
+    serve.env("PHALANX__BACKUP__URL", backup);
+    serve.env("PHALANX__BACKUP__INTERVAL_S", "1");
+    let process = cluster.start(number, &url, &mut serve)?;
+    say(&format!("  node {number}: process {process}, {url}"));
     Ok(())
 }
 
@@ -154,7 +175,8 @@ fn command(url: &str, id: &str, name: &str, fields: &Value) -> Result<Value, Tou
 }
 
 /// Kills the leader of an account's shard, then sends that account a command through another node.
-fn fail_over(cluster: &LocalCluster, urls: &[String]) -> Result<(), TourError> {
+/// Returns the killed node's number.
+fn fail_over(cluster: &LocalCluster, urls: &[String]) -> Result<usize, TourError> {
     let any = urls.first().ok_or(TourError::Answer("a node"))?;
     let answer = command(any, "tour-0", "Deposit", &json!({"amount_cents": 1}))?;
     let position = answer["position"]
@@ -182,5 +204,6 @@ fn fail_over(cluster: &LocalCluster, urls: &[String]) -> Result<(), TourError> {
         "The command after the kill took {first:.1?}, election included; the next one {:.1?}.\n",
         again.elapsed()
     ));
-    status(other)
+    status(other)?;
+    Ok(leader)
 }

@@ -71,6 +71,8 @@ fn the_tour_survives_its_own_kill_and_leaves_nothing_behind() {
         "SHARD  LEADER",
         "kill -9",
         "The command after the kill",
+        "a standby with 8 shards",
+        "deposits is stored once",
     ] {
         assert!(text.contains(part), "no {part:?} in:\n{text}");
     }

@@ -2,15 +2,12 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use phalanx_base::settings::VARIABLE_PREFIX;
-
 use super::DemoError;
 use super::traffic::PRINCIPAL_HEADER;
-use crate::cli::cluster::local::{LocalCluster, LocalError, say};
+use crate::cli::cluster::local::{LocalCluster, LocalError, ignore_overrides, say};
 
 /// Long enough to see a node missing in the console.
 pub(super) const RESTART_DELAY: Duration = Duration::from_secs(15);
@@ -56,8 +53,7 @@ pub(super) fn prepare(
         .and_then(|listeners| listeners.iter().map(TcpListener::local_addr).collect())
         .map_err(LocalError::Prepare)?;
     let (http, members) = addresses.split_at(3);
-    let backup = cluster.directory().join("backup");
-    std::fs::create_dir(&backup).map_err(LocalError::Prepare)?;
+    let backup = cluster.create_backup_store()?;
 
     let node = |number: usize| -> Result<DemoNode, LocalError> {
         let http = http[number - 1];
@@ -77,19 +73,8 @@ pub(super) fn prepare(
     Ok([node(1)?, node(2)?, node(3)?])
 }
 
-/// Inherited variables could send the sample data to a real database or backup store.
-fn ignore_overrides(command: &mut Command) {
-    for (name, _) in std::env::vars_os() {
-        let is_own = command.get_envs().any(|(own, _)| own == name);
-        if !is_own && name.to_string_lossy().starts_with(VARIABLE_PREFIX) {
-            command.env_remove(name);
-        }
-    }
-}
-
-fn settings(number: usize, http: SocketAddr, members: &[SocketAddr], backup: &Path) -> String {
+fn settings(number: usize, http: SocketAddr, members: &[SocketAddr], backup: &str) -> String {
     let listen = members[number - 1];
-    let backup = format!("file://{}", backup.to_string_lossy().replace('%', "%25"));
     let backup = toml_edit::Value::from(backup);
     let peer = |(id, address)| format!("{{ id = {id}, address = \"{address}\" }}");
     let peers: Vec<String> = (1_usize..).zip(members).map(peer).collect();
