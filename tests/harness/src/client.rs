@@ -187,7 +187,12 @@ pub fn shard_of(kind: &str, id: &str, shards: u64) -> u64 {
 
 /// An id that begins with `name` and lies in this shard of a node with the default [`SHARDS`].
 pub fn id_in(shard: u64, kind: &str, name: impl std::fmt::Display) -> String {
+    id_among(SHARDS, shard, kind, name)
+}
+
+/// [`id_in`] for any number of shards.
+pub fn id_among(shards: u64, shard: u64, kind: &str, name: impl std::fmt::Display) -> String {
     let mut ids = (0..1000).map(|number| format!("{name}-{number}"));
-    ids.find(|id| shard_of(kind, id, SHARDS) == shard)
+    ids.find(|id| shard_of(kind, id, shards) == shard)
         .expect("the shard exists")
 }

@@ -96,13 +96,18 @@ impl Cluster {
 
     /// Asks node 1 to add a node that runs, until that one has joined and is ready.
     pub fn admit(&self, node: u64) {
+        self.add_member(node);
+        self.wait_ready(node);
+    }
+
+    /// [`Self::admit`] without the wait for readiness, which a standby's node never reaches.
+    pub fn add_member(&self, node: u64) {
         let address = self.setups[index(node)].cluster_address.to_string();
         let body = serde_json::json!({"id": node, "address": address});
         let join = Request::post("/v1/nodes", body.to_string());
         wait::until("a node has joined", SOON, || {
             (self.send(1, &join).status == 200).then_some(())
         });
-        self.wait_ready(node);
     }
 
     /// Three settled members with the tests' default settings.

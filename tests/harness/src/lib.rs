@@ -45,6 +45,7 @@ pub mod s3;
 pub mod scratch_disk;
 pub mod settled;
 pub mod sse;
+pub mod standby;
 pub mod tables;
 pub mod tools;
 pub mod unique;

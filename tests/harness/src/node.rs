@@ -39,7 +39,7 @@ pub struct NodeSetup {
     /// Where other members connect.
     pub cluster_address: SocketAddr,
     config_file: PathBuf,
-    log_file: PathBuf,
+    pub(crate) log_file: PathBuf,
     variables: Vec<(String, String)>,
     wrapper: Vec<String>,
     binary: String,

@@ -34,11 +34,20 @@ pub fn rows(http: &mut Client, view: &str, after: &[String]) -> Vec<Value> {
 
 /// A position in each of the default shards that is behind everything stored so far. It opens an account in each.
 pub fn present(http: &mut Client) -> Vec<String> {
+    present_among(http, crate::node::SHARDS)
+}
+
+/// [`present`] for any number of shards.
+pub fn present_among(http: &mut Client, shards: u64) -> Vec<String> {
     let name = format!("probe-{:x}", rand::random::<u64>());
-    let open = |shard| client::open(&client::id_in(shard, "account", &name));
-    (0..crate::node::SHARDS)
-        .map(|shard| client::store(http, &open(shard)))
-        .collect()
+    let open = |shard| client::open(&client::id_among(shards, shard, "account", &name));
+    // A cluster whose count divides `shards` gets several probes in a shard, and `after` takes only one position of each.
+    let mut newest = BTreeMap::<u64, String>::new();
+    for position in (0..shards).map(|shard| client::store(http, &open(shard))) {
+        let (shard, _) = position.split_once(':').expect("shard:number");
+        newest.insert(shard.parse().expect("a shard"), position);
+    }
+    newest.into_values().collect()
 }
 
 /// The histories of accounts, by id.

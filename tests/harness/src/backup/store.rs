@@ -92,6 +92,14 @@ impl TestStore {
             .set("BACKUP__CREDENTIALS_FILE", keys.display())
     }
 
+    /// Makes a node a standby of the backup in this store.
+    pub fn followed_by(&self, setup: NodeSetup) -> NodeSetup {
+        let keys = self.keys.path().join("keys");
+        crate::standby::follow(setup, &self.url())
+            .set("STANDBY__ENDPOINT", format!("http://{}", self.address()))
+            .set("STANDBY__CREDENTIALS_FILE", keys.display())
+    }
+
     /// Delays each request; concurrent ones wait side by side.
     pub fn set_latency(&self, latency: Duration) {
         lock(&self.state).latency = latency;
