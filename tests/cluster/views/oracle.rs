@@ -11,6 +11,7 @@ mod operations;
 mod prefixes;
 mod reader;
 mod rules;
+mod switch;
 
 use harness::cluster::SOON;
 use harness::http::Request;
@@ -55,7 +56,7 @@ fn run(seed: u64, server: Option<Postgres>) {
     let directory = temp_dir();
     let mut operations = OPERATIONS.to_vec();
     operations.extend(server.iter().flat_map(|_| POSTGRES_OPERATIONS));
-    let mut run = Run::start(seed, directory.path(), server);
+    let mut run = Run::start(seed, directory.path(), server, |setup| setup);
     operations.shuffle(&mut run.random);
     let mut present = views::present(&mut run.cluster.anywhere());
     let (mut checked, mut outdated) = (0_u64, 0_u64);

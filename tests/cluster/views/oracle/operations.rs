@@ -124,7 +124,13 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn start(seed: u64, directory: &Path, server: Option<Postgres>) -> Self {
+    /// `change` applies to the first three nodes.
+    pub(super) fn start(
+        seed: u64,
+        directory: &Path,
+        server: Option<Postgres>,
+        change: impl Fn(NodeSetup) -> NodeSetup,
+    ) -> Self {
         let mut run = Self {
             random: StdRng::seed_from_u64(seed),
             cluster: Cluster::new(directory),
@@ -148,6 +154,7 @@ impl Run {
                 .collect(),
         };
         run.cluster.set_up(run.settings());
+        run.cluster.set_up(change);
         run.cluster.start_all();
         deploy(&run.cluster, "bills", "");
         for bill in &run.bills {
@@ -178,11 +185,11 @@ impl Run {
         self.activations.iter().map(|it| effective(it.2)).collect()
     }
 
-    fn backup(&self) -> String {
+    pub(super) fn backup(&self) -> String {
         file_url(&self.directory.join("backup"))
     }
 
-    fn settings(&self) -> impl Fn(NodeSetup) -> NodeSetup + use<> {
+    pub(super) fn settings(&self) -> impl Fn(NodeSetup) -> NodeSetup + use<> {
         let [store, reports] = self.databases.each_ref().map(|database| {
             match self.server.as_ref().zip(database.as_ref()) {
                 Some((server, database)) => server.url(database),
@@ -220,7 +227,7 @@ impl Run {
         *self.nodes().choose(&mut self.random).expect("a node runs")
     }
 
-    fn http(&self) -> Client {
+    pub(super) fn http(&self) -> Client {
         Client::new(self.cluster.address(1))
     }
 
@@ -256,7 +263,7 @@ impl Run {
     }
 
     /// Edits `bills`, and half of the time `owned` too. Does not wait for checks or rebuilds.
-    fn edit(&mut self) {
+    pub(super) fn edit(&mut self) {
         for module in &MODULES[..self.random.random_range(1..=2)] {
             self.rules.edit(module, &mut self.random);
             self.deploy(module);
@@ -380,7 +387,7 @@ impl Run {
     }
 
     /// Skips the dead letter of one new unlucky charge, or an earlier one of that bill, in each view that has it.
-    fn skip(&mut self) {
+    pub(super) fn skip(&mut self) {
         let bill = self.bills.choose(&mut self.random).expect("a bill").clone();
         self.cluster.store_at(1, &charge(&bill, "ada", UNLUCKY));
         self.cluster.store_at(1, &charge(&bill, "ada", 100));
@@ -418,7 +425,7 @@ impl Run {
         }
     }
 
-    fn erase(&mut self) -> String {
+    pub(super) fn erase(&mut self) -> String {
         let at = self.random.random_range(1..BILLS);
         let aggregate = format!("bill/{}", self.bills[at]);
         self.cluster.store_at(1, &erase_request(&aggregate));
@@ -437,7 +444,7 @@ impl Run {
         self.has_unpurged = false;
     }
 
-    fn kill(&mut self) {
+    pub(super) fn kill(&mut self) {
         let node = self.any_node();
         self.kill_node(node);
     }
