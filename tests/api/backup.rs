@@ -2,6 +2,7 @@
 
 mod aims {
     mod cost;
+    mod standby;
     mod year;
 }
 mod boundaries;

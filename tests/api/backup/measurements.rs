@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{BackupSite, phalanx};
 
-const ACCOUNTS: u64 = 10_000;
+pub(super) const ACCOUNTS: u64 = 10_000;
 
 pub(super) fn under_test(setup: NodeSetup) -> NodeSetup {
     setup.set("CLUSTER__SHARDS", 8)
@@ -56,7 +56,7 @@ fn the_loss_with_all_disks() {
 }
 
 /// Imports deposits that go round the accounts.
-fn import(setup: &NodeSetup, events: u64) {
+pub(super) fn import(setup: &NodeSetup, events: u64) {
     let mut command = setup.subcommand(&["import", "-"]);
     let mut child = command
         .stdin(Stdio::piped())
