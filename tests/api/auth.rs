@@ -17,6 +17,7 @@ mod reads;
 mod reports;
 mod roles;
 mod searches;
+mod standby;
 mod tenants;
 mod tickets;
 mod tokens;

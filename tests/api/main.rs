@@ -25,6 +25,7 @@ mod protocol;
 mod reads;
 mod released;
 mod service;
+mod standby;
 mod streams;
 mod supervision;
 mod third_party;

@@ -14,6 +14,7 @@ mod nats;
 mod operating;
 mod pull;
 mod restored;
+mod standby;
 mod support;
 mod traces;
 mod webhooks;

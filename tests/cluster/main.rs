@@ -16,6 +16,7 @@ mod modules;
 mod repairs;
 mod replication;
 mod routing;
+mod standby;
 mod transactions;
 mod unique;
 mod views;

@@ -190,8 +190,9 @@ fn every_crash_point_of_the_sources_is_visited_here() {
     }
     found.sort_unstable();
     found.dedup();
-    // A repair needs other members, and a bulk load a rebuild.
+    // A repair needs other members, a bulk load a rebuild, and a switch a standby.
     let elsewhere = concat!(
+        include_str!("../api/standby/crashes.rs"),
         include_str!("../cluster/views/kills.rs"),
         include_str!("../cluster/repairs.rs"),
         include_str!("../cluster/repairs/whole.rs")

@@ -1,0 +1,95 @@
+//! Switches in which the source or the standby has three nodes. The oracle (`views::oracle::switch`) has three of each.
+
+use std::fs;
+use std::time::Duration;
+
+use harness::backup::balance;
+use harness::http::Request;
+use harness::standby::traffic::Traffic;
+use harness::standby::{Site, assert_refused, follow, promote, seal_request};
+use harness::{build, client, views};
+use rand::Rng as _;
+use rand::rngs::StdRng;
+
+const ACCOUNTS: usize = 12;
+
+fn deposit_a_cent(key: &str, random: &mut StdRng) -> Request {
+    client::deposit(&format!("a-{}", random.random_range(0..ACCOUNTS)), 1).key(key)
+}
+
+/// `PHALANX_RELEASE_0_4` names a build of that release. Without it, a node of this build speaks its protocol.
+#[test]
+fn a_source_with_a_member_of_the_previous_release_refuses_the_seal_and_names_it() {
+    let release = build::named_by("PHALANX_RELEASE_0_4");
+    if release.is_none() && build::lacks_failpoints("the seal's version gate") {
+        return;
+    }
+    let mut source = Site::new(3, 1);
+    let upgraded = source.cluster.setups[2].clone();
+    source.cluster.setups[2] = match release {
+        Some(binary) => upgraded.clone().built_as(&binary),
+        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-9)"),
+    };
+    source.cluster.start_all();
+    source.ok(&client::open("a"));
+    let standby = source.standby(2);
+    // Under a leader of each release.
+    for (leader, total) in [(3, 1), (1, 2)] {
+        source.cluster.transfer(0, leader);
+        assert_refused(
+            &source.send(&seal_request(standby.timeline())),
+            "old-member",
+        );
+        promote(standby.address(), source.address()).fails(1, "node 3");
+        source.ok(&client::deposit("a", 1).key(&format!("under-{leader}")));
+        standby.wait_for("/v1/views/accounts/a", "/balance_cents", total);
+    }
+
+    source.cluster.kill(3);
+    source.cluster.setups[2] = upgraded;
+    source.cluster.start(3);
+    source.cluster.wait_settled();
+    standby.take_over_from(&source);
+    standby.ok(&client::deposit("a", 1).key("switched"));
+    assert_eq!(balance(&mut standby.http(), "a"), 3);
+}
+
+#[test]
+fn a_standby_goes_on_without_the_node_that_copied_and_takes_a_new_member() {
+    let source = Site::source(1);
+    let opened = source.cluster.open_accounts(ACCOUNTS);
+    let accounts: Vec<String> = opened.into_iter().map(|(id, _)| id).collect();
+    let mut standby = Site::new(3, 2).standby_of(&source).following();
+    let pause = Duration::from_millis(50);
+    let mut traffic = Traffic::start(&source.cluster, &standby.cluster, 2, pause, deposit_a_cent);
+    // The leader of shard 0 does the copying.
+    standby.cluster.transfer(0, 3);
+    traffic.progress(20);
+    standby.catch_up_with(&source);
+    standby.cluster.kill(3);
+    fs::remove_dir_all(&standby.cluster.setups[2].data_dir).expect("the data is deleted");
+    traffic.progress(20);
+    standby.catch_up_with(&source);
+    standby.status_when(|it| it["blockers"].to_string().contains("node 3"));
+    promote(standby.address(), source.address()).fails(1, "standby-not-ready");
+
+    standby.cli(&["cluster", "leave", "--id", "3"]).ok();
+    let own_store = standby.store_url();
+    let id = standby.start_newcomer(|setup| {
+        follow(setup, &source.store_url())
+            .set("CLUSTER__SHARDS", 2)
+            .set("BACKUP__URL", &own_store)
+    });
+    standby.cluster.add_member(id);
+    traffic.progress(20);
+    standby.take_over_from(&source);
+    traffic.progress(20);
+
+    let deposits = traffic.finish().len() as i64;
+    for shard in 0..2 {
+        standby.cluster.transfer(shard, id);
+    }
+    let mut http = standby.cluster.client(id);
+    let histories = views::histories(&mut http, &accounts);
+    assert_eq!(views::check_accounts(&mut http, &histories), deposits);
+}
