@@ -9,6 +9,7 @@ pub(super) mod doctor;
 mod leaders;
 mod local;
 mod members;
+mod plan;
 mod tour;
 
 use std::fmt::Write as _;
@@ -48,6 +49,8 @@ pub(crate) struct Arguments {
 enum Command {
     /// Show the members, the shards and their leaders
     Status(StatusArguments),
+    /// Print the boundaries that stored and pending transactions need with another number of shards
+    Plan(plan::Arguments),
     /// Add a node that was started with `cluster.bootstrap = false`
     Join(members::Join),
     /// Remove a member, dead or alive; its replicas are rebuilt elsewhere first
@@ -83,6 +86,7 @@ impl Arguments {
     pub(super) fn run(self) -> ExitCode {
         match self.command {
             Command::Status(arguments) => arguments.run(),
+            Command::Plan(arguments) => arguments.run(),
             Command::Join(arguments) => arguments.run(),
             Command::Leave(arguments) => arguments.run(),
             Command::Drain(arguments) => arguments.run(),

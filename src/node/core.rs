@@ -219,6 +219,8 @@ impl Core {
         background.push(tasks.spawn("clock", keeping_time));
         let searches = listing::serve(&routing.router, deps.journal.clone());
         background.push(tasks.spawn("listing", searches));
+        let surveys = phalanx_cluster::survey::serve(&routing.router, deps.journal.clone());
+        background.push(tasks.spawn("survey", surveys));
         background.extend(effects::start(
             &settings.effects,
             EffectsDeps {

@@ -68,6 +68,7 @@ fn the_tasks_of_a_single_node_stop_it() {
         "sequencer",
         "shard",
         "snapshots",
+        "survey",
         "term-watch",
         "unique-values",
         "view-gauges",

@@ -29,7 +29,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("crates/replication/src", "election storage network group"),
     (
         "crates/cluster/src",
-        "clock membership protocol routing listing phase unique remote manager effects dispatch",
+        "clock membership protocol routing listing phase survey unique remote manager effects dispatch",
     ),
     (
         "crates/outbox/src",

@@ -27,6 +27,8 @@ pub mod protocol;
 #[doc(hidden)]
 pub mod remote;
 pub mod routing;
+#[doc(hidden)]
+pub mod survey;
 #[cfg(test)]
 mod test_peers;
 #[doc(hidden)]

@@ -32,6 +32,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         admin::activity::endpoints(),
         admin::backup::endpoints(),
         admin::cluster::endpoints(),
+        admin::survey::endpoints(),
         admin::doctor::endpoints(),
         admin::health::endpoints(),
         admin::modules::endpoints(),

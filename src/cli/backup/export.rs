@@ -265,7 +265,7 @@ fn from_node(url: &str, wanted: &str, out: &mut Output) -> Result<Missing, Faile
 }
 
 /// Retries long enough to outlast an election.
-fn get_page(url: &str, path: &str) -> Result<Page, RequestError> {
+pub(crate) fn get_page(url: &str, path: &str) -> Result<Page, RequestError> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {
         let page = client::get_page(url, path, REQUEST_TIMEOUT);

@@ -50,6 +50,7 @@ fn each_permission_allows_its_routes_and_no_others() {
         (Request::get("/v1/cluster"), &["ops"]),
         (Request::get("/v1/doctor"), &["ops"]),
         (Request::get("/v1/standby"), &["ops"]),
+        (Request::get("/v1/cluster/survey"), &["ops"]),
         (
             Request::get("/v1/projections/accounts/dead-letters"),
             &["ops"],

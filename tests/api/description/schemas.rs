@@ -99,6 +99,11 @@ fn answers_about_the_cluster_and_its_projections_are_as_described() {
     let asked = [
         ("/v1/doctor", "get", Request::get("/v1/doctor")),
         ("/v1/standby", "get", Request::get("/v1/standby")),
+        (
+            "/v1/cluster/survey",
+            "get",
+            Request::get("/v1/cluster/survey"),
+        ),
         ("/v1/cluster", "get", Request::get("/v1/cluster")),
         ("/v1/projections", "get", Request::get("/v1/projections")),
         (one, "get", Request::get("/v1/projections/accounts?node=1")),

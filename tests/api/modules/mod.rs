@@ -6,6 +6,7 @@ mod access;
 mod backup;
 mod bills;
 mod calls;
+mod cluster_plan;
 mod commands;
 mod cron;
 mod deployments;

@@ -9,3 +9,4 @@ pub(crate) mod module_logs;
 pub(crate) mod modules;
 pub(crate) mod projections;
 pub(crate) mod standby;
+pub(crate) mod survey;

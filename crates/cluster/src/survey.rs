@@ -1,0 +1,221 @@
+//! Reads which aggregate types have shared a transaction, for `phalanx cluster plan`.
+//!
+//! The leaders read their pending effects and their whole logs, in pages of limited time. They keep nothing between
+//! pages, so a survey goes on across an election.
+
+mod summary;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_actors::format::group;
+use phalanx_actors::layout::Layout;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::{FeedCursor, JournalError};
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::types::{InvalidTransaction, TypeRegistry};
+use phalanx_journal::{EffectRange, Journal, peeking};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+pub use self::summary::TypeSummary;
+use super::routing::calls::{Bincode, Reply, Replying, ServiceCall, internal};
+use super::routing::{LeaderService, Router};
+
+/// How long a leader reads for one page, at most. It checks the time after each step.
+const PAGE_TIME: Duration = Duration::from_secs(1);
+const STEP_BYTES: usize = 1 << 20;
+/// Few, because each may run a module's code.
+const STEP_EFFECTS: usize = 16;
+
+/// Where a survey goes on. The default is its start.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Cursor {
+    pub shard: ShardId,
+    part: Part,
+}
+
+/// What is being read, from which index key or after which position. The logs come last, so that they hold the
+/// transactions that were delivered meanwhile.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+enum Part {
+    Pending(Vec<u8>),
+    Parked(Vec<u8>),
+    Log(u64),
+}
+
+impl Default for Part {
+    fn default() -> Self {
+        Self::Pending(Vec::new())
+    }
+}
+
+impl Cursor {
+    /// The start of this part in the next shard, or else of the next part in shard 0.
+    fn after_part(&self, shards: u32) -> Option<Self> {
+        let shard = (self.shard + 1) % shards;
+        let part = match (&self.part, shard == 0) {
+            (Part::Pending(_), false) => Part::default(),
+            (Part::Pending(_), true) | (Part::Parked(_), false) => Part::Parked(Vec::new()),
+            (Part::Parked(_), true) | (Part::Log(_), false) => Part::Log(0),
+            (Part::Log(_), true) => return None,
+        };
+        Some(Self { shard, part })
+    }
+}
+
+/// What was found, and the rest of the part if there is one.
+type Found = (TypeSummary, Option<Part>);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Call(Part, Duration, Reply<Found>);
+
+impl ServiceCall for Call {
+    const SERVICE: &str = "survey";
+    type Codec = Bincode;
+}
+
+#[derive(Debug)]
+struct Service {
+    router: Router,
+    journal: Journal,
+}
+
+/// Reads pages in the shards that this node leads, until the future is dropped.
+pub fn serve(router: &Router, journal: Journal) -> impl Future<Output = ()> + use<> {
+    let service = Arc::new(Service {
+        router: router.clone(),
+        journal,
+    });
+    router.serve_leader_calls(Call::SERVICE, Arc::<Service>::downgrade(&service));
+    async move {
+        let _service = service;
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Reads one page, and returns the cursor of the next unless it was the last.
+pub async fn page(
+    router: &Router,
+    cursor: &Cursor,
+    within: Duration,
+) -> Result<(TypeSummary, Option<Cursor>), Failure> {
+    let (shard, time) = (cursor.shard, PAGE_TIME.min(within / 4));
+    let asked = router.ask(
+        shard,
+        |reply| Call(cursor.part.clone(), time, reply),
+        within,
+    );
+    let (summary, rest) = asked.await?;
+    let next = match rest {
+        Some(part) => Some(Cursor { shard, part }),
+        None => cursor.after_part(router.shards()),
+    };
+    Ok((summary, next))
+}
+
+impl LeaderService for Service {
+    fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
+        Box::pin(async move {
+            let Call(mut part, time, reply) = Call::decode(&request)?;
+            let (shard, deadline) = (leadership.shard(), Instant::now() + time);
+            leadership.barrier().await?;
+            let mut summary = TypeSummary::default();
+            loop {
+                self.router.revisions().check()?;
+                let types = self.router.current_types();
+                let step = move |journal: &Journal| read_step(journal, &types, shard, part);
+                let (found, rest) = peeking(self.journal.read_blocking(step)).await?;
+                summary.merge(found);
+                match rest {
+                    Some(rest) if Instant::now() < deadline => part = rest,
+                    rest => return reply.with((summary, rest)),
+                }
+            }
+        })
+    }
+}
+
+fn read_step(
+    journal: &Journal,
+    types: &TypeRegistry,
+    shard: ShardId,
+    part: Part,
+) -> Result<Found, Failure> {
+    let mut summary = TypeSummary::default();
+    let rest = match part {
+        Part::Pending(key) => {
+            let range = EffectRange::pending(shard).starting_at(&key);
+            read_effects(journal, types, &range, &mut summary)?.map(Part::Pending)
+        }
+        Part::Parked(key) => {
+            let range = EffectRange::parked(shard).starting_at(&key);
+            read_effects(journal, types, &range, &mut summary)?.map(Part::Parked)
+        }
+        Part::Log(after) => read_log(journal, shard, after, &mut summary)?.map(Part::Log),
+    };
+    Ok((summary, rest))
+}
+
+/// A pending transaction has only a body, so the active code has to name its participants.
+fn read_effects(
+    journal: &Journal,
+    types: &TypeRegistry,
+    range: &EffectRange,
+    summary: &mut TypeSummary,
+) -> Result<Option<Vec<u8>>, Failure> {
+    let page = journal
+        .effects(range, STEP_EFFECTS, |_| false)
+        .map_err(not_ready)?;
+    for effect in &page.effects {
+        let command = &effect.delivery.command;
+        let Some(name) = command.transaction() else {
+            continue;
+        };
+        match types.participants_in(Some(name), command.body.as_bytes(), &Layout::new(1)) {
+            Ok(mut participants) => {
+                // Its home, such as the owner of a timer, takes part too.
+                participants.push(effect.delivery.target.clone());
+                summary.add_transaction(&participants);
+            }
+            Err(InvalidTransaction::Failed { failure, .. })
+                if failure.kind == FailureKind::Overloaded =>
+            {
+                return Err(failure);
+            }
+            Err(_) => {
+                summary.unresolved.insert(name.to_owned());
+            }
+        }
+    }
+    Ok(page.next.filter(|_| page.has_more))
+}
+
+/// Reads the records as a backup has them. A header keeps its participants when they are erased and purged.
+fn read_log(
+    journal: &Journal,
+    shard: ShardId,
+    after: u64,
+    summary: &mut TypeSummary,
+) -> Result<Option<u64>, Failure> {
+    let feed = journal.unhidden_feed();
+    let end = feed.committed_position(shard);
+    let mut cursor = FeedCursor::after(shard, after);
+    let records = feed
+        .read_committed(&mut cursor, STEP_BYTES)
+        .map_err(not_ready)?;
+    for record in &records {
+        let participants = group::participants(record).map_err(internal)?;
+        if !participants.is_empty() {
+            summary.add_transaction(&participants);
+        }
+    }
+    summary.add_events(&records);
+    Ok((cursor.position() < end).then_some(cursor.position()))
+}
+
+fn not_ready(error: JournalError) -> Failure {
+    Failure::new(FailureKind::NotReady, error.to_string())
+}

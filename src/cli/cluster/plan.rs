@@ -1,0 +1,153 @@
+//! `phalanx cluster plan`: prints the boundaries that the cluster's transactions need with another shard count.
+//!
+//! Invariant: the text is valid TOML for a node's settings; all else in it is a comment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::process::ExitCode;
+
+use clap::Args;
+use phalanx_actors::layout::{self, Layout};
+use phalanx_cluster::membership::advice::ClusterStatus;
+use phalanx_cluster::survey::TypeSummary;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use crate::cli::backup::export::get_page;
+use crate::cli::{output, refusal};
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// The new number of shards
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    shards: u32,
+    #[arg(from_global)]
+    url: String,
+    /// Print the plan as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Deserialize)]
+struct Page {
+    summary: TypeSummary,
+    next_cursor: Option<String>,
+}
+
+impl Arguments {
+    pub(super) fn run(self) -> ExitCode {
+        match self.plan() {
+            Ok(text) => output::result(text.as_bytes()),
+            Err(code) => code,
+        }
+    }
+
+    fn plan(&self) -> Result<String, ExitCode> {
+        let status: ClusterStatus = self.get("/v1/cluster")?;
+        let current = Layout::with_boundaries(status.view.shards, status.boundaries);
+        let summary = self.survey()?;
+        let planned = choose(self.shards, &current, &summary);
+        let warnings = warnings(&planned, &current, &summary);
+        if !self.json {
+            return Ok(settings(&planned, &summary, &warnings));
+        }
+        let boundaries = planned.boundaries();
+        let shares = boundaries
+            .iter()
+            .map(|(name, types)| (name, summary.share(types)));
+        let shares: BTreeMap<_, _> = shares.collect();
+        let plan = json!({
+            "shards": self.shards, "boundaries": boundaries, "shares": shares, "warnings": warnings,
+            "events": summary.events, "transactions": summary.transactions,
+        });
+        Ok(format!("{plan:#}\n"))
+    }
+
+    fn survey(&self) -> Result<TypeSummary, ExitCode> {
+        let (mut summary, mut next) = (TypeSummary::default(), Some(String::new()));
+        while let Some(cursor) = next {
+            let page: Page = self.get(&format!("/v1/cluster/survey?cursor={cursor}"))?;
+            summary.merge(page.summary);
+            next = page.next_cursor;
+            if io::stderr().is_terminal() {
+                let end = if next.is_some() { '\r' } else { '\n' };
+                write!(io::stderr(), "{} events read{end}", summary.events).ok();
+            }
+        }
+        Ok(summary)
+    }
+
+    fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ExitCode> {
+        let url = &self.url;
+        let page = get_page(url, path)
+            .map_err(|error| refusal::show(&error, refusal::Subject::Node(url), self.json))?;
+        serde_json::from_slice(&page.body).map_err(|error| {
+            output::failed(&format_args!(
+                "{url} sent an answer that this program cannot read: {error}"
+            ))
+        })
+    }
+}
+
+fn choose(shards: u32, current: &Layout, summary: &TypeSummary) -> Layout {
+    if shards == 1 {
+        return Layout::new(1);
+    }
+    let (needed, present) = (summary.boundaries(), current.boundaries());
+    // The names decide the shards, so a standby needs the same ones.
+    if needed.values().collect::<BTreeSet<_>>() == present.values().collect::<BTreeSet<_>>() {
+        return Layout::with_boundaries(shards, present.clone());
+    }
+    Layout::with_boundaries(shards, needed)
+}
+
+fn warnings(planned: &Layout, current: &Layout, summary: &TypeSummary) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, types) in planned.boundaries() {
+        if summary.share(types) > 0.5 {
+            warnings.push(format!(
+                "the boundary `{name}` keeps most of the load in one shard, so more shards gain little"
+            ));
+        }
+    }
+    for name in &summary.unresolved {
+        warnings.push(format!(
+            "a pending `{name}` is left out, because the active code fails to name its participants; \
+             see `phalanx effects list`"
+        ));
+    }
+    if !planned.refines(current) {
+        warnings.push(format!(
+            "this layout takes `phalanx restore --shards {}`; a standby needs a multiple of {} shards and \
+             the present boundaries, {}",
+            planned.shards(),
+            current.shards(),
+            layout::describe(current.boundaries())
+        ));
+    }
+    warnings
+}
+
+fn settings(planned: &Layout, summary: &TypeSummary, warnings: &[String]) -> String {
+    let mut text = format!("[cluster]\nshards = {}\n\n", planned.shards());
+    text += match planned.has_boundaries() {
+        true => "[cluster.boundaries]\n",
+        false => "# No stored or pending transaction needs a boundary.\n",
+    };
+    for (name, types) in planned.boundaries() {
+        let percent = 100.0 * summary.share(types);
+        let types: Vec<&String> = types.iter().collect();
+        let name = output::printable(name);
+        writeln!(
+            text,
+            "{name} = {types:?}  # {percent:.0} % of recent events"
+        )
+        .ok();
+    }
+    for warning in warnings {
+        writeln!(text, "# warning: {}", output::printable(warning)).ok();
+    }
+    text
+}
