@@ -23,6 +23,8 @@ x-node: &node
     start_period: 5m
 
 x-settings: &settings
+  # Enable this before a new cluster's first start, so that any aggregates can share a transaction. The default is 8.
+  # PHALANX__CLUSTER__SHARDS: "1"
   PHALANX__CLUSTER__LISTEN: 0.0.0.0:7080
   PHALANX__CLUSTER__PEERS: >-
     [{id = 1, address = "node-1:7080"}, {id = 2, address = "node-2:7080"}, {id = 3, address = "node-3:7080"}]

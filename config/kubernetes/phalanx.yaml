@@ -37,6 +37,8 @@ data:
 
     [cluster]
     listen = "0.0.0.0:7080"
+    # Enable this before a new cluster's first start, so that any aggregates can share a transaction. The default is 8.
+    # shards = 1
     # Set this to false before you add or replace a node.
     bootstrap = true
     peers = [
