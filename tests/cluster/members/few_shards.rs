@@ -37,7 +37,7 @@ fn status_and_join_say_when_a_member_can_lead_nothing() {
     for text in [joined, run(&cluster, &["status"]), in_json] {
         let finding =
             "4 members can lead, but cluster.shards is 2, so at least 2 will lead nothing";
-        let remedy = "phalanx restore --config FILE --point NAME --shards N";
+        let remedy = "phalanx cluster plan --shards N";
         assert!(text.contains(finding) && text.contains(remedy), "{text}");
     }
     cluster.wait_ready(1);

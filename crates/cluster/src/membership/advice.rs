@@ -79,11 +79,9 @@ pub fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Optio
     };
     Some(format!(
         "too few shards{condition}: {members} members can lead, but cluster.shards is {shards}, so \
-         at least {} will lead nothing{without_replica}. For more shards, stop the clients, run \
-         `phalanx backup point NAME`, then `phalanx restore --config FILE --point NAME --shards N` \
-         with an empty data directory and N about four times the members that you plan for, set \
-         cluster.shards = N on all nodes, and join the others anew. Every position changes; see \"Change the number of \
-         shards\" in docs/backup.md",
+         at least {} will lead nothing{without_replica}. For more shards, run \
+         `phalanx cluster plan --shards N`, with N a multiple of {shards} and about four times the members \
+         that you plan for, and switch to a standby with that layout; see docs/operations/growing.md",
         members - shards
     ))
 }

@@ -187,7 +187,7 @@ pub(super) const LEADER_ZONE_UNKNOWN: Kind = Kind(
 );
 pub(super) const TOO_FEW_SHARDS: Kind = Kind(
     "too-few-shards",
-    "Restore into more shards, or remove members.",
+    "Switch to a standby with more shards, or remove members.",
 );
 pub(super) const QUORUM_LOST: Kind = Kind(
     "quorum-lost",
