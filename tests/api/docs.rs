@@ -4,6 +4,7 @@ mod export_page;
 pub(crate) mod history_page;
 mod modules_page;
 mod reference;
+mod standby_pages;
 pub(crate) mod tour;
 mod transactions_page;
 mod tutorial;

@@ -21,14 +21,14 @@ const TEST: &str = "the tutorial in TypeScript";
 const WITHIN: Duration = Duration::from_secs(300);
 
 /// A shell that ends with all its background jobs when it is dropped.
-struct Shell {
+pub(super) struct Shell {
     bash: Child,
     home: PathBuf,
     blocks: usize,
 }
 
 impl Shell {
-    fn start(home: &Path) -> Self {
+    pub(super) fn start(home: &Path) -> Self {
         let mut bash = Command::new("bash");
         bash.current_dir(home)
             .process_group(0)
@@ -49,7 +49,7 @@ impl Shell {
     }
 
     /// Returns whether all commands succeeded, and what they printed.
-    fn run(&mut self, block: &str) -> (bool, String) {
+    pub(super) fn run(&mut self, block: &str) -> (bool, String) {
         self.blocks += 1;
         let path = self.home.join(format!("output-{}", self.blocks));
         let (input, file) = (self.bash.stdin.as_mut().expect("a pipe"), path.display());
