@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use phalanx_base::telemetry::user_code::{Failure, Monitor};
 use phalanx_base::util::Backoff;
-use phalanx_http::{App, readiness_checks};
+use phalanx_http::{App, serving_checks};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -77,7 +77,7 @@ impl Task {
 }
 
 fn is_ready(app: &App) -> bool {
-    let checks = readiness_checks(&app.router, &app.manager);
+    let checks = serving_checks(app);
     checks.iter().all(|(_, result)| result.is_ok())
 }
 
