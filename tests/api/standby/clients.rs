@@ -84,6 +84,11 @@ fn keys_etags_and_positions_stay_valid_across_two_switches() {
             assert_eq!(read.header("Phalanx-Standby"), None);
             let announced = read.header("Phalanx-Timeline").unwrap();
             assert_eq!(announced, standby.timeline().to_string());
+            for (other, status) in [(announced, 200), ("7", 409), ("x", 400)] {
+                let both = format!("{timeline}, {other}");
+                let read = client::fresh("a").header("Phalanx-Timeline", &both);
+                assert_eq!(standby.send(&read).status, status, "{both}");
+            }
             let row = standby.ok(&row_after(position, "9s")).json();
             assert!(row["balance_cents"].as_i64() >= Some(10), "{row}");
             let guarded = client::deposit("a", 1)

@@ -37,12 +37,10 @@ pub(crate) fn announce(app: &App, headers: &mut HeaderMap) {
 /// # Errors
 /// 409 `position-unknown`, or the 503 of [`undecided`]; 400 `invalid-header` for a non-numeric value.
 pub(crate) fn check(app: &App, headers: &HeaderMap) -> Result<(), Box<Problem>> {
-    for value in headers.get_all(TIMELINE) {
-        let number = value
-            .to_str()
-            .ok()
-            .and_then(|text| text.trim().parse::<u64>().ok());
-        let Some(expected) = number else {
+    let values = headers.get_all(TIMELINE).into_iter();
+    // A proxy or `fetch` may join repeated headers.
+    for text in values.flat_map(|it| it.to_str().unwrap_or_default().split(',')) {
+        let Ok(expected) = text.trim().parse::<u64>() else {
             let detail = "Phalanx-Timeline takes the number from a response, or 0 if it had none";
             return Err(Box::new(Problem::header("Phalanx-Timeline", detail)));
         };
