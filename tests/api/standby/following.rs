@@ -5,6 +5,7 @@ use std::fs;
 use harness::backup::segments::{cut_up, objects};
 use harness::backup::{point, restore};
 use harness::cluster::SOON;
+use harness::http::Request;
 use harness::standby::{Site, assert_refused, promote, seal_request};
 use harness::{client, wait};
 
@@ -115,6 +116,14 @@ fn of_several_standbys_only_one_succeeds_the_source() {
     let mut namesake = Site::new(1, 2).standby_of(&source);
     namesake.restart();
     wait_failing(&namesake, "forget");
+    // It never completes its first copy.
+    for target in [
+        "/v1/views/accounts",
+        "/v1/views/not_copied",
+        "/v1/aggregates/account/a/events",
+    ] {
+        namesake.assert_unavailable(&Request::get(target), "standby");
+    }
     let second = Site::new(1, 1).standby_of(&source);
     let second = second
         .with(|setup| setup.set("STANDBY__NAME", "second"))

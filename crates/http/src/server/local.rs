@@ -213,7 +213,7 @@ impl LocalApi {
 
     /// The last position of every shard, according to its leader.
     pub async fn heads(&self) -> Result<Vec<Position>, Box<Problem>> {
-        mode::require_unsealed(&self.app)?;
+        mode::require_readable(&self.app)?;
         let (router, limits) = (&self.app.router, &self.app.limits);
         let head = |shard| async move {
             let number = router.head(shard, limits.answer_within()).await;
@@ -238,7 +238,7 @@ impl LocalApi {
         headers: Vec<(&'static str, String)>,
     ) -> Result<Bytes, Box<Problem>> {
         roles::require_membership(&self.app)?;
-        mode::require_unsealed(&self.app)?;
+        mode::require_readable(&self.app)?;
         let mut request = Request::get(target).extension(InProcess);
         for (name, value) in headers {
             request = request.header(name, value);
@@ -263,7 +263,7 @@ impl LocalApi {
     /// The rows of a statement.
     pub async fn sql(&self, query: &SqlQuery, fresh: &Freshness) -> Result<SqlRows, Box<Problem>> {
         roles::require_membership(&self.app)?;
-        mode::require_unsealed(&self.app)?;
+        mode::require_readable(&self.app)?;
         let since = std::time::Instant::now();
         match sql::run(&self.app, query, fresh).await {
             // The statement may name a module's view.

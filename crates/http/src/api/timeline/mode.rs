@@ -24,7 +24,7 @@ pub(crate) fn check(app: &App, rules: &Rules) -> Result<(), Problem> {
     match app.timeline.mode() {
         Mode::Serving => Ok(()),
         _ if !uses_data(rules) => Ok(()),
-        Mode::Standby if is_served_by_standby(rules) => Ok(()),
+        Mode::Standby if is_served_by_standby(rules) => require_readable(app),
         mode => refusal(mode).map_or(Ok(()), Err),
     }
 }
@@ -34,11 +34,11 @@ pub(crate) fn require_serving(app: &App) -> Result<(), Problem> {
     refusal(app.timeline.mode()).map_or(Ok(()), Err)
 }
 
-/// For the reads that a standby serves too.
-pub(crate) fn require_unsealed(app: &App) -> Result<(), Problem> {
+/// For the reads that a standby serves too, once its first copy is complete.
+pub(crate) fn require_readable(app: &App) -> Result<(), Problem> {
     match app.timeline.mode() {
-        Mode::Serving | Mode::Standby => Ok(()),
-        Mode::Sealed => Err(Failure::sealed().into()),
+        Mode::Standby if app.timeline.role().has_caught_up => Ok(()),
+        mode => refusal(mode).map_or(Ok(()), Err),
     }
 }
 
