@@ -9,7 +9,7 @@ use std::path::Path;
 
 use phalanx_auth::Authenticator;
 use phalanx_backup::Store;
-use phalanx_base::settings::{LoadedSettings, SettingsError};
+use phalanx_base::settings::{LoadedSettings, SettingsError, StandbySettings};
 use phalanx_http::Inboxes;
 use phalanx_net::otlp;
 use phalanx_net::tls::{HttpsCertificate, TlsFiles};
@@ -37,6 +37,8 @@ pub(crate) fn check_files(loaded: LoadedSettings) -> Result<LoadedSettings, Sett
     }
     let of_backup = Store::configured(&loaded.settings.backup).err();
     loaded.refuse_for(of_backup.map(|error| ("backup.url", error.to_string())))?;
+    let of_source = Store::configured(&loaded.extra.standby.store()).err();
+    loaded.refuse_for(of_source.map(|it| ("standby.from", StandbySettings::rename_keys(&it))))?;
     let of_tracing = otlp::check(&loaded.settings.tracing).err();
     loaded.refuse_for(of_tracing.map(|error| (error.key(), error.to_string())))?;
     Ok(loaded)

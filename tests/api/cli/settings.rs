@@ -701,3 +701,12 @@ fn a_character_that_only_looks_like_a_space_or_a_quote_is_named() {
         assert_refused(&output, &["node.toml:2", code]);
     }
 }
+
+#[test]
+fn a_standbys_missing_credentials_are_refused_under_its_own_keys() {
+    let file = File::with(
+        "[standby]\nfrom = \"s3://bucket/source\"\nendpoint = \"http://127.0.0.1:1\"\ncredentials_file = \"backup.keys\"\n",
+    );
+    let texts = ["failed to read standby.credentials_file", "backup.keys"];
+    assert_refused(&file.check(), &texts);
+}

@@ -3,6 +3,7 @@
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::{InvalidId, Position, ShardId};
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_base::settings::StandbySettings;
 use phalanx_outbox::restore::CarryoverError;
 
 use crate::error::BackupError;
@@ -20,7 +21,7 @@ pub(crate) enum FollowError {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CopyError {
-    #[error(transparent)]
+    #[error("{}", StandbySettings::rename_keys(.0))]
     Backup(#[from] BackupError),
     #[error("the store did not answer in time")]
     Timeout,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join3;
 use phalanx_actors::format::phase::{Origin, Phase};
 use phalanx_actors::names::ShardId;
+use phalanx_base::settings::StandbySettings;
 use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::time::{sleep, timeout};
 
@@ -23,7 +24,7 @@ const STALL_TIME: Duration = Duration::from_secs(10);
 /// Why a standby is failing, other than by an error of its follower.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Finding {
-    #[error(transparent)]
+    #[error("{}", StandbySettings::rename_keys(.0))]
     Store(#[from] BackupError),
     #[error("the store in standby.from does not answer")]
     Stalled,

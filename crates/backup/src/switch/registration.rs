@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Why a node cannot start as a standby.
 #[derive(Debug, thiserror::Error)]
 pub enum StandbyError {
-    #[error("standby.from cannot be used: {0}")]
+    #[error("standby.from cannot be used: {}", StandbySettings::rename_keys(.0))]
     Store(#[from] BackupError),
     #[error("the store in standby.from does not answer")]
     Timeout,

@@ -54,15 +54,11 @@ pub(super) fn check(backup: &BackupSettings, found: &mut Vec<Violation>) {
 
 /// The source's store has the rules of `[backup]`, under other keys.
 pub(super) fn check_standby(standby: &StandbySettings, found: &mut Vec<Violation>) {
-    let rename = |text: &str| {
-        text.replace("backup.url", "standby.from")
-            .replace("backup.", "standby.")
-    };
     let mut of_store = Vec::new();
     check(&standby.store(), &mut of_store);
     found.extend(of_store.iter().map(|it| Violation {
-        keys: it.keys.iter().map(|key| rename(key.as_str())).collect(),
-        rule: rename(&it.rule),
+        keys: it.keys.iter().map(StandbySettings::rename_keys).collect(),
+        rule: StandbySettings::rename_keys(&it.rule),
     }));
     if !is_point_name(&standby.name) {
         let rule = "`standby.name` must be 1 to 100 characters of A-Z a-z 0-9 . _ : -, with a letter or digit first";

@@ -44,6 +44,17 @@ impl StandbySettings {
         !self.from.trim().is_empty()
     }
 
+    /// Puts this section's keys into a message about [`Self::store`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rename_keys(message: &impl ToString) -> String {
+        let keys = "credentials_file endpoint region ca_file web_identity_token_file role_arn sts_endpoint";
+        let text = message.to_string().replace("backup.url", "standby.from");
+        keys.split(' ').fold(text, |text, key| {
+            text.replace(&format!("backup.{key}"), &format!("standby.{key}"))
+        })
+    }
+
     /// The settings of the source's store.
     #[doc(hidden)]
     #[must_use]
