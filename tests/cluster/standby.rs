@@ -6,7 +6,7 @@ use std::time::Duration;
 use harness::backup::balance;
 use harness::http::Request;
 use harness::standby::traffic::Traffic;
-use harness::standby::{Site, assert_refused, follow, promote, seal_request};
+use harness::standby::{Site, assert_refused, follow, promote, seal_request, unseal_request};
 use harness::{build, client, views};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -41,6 +41,7 @@ fn a_source_with_a_member_of_the_previous_release_refuses_the_seal_and_names_it(
             "old-member",
         );
         promote(standby.address(), source.address()).fails(1, "node 3");
+        source.cli(&["cluster", "unseal"]).ok();
         source.ok(&client::deposit("a", 1).key(&format!("under-{leader}")));
         standby.wait_for("/v1/views/accounts/a", "/balance_cents", total);
     }
@@ -92,4 +93,12 @@ fn a_standby_goes_on_without_the_node_that_copied_and_takes_a_new_member() {
     let mut http = standby.cluster.client(id);
     let histories = views::histories(&mut http, &accounts);
     assert_eq!(views::check_accounts(&mut http, &histories), deposits);
+}
+
+#[test]
+fn a_node_that_does_not_know_its_clusters_format_confirms_no_unseal() {
+    let mut source = Site::new(3, 1);
+    source.cluster.start(1);
+    source.status_when(|_| true);
+    assert_eq!(source.http().send_once(&unseal_request()).status, 503);
 }

@@ -107,8 +107,10 @@ impl Source {
     }
 
     pub(super) async fn unseal(&self, deadline: Instant) -> Result<(), SwitchError> {
-        if !self.router.accepts_format(FORMAT_WITH_PHASES).await {
-            return Ok(());
+        let gate = self.router.require_format(FORMAT_WITH_PHASES, "an unseal");
+        if let Err(failure) = gate.await {
+            // Only an old member rules out a seal. A new one may not know its cluster's format yet.
+            return self.host.old_member().map(drop).ok_or(failure.into());
         }
         let Some(seal) = highest_seal(&self.phases(deadline).await?) else {
             return Ok(());
