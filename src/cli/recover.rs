@@ -81,6 +81,9 @@ impl Arguments {
             return output::result(text.as_bytes());
         }
         let backup = compare(&recovery, settings);
+        if let Err(error @ ComparisonError::Succeeded) = &backup {
+            return output::failed(error);
+        }
         let printed = output::result(describe(&recovery, &backup).as_bytes());
         if printed != ExitCode::SUCCESS {
             return printed;
@@ -120,6 +123,8 @@ enum ComparisonError {
     Runtime(#[from] std::io::Error),
     #[error("the store did not answer within {} s", BACKUP_TIMEOUT.as_secs())]
     Timeout,
+    #[error("a standby has taken over from this cluster. Use that one, or restore its backup")]
+    Succeeded,
 }
 
 /// What the backup holds.
@@ -145,13 +150,16 @@ fn compare(recovery: &Recovery, settings: &Settings) -> Comparison {
         };
         let cluster = &settings.cluster;
         let stored = async {
+            if phalanx_backup::has_successor(&store, timeline).await? {
+                return Err(ComparisonError::Succeeded);
+            }
             let positions =
                 phalanx_backup::stored_positions(&store, &cluster.name, cluster.shards, timeline)
                     .await?;
             let choices = recovery.choices.iter();
             let ends: Vec<u64> = choices.map(|it| it.replica.last_position).collect();
             let erased = phalanx_backup::erased_beyond(&store, timeline, &ends).await?;
-            Ok::<_, BackupError>(Stored { positions, erased })
+            Ok(Stored { positions, erased })
         };
         let stored = tokio::time::timeout(BACKUP_TIMEOUT, Box::pin(stored)).await;
         Ok(Some(stored.map_err(|_| ComparisonError::Timeout)??))

@@ -19,7 +19,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::SystemClock;
 use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::roles::Role;
-use phalanx_base::timeline::{self, Timeline, TimelineName};
+use phalanx_base::timeline::{self, STANDBY_GAP, Timeline, TimelineName};
 use phalanx_cluster::membership::cache::MembershipCache;
 use phalanx_journal::{Journal, JournalOptions, OpenError, Storage};
 use phalanx_net::NodeId;
@@ -59,6 +59,17 @@ pub(crate) enum RecoveryError {
          stop it first"
     )]
     Alive { node: NodeId, address: String },
+    #[error(
+        "shard {0} is sealed, so a standby may have taken over. Use that one (phalanx standby promote \
+         --source-lost), or restore a backup if it is gone"
+    )]
+    Sealed(ShardId),
+    #[error(
+        "the replica of shard {0} is a standby's. Run `phalanx standby forget NAME` at the source, and start the \
+         standby again with empty data directories. If it was promoted, pass another survivor with --from, or \
+         restore a backup"
+    )]
+    Standby(ShardId),
     #[error("shard {shard}: {source}")]
     Log { shard: ShardId, source: LogError },
     #[error("failed to use {}: {source}", path.display())]
@@ -134,6 +145,7 @@ impl Recovery {
             others: others.collect::<Result<_, _>>()?,
         };
         plan.choose_all(settings.cluster.shards, progress)?;
+        plan.require_serving()?;
         let announced = cached
             .nodes
             .into_iter()
@@ -145,6 +157,21 @@ impl Recovery {
             Some((node, address)) => Err(RecoveryError::Alive { node, address }),
             None => Ok(plan),
         }
+    }
+
+    /// Seals and registrations belong to the old timeline. A replica that has its promotion also has the whole copy
+    /// before it, so its predecessors stay valid.
+    fn require_serving(&self) -> Result<(), RecoveryError> {
+        let may_be_standby = self.timeline()? >= Some(STANDBY_GAP);
+        for (shard, Choice { replica, .. }) in (0..).zip(&self.choices) {
+            if replica.phase.is_standby() || (may_be_standby && replica.last_position == 0) {
+                return Err(RecoveryError::Standby(shard));
+            }
+            if !replica.phase.is_serving() {
+                return Err(RecoveryError::Sealed(shard));
+            }
+        }
+        Ok(())
     }
 
     fn choose_all(&mut self, shards: u32, progress: Progress<'_>) -> Result<(), RecoveryError> {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use harness::backup::balance;
+use harness::backup::{Ran, balance};
 use harness::http::Request;
 use harness::standby::traffic::Traffic;
 use harness::standby::{Site, assert_refused, follow, promote, seal_request, unseal_request};
@@ -101,4 +101,20 @@ fn a_node_that_does_not_know_its_clusters_format_confirms_no_unseal() {
     source.cluster.start(1);
     source.status_when(|_| true);
     assert_eq!(source.http().send_once(&unseal_request()).status, 503);
+}
+
+#[test]
+fn recover_refuses_a_standby_and_a_source_that_has_a_successor() {
+    let recover = |site: &mut Site| {
+        site.kill();
+        Ran::of(site.cluster.setups[0].subcommand(&["recover", "--accept-stale", "--yes"]))
+    };
+    let mut source = Site::new(3, 1).serving();
+    let mut standby = source.standby(1);
+    recover(&mut standby).fails(1, "is a standby's");
+    let mut standby = standby.following();
+    source.kill();
+    standby.cli(&["standby", "promote", "--source-lost"]).ok();
+    recover(&mut source).fails(1, "has taken over");
+    recover(&mut standby).ok();
 }

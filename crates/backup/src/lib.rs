@@ -49,6 +49,7 @@ pub use self::import::{Imported, import};
 pub use self::objects::Point;
 pub use self::restore::{RestoreOptions, Restored, restore};
 pub use self::service::{Backup, PointError};
+pub use self::standbys::has_successor;
 pub use self::status::{State, Status};
 pub use self::store::Store;
 pub use self::verify::{Verified, verify};

@@ -247,7 +247,10 @@ impl Backup {
         let (Some(worker), Some(slot)) = (worker, self.slots.get(shard as usize)) else {
             return;
         };
-        if let Some(promotion) = phase.promotion() {
+        // A recovery since the promotion has started a later timeline.
+        if let Some(promotion) = phase.promotion()
+            && promotion.ends.first() >= Some(&self.timeline().start())
+        {
             worker
                 .promoted_us
                 .store(promotion.time_us, Ordering::Relaxed);

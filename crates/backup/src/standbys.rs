@@ -106,6 +106,12 @@ pub(crate) struct CurrentSeal {
     pub(crate) successor: Option<Successor>,
 }
 
+/// Whether a standby has taken over from this timeline.
+pub async fn has_successor(store: &Store, timeline: u64) -> Result<bool, BackupError> {
+    let current = SourceFolder::new(store, timeline).current_seal().await?;
+    Ok(current.successor.is_some())
+}
+
 /// The folder of a source's timeline.
 #[derive(Debug, Clone)]
 pub(crate) struct SourceFolder {

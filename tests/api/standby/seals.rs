@@ -38,6 +38,8 @@ fn a_seal_outlasts_a_restart_and_an_unseal_makes_its_number_void() {
     source.wait_for("/v1/views/accounts/a", "/code", "sealed");
     assert_sealed(&source);
     source.wait_finding("cluster-sealed");
+    source.kill();
+    Ran::of(source.cluster.setups[0].subcommand(&["recover", "--yes"])).fails(1, "is sealed");
     source.restart();
     assert_sealed(&source);
 

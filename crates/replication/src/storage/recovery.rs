@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use openraft::{BasicNode, EntryPayload};
 use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::phase::{self, Phase};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
@@ -42,6 +43,8 @@ pub struct ReplicaSummary {
     pub last_position: u64,
     /// When its newest record was decided, in microseconds since the Unix epoch.
     pub last_time_us: Option<i64>,
+    /// Its phase once the whole log is applied.
+    pub phase: Phase,
 }
 
 fn end_at(id: RaftLogId) -> LogEnd {
@@ -80,8 +83,13 @@ pub fn inspect(
         ),
         None => (bounds.first_index, RaftStoredMembership::default()),
     };
+    let mut change = journal.last_phase_change(shard);
     while next < end {
         for entry in journal.peek_log(shard, next..end, READ_BYTES)? {
+            if let LogPayload::Records(records) = &entry.payload {
+                let last = records.iter().rfind(|it| phase::is_change(it));
+                change = last.cloned().or(change);
+            }
             follow(&mut membership, &entry)?;
             next = entry.index + 1;
         }
@@ -101,11 +109,13 @@ pub fn inspect(
         .map(|note| fence::open_note(&note))
         .transpose()?;
     let is_current = membership.log_id().map(end_at) > discarded_at;
+    let phase = change.as_ref().map(phase::phase_of).transpose()?;
     Ok(Some(ReplicaSummary {
         end: end_at(types::log_id_from_bytes(&bounds.last_meta)?),
         voters: membership.voter_ids().filter(|_| is_current).collect(),
         last_position: journal.last_position(shard)?,
         last_time_us,
+        phase: phase.flatten().unwrap_or_default(),
     }))
 }
 
