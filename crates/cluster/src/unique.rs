@@ -153,7 +153,7 @@ fn unavailable(reason: &str) -> Failure {
 
 /// A claim's unknown outcome is not the command's, whose events are dropped.
 fn not_stored(failure: Failure) -> Failure {
-    if failure.kind == FailureKind::StorageFull {
+    if failure.kind == FailureKind::StorageFull || failure.is_sealed() || failure.is_standby() {
         return failure;
     }
     let reason = failure.detail.trim_end_matches("; nothing was stored");
