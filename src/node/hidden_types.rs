@@ -33,3 +33,18 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
     types.register_hidden::<PhaseLog>()?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A standby fails at a type that is neither in `MOVED_TYPES` nor local by the backup's `rewrite::place`.
+    #[test]
+    fn a_standby_has_a_rule_for_every_hidden_type() {
+        let mut types = TypeRegistry::default();
+        register(&mut types).unwrap();
+        let mut local: Vec<&str> = types.hidden_names().collect();
+        local.retain(|name| !phalanx_backup::MOVED_TYPES.contains(name));
+        assert_eq!(local, ["_members", "_outbox", "_phase", "_purge"]);
+    }
+}

@@ -278,6 +278,12 @@ impl TypeRegistry {
         self.types.get(name).map(|(description, _)| &**description)
     }
 
+    /// The names of the hidden types, in order.
+    #[doc(hidden)]
+    pub fn hidden_names(&self) -> impl Iterator<Item = &'static str> {
+        self.hidden.keys().copied()
+    }
+
     /// All visible types, ordered by name.
     pub fn iter(&self) -> impl Iterator<Item = &TypeDescription> {
         self.types.values().map(|(description, _)| &**description)

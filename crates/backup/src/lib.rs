@@ -44,6 +44,7 @@ pub use self::catalog::{Target, is_point_name};
 pub use self::cut::{Cut, LeftOut, Progress};
 pub use self::erasure::{ErasureReport, erased_beyond};
 pub use self::error::BackupError;
+pub use self::follower::MOVED_TYPES;
 pub use self::history::{Leftovers, Survey, stored_positions, survey};
 pub use self::import::{Imported, import};
 pub use self::objects::Point;

@@ -32,6 +32,7 @@ pub(crate) use self::error::FollowError;
 use self::logs::Logs;
 pub(crate) use self::mark::Ending;
 use self::plan::Plan;
+pub use self::rounds::MOVED_TYPES;
 use self::rounds::Rounds;
 pub(crate) use self::service::serve;
 use crate::store::Store;

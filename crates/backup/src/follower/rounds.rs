@@ -23,7 +23,7 @@ use crate::cut::Cut;
 use crate::rewrite::{self, Placement};
 
 /// The hidden types that move like visible ones. One of a newer release may need a rule of its own.
-const MOVED_TYPES: [&str; 10] = [
+pub const MOVED_TYPES: [&str; 10] = [
     "_audit",
     BOOKKEEPING_TYPE,
     CALL_TYPE,
