@@ -104,14 +104,14 @@ impl Core {
             deps.journal.clone(),
             ClusterClock::new(Arc::clone(&deps.clock)),
         );
-        let mut core = Box::pin(Self::start_guarded(settings, &extra, deps, &clock, None)).await?;
+        let timeline = Timeline::default();
+        let mut core = Box::pin(Self::start_guarded(
+            settings, &extra, deps, &clock, &timeline, None,
+        ))
+        .await?;
         core.start_replica_purge(&extra, journal.clone(), ViewsHandle::default());
-        let unique = phalanx_cluster::unique::start(
-            &core.router,
-            &core.model,
-            journal.clone(),
-            Timeline::default(),
-        );
+        let unique =
+            phalanx_cluster::unique::start(&core.router, &core.model, journal.clone(), timeline);
         core.background.extend(unique);
         let deps = ErasureDeps {
             router: core.router.clone(),
@@ -134,6 +134,7 @@ impl Core {
         extra: &ExtraSettings,
         mut deps: CoreDeps,
         clock: &Arc<ClusterClock>,
+        timeline: &Timeline,
         guard: Option<Arc<dyn FoundingGuard>>,
     ) -> Result<Self, NodeError> {
         let services = Services::new(
@@ -145,7 +146,7 @@ impl Core {
         let services = Arc::new(
             services
                 .with_boundaries(deps.journal.layout().boundaries().clone())
-                .with_standby(extra.standby.is_on())
+                .with_standby(timeline.may_be_standby())
                 .with_state_cache(settings.actors.state_cache_bytes)
                 .with_max_resident_bytes(settings.actors.max_resident_bytes),
         );

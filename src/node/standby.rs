@@ -28,7 +28,7 @@ pub(super) struct Prepared {
     pub(super) timeline: Timeline,
     /// The store in `standby.from`.
     pub(super) source_store: Option<Store>,
-    /// False if `[standby]` was added to an ordinary cluster, whose empty shards must go on serving.
+    /// False if `[standby]` was added to an ordinary cluster, which must go on serving.
     pub(super) may_be_standby: bool,
 }
 

@@ -94,7 +94,7 @@ pub struct Services {
     pub(crate) layout: OnceLock<Layout>,
     pub(crate) max_effects: AtomicUsize,
     pub(crate) restricts_replays: AtomicBool,
-    is_standby: bool,
+    is_standby: Arc<AtomicBool>,
 }
 
 impl Services {
@@ -147,7 +147,7 @@ impl Services {
             layout: OnceLock::new(),
             max_effects: AtomicUsize::new(usize::MAX),
             restricts_replays: AtomicBool::new(false),
-            is_standby: false,
+            is_standby: Arc::default(),
         }
     }
 
@@ -162,7 +162,7 @@ impl Services {
     /// Sets whether a shard with an empty log waits to be founded as a standby's, instead of taking commands.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_standby(mut self, is_standby: bool) -> Self {
+    pub fn with_standby(mut self, is_standby: Arc<AtomicBool>) -> Self {
         self.is_standby = is_standby;
         self
     }

@@ -84,6 +84,7 @@ pub struct Timeline(Arc<Inner>);
 struct Inner {
     start: AtomicU64,
     is_drill: AtomicBool,
+    may_be_standby: Arc<AtomicBool>,
     undecided: Mutex<Option<Undecided>>,
     role: SharedRole,
 }
@@ -115,6 +116,7 @@ impl Timeline {
         Ok(Self(Arc::new(Inner {
             start: AtomicU64::new(name.start),
             is_drill: AtomicBool::new(name.is_drill),
+            may_be_standby: Arc::new(AtomicBool::new(name.start >= STANDBY_GAP)),
             undecided: Mutex::new(undecided),
             role: SharedRole::default(),
         })))
@@ -128,6 +130,12 @@ impl Timeline {
     /// Whether it comes from `restore --drill`.
     pub fn is_drill(&self) -> bool {
         self.0.is_drill.load(Ordering::Acquire)
+    }
+
+    /// Set once the timeline is high enough to be a standby's. Only a standby has empty logs there.
+    #[doc(hidden)]
+    pub fn may_be_standby(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0.may_be_standby)
     }
 
     /// Moves a node without a history to the timeline of the cluster that it joins. Returns whether
@@ -146,6 +154,7 @@ impl Timeline {
             leave()?;
             store(&blank.data_dir, name)?;
             self.0.is_drill.store(is_drill, Ordering::Release);
+            (self.0.may_be_standby).store(start >= STANDBY_GAP, Ordering::Release);
             self.0.start.store(start, Ordering::Release);
             *undecided = None;
             crate::info!(timeline = start, "joining a restored cluster");
@@ -376,6 +385,18 @@ mod tests {
         entries.store(1, Ordering::Relaxed);
         assert!(!founder.adopt(7.into(), || Ok(())).unwrap());
         assert_eq!(founder.start(), 0);
+    }
+
+    #[test]
+    fn a_joiner_learns_from_the_timeline_that_it_may_be_a_standby() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Timeline::open(directory.path(), || true).unwrap();
+        let joiner = open();
+        let flag = joiner.may_be_standby();
+        assert!(!flag.load(Ordering::Acquire));
+        joiner.adopt(STANDBY_GAP.into(), || Ok(())).unwrap();
+        assert!(flag.load(Ordering::Acquire));
+        assert!(open().may_be_standby().load(Ordering::Acquire));
     }
 
     #[test]

@@ -245,11 +245,7 @@ impl<'a> Launch<'a> {
             key_seed: rand::random(),
         };
         let peers = Arc::clone(&deps.peers);
-        let mut core_extra = extra.clone();
-        if !may_be_standby {
-            core_extra.standby.from.clear();
-        }
-        let core = Core::start_guarded(settings, &core_extra, deps, &clock, guard).await?;
+        let core = Core::start_guarded(settings, extra, deps, &clock, &timeline, guard).await?;
         let launch = Self {
             settings,
             extra,

@@ -1,5 +1,7 @@
 //! The phase in which a term runs, and the requests that it admits.
 
+use std::sync::atomic::Ordering;
+
 use super::Services;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::Failure;
@@ -39,7 +41,9 @@ impl TermPhase {
         let record = services.journal.last_phase_change(shard);
         let current = match record.as_ref().map(phase_of).transpose()?.flatten() {
             Some(stored) => stored,
-            None if services.is_standby && last_position == 0 => Phase::Unfounded,
+            None if services.is_standby.load(Ordering::Acquire) && last_position == 0 => {
+                Phase::Unfounded
+            }
             None => Phase::default(),
         };
         let sequence = record.map_or(0, |it| it.first_sequence);

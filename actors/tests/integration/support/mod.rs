@@ -119,7 +119,7 @@ impl World {
         );
         let services = Arc::new(
             services
-                .with_standby(options.is_standby)
+                .with_standby(Arc::new(options.is_standby.into()))
                 .with_state_cache(options.state_cache_bytes)
                 .with_max_resident_bytes(options.max_resident_bytes),
         );

@@ -96,6 +96,12 @@ async fn attempt(
             boundaries: describe(&manifest.boundaries),
         });
     }
+    let folder = SourceFolder::new(store, manifest.timeline);
+    // An emptied node of a promoted cluster returns to that, even if its registration is forgotten.
+    let successor = folder.current_seal().await?.successor;
+    if let Some(own) = successor.filter(|it| it.name == settings.name) {
+        return Ok(own.timeline);
+    }
     let mut highest = manifest.timeline;
     for shard in 0..manifest.shards {
         let folder = ShardFolder {
@@ -110,7 +116,6 @@ async fn attempt(
         timeline: choose_start(highest + STANDBY_GAP),
         time: Timestamp::now(),
     };
-    let folder = SourceFolder::new(store, manifest.timeline);
     let registration = folder.register(&settings.name, wanted).await?;
     crash_point!("standby::registered");
     Ok(registration.timeline)
@@ -121,6 +126,7 @@ mod tests {
     use super::*;
     use crate::manifest::Manifest;
     use crate::objects;
+    use crate::standbys::Successor;
 
     #[tokio::test]
     async fn founders_get_one_timeline_if_the_source_is_clear_and_the_layout_fits() {
@@ -146,5 +152,15 @@ mod tests {
         let first = register(&store, &settings, &fitting).await.unwrap();
         assert!(first > 2 * STANDBY_GAP);
         assert_eq!(register(&store, &settings, &fitting).await.unwrap(), first);
+
+        let successor = Successor {
+            name: settings.name.clone(),
+            timeline: first,
+            instance: 1,
+        };
+        folder.take_over(&successor).await.unwrap();
+        folder.forget(&settings.name).await.unwrap();
+        assert_eq!(register(&store, &settings, &fitting).await.unwrap(), first);
+        assert!(folder.standbys().await.unwrap().is_empty());
     }
 }
