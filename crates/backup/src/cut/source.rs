@@ -5,10 +5,13 @@
 
 use std::collections::VecDeque;
 
+use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::group::Tracker;
+use phalanx_actors::format::phase::PHASE_TYPE;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_base::timeline;
+use phalanx_cluster::membership::members::Members;
 
 use super::left_out::LeftOut;
 use super::{Bounds, visible_events};
@@ -189,6 +192,9 @@ impl Source {
         } else if self.is_after_target(record) {
             // This record must not delay later ones, and shards past the target take turns.
             self.merged_us.saturating_add(1)
+        } else if [PHASE_TYPE, Members::TYPE].contains(&record.stream.aggregate_type()) {
+            // A standby writes these between the older records that it copies, which they must not delay.
+            self.merged_us
         } else {
             record.time_us
         };

@@ -1,4 +1,4 @@
-//! Groups in a backup of one shard, also in shapes that no cluster writes.
+//! Cuts of small backups, also in shapes that no cluster writes.
 
 use std::collections::HashMap;
 
@@ -39,7 +39,10 @@ impl Log {
     }
 
     fn command(&mut self, id: &str, time_us: i64) {
-        let stream = account(id);
+        self.event(&account(id), time_us);
+    }
+
+    fn event(&mut self, stream: &StreamName, time_us: i64) {
         let sequence = self.sequences.entry(stream.clone()).or_default();
         *sequence += 1;
         let head = RecordHead {
@@ -92,22 +95,25 @@ impl Backup {
             _directory: directory,
             folder,
         };
+        Box::pin(backup.write_shard(segments)).await;
+        backup
+    }
+
+    /// Writes the shard of `folder`, as the last one of the backup.
+    async fn write_shard(&self, segments: &[&[Record]]) {
         let (mut head, mut previous) = (Head::default(), 0);
         for records in segments {
             head.segment = records[0].first_position;
             head.position = records[records.len() - 1].last_position();
-            let (bytes, checksum) = backup.folder.seal(previous, records, Encoding::Compressed);
-            backup
-                .put(&backup.folder.segment_name(head.segment), bytes)
+            let (bytes, checksum) = self.folder.seal(previous, records, Encoding::Compressed);
+            self.put(&self.folder.segment_name(head.segment), bytes)
                 .await;
             previous = checksum;
         }
-        backup
-            .put(&backup.folder.head_name(), objects::seal(&head))
+        self.put(&self.folder.head_name(), objects::seal(&head))
             .await;
-        let manifest = objects::seal(&Manifest::new("c", &Layout::new(1), 0));
-        backup.put(&Manifest::name(0), manifest).await;
-        backup
+        let manifest = objects::seal(&Manifest::new("c", &Layout::new(self.folder.shard + 1), 0));
+        self.put(&Manifest::name(0), manifest).await;
     }
 
     async fn put(&self, name: &str, bytes: Vec<u8>) {
@@ -281,4 +287,25 @@ async fn a_group_that_lacks_a_member_is_not_written() {
     let refused = write(&settings, &log.records).await.unwrap_err();
     assert!(refused.to_string().contains("inside a transaction"));
     assert!(!settings.node.data_dir.exists());
+}
+
+#[tokio::test]
+async fn a_standbys_own_records_do_not_delay_the_older_ones_after_them() {
+    for (kind, id) in [(phase::PHASE_TYPE, "mark.0"), ("_members", "cluster")] {
+        let (mut first, mut second) = (Log::default(), Log::default());
+        first.command("a", 1);
+        first.event(&StreamName::new(kind, id).unwrap(), 100);
+        first.command("a", 2);
+        second.command("b", 3);
+        let mut backup = Backup::of(&[&first.records]).await;
+        backup.folder.shard = 1;
+        Box::pin(backup.write_shard(&[&second.records])).await;
+
+        let cut = Box::pin(Cut::open(&backup.folder.store, &Target::Newest, None)).await;
+        let (mut cut, mut times) = (cut.unwrap(), Vec::new());
+        while let Some((_, records)) = cut.next(&mut |_| {}).await.unwrap() {
+            times.push(records[0].time_us);
+        }
+        assert_eq!(times, [1, 100, 2, 3], "{kind}");
+    }
 }
