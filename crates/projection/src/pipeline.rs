@@ -2,6 +2,7 @@
 
 mod inputs;
 mod merge;
+mod pacing;
 pub(super) mod plan;
 pub(super) mod projector;
 mod reader;

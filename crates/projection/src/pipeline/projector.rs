@@ -25,6 +25,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::inputs::{Inputs, RETRY_INTERVAL, any};
+use super::pacing::{self, Deadlines};
 use super::retry::{Attempt, Retried, RetryRecorder};
 use super::shared_pass::Passes;
 use super::supervisor::Job;
@@ -145,6 +146,8 @@ pub(crate) struct ProjectorState {
     /// Sample candidates from the current batch.
     picks: Picks,
     chunk_events: usize,
+    /// Whether the last batch has reached the end of its shards.
+    is_caught_up: bool,
     waker: Option<JoinHandle<()>>,
 }
 
@@ -191,6 +194,7 @@ impl Actor for Projector {
             paused: job.paused,
             picks: Picks::default(),
             chunk_events: FIRST_CHUNK_EVENTS,
+            is_caught_up: false,
             waker: None,
         })
     }
@@ -205,6 +209,7 @@ impl Actor for Projector {
         match message {
             ProjectorMessage::Wake => {
                 let next = Box::pin(state.advance()).await?;
+                state.is_caught_up = matches!(next, Next::AwaitEvents(_));
                 state.wake_for(next, myself);
             }
             ProjectorMessage::Retry {
@@ -263,15 +268,23 @@ impl ProjectorState {
         if build.is_suspended.load(Ordering::Relaxed) || self.inputs.lacks_room() {
             return Ok(Next::Blocked);
         }
-        let (began, until) = (self.inputs.begin_turn(), Instant::now() + BATCH_TIME);
+        let (began, mut until) = (self.inputs.begin_turn(), Instant::now() + BATCH_TIME);
         let max_rows = max_rows(&self.set.context.reader_activity);
-        let mut bytes_left =
-            self.set.context.batch_bytes * self.inputs.count().min(MAX_BATCH_READS);
+        let deadlines = self.pacing();
+        // A paced batch should hold the whole interval, even of a single shard.
+        let reads = deadlines.map_or(self.inputs.count().min(MAX_BATCH_READS), |_| {
+            MAX_BATCH_READS
+        });
+        let mut bytes_left = self.set.context.batch_bytes * reads;
+        let mut paced_until = deadlines.map(|it| it.projector);
         let next = loop {
             let Some(bytes) = self.inputs.fill(limits.as_ref()).await.map_err(Arc::new)? else {
                 break Next::AwaitShards;
             };
             bytes_left = bytes_left.saturating_sub(bytes);
+            if paced_until.is_some() {
+                self.chunk_events = self.chunk_events.min(pacing::CHUNK_EVENTS);
+            }
             let cut = self.handle_chunk().await?;
             let has_more_read = cut.is_some();
             match cut {
@@ -292,10 +305,28 @@ impl ProjectorState {
             {
                 break Next::Continue;
             }
-            tokio::task::yield_now().await;
+            if let Some(deadline) = paced_until
+                && pacing::pause(deadline, &self.set.context.reader_activity).await
+            {
+                until = Instant::now() + BATCH_TIME;
+            } else {
+                paced_until = None;
+                tokio::task::yield_now().await;
+            }
         };
+        if self.set.update.events > 0 && matches!(next, Next::AwaitEvents(_)) {
+            self.set.update.paced_until = deadlines.map(|it| it.writer);
+        }
         self.commit(matches!(next, Next::Continue)).await?;
         Ok(next)
+    }
+
+    /// The next batch is paced if its view is live, keeps up and has no readers.
+    fn pacing(&self) -> Option<Deadlines> {
+        let context = &self.set.context;
+        let is_paced =
+            self.is_caught_up && !self.set.build.is_rebuild() && context.reader_activity.is_gone();
+        is_paced.then(|| Deadlines::within(context.unread_interval))
     }
 
     /// Decodes and handles the oldest events that are read.

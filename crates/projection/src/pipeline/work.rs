@@ -61,6 +61,8 @@ pub(crate) struct Update {
     pub(crate) is_out_of_turn: bool,
     /// Its sender has more to do, so it does not wait for other batches.
     pub(crate) is_urgent: bool,
+    /// Nobody waits for it, so the writer may pause in its transaction until then.
+    pub(crate) paced_until: Option<tokio::time::Instant>,
 }
 
 /// All requests of a failed transaction share its error.

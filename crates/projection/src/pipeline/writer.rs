@@ -31,6 +31,7 @@ use tokio::time::Instant;
 
 use self::bulk_load::BulkLoad;
 use self::ledger::Ledger;
+use super::pacing::paced;
 use super::work::{Batch, Control, Outcome, Read, Update, Work, WriterHandle, max_rows};
 use crate::state::build::{Build, BuildId};
 use crate::state::error::StoreError;
@@ -335,6 +336,14 @@ impl Writer {
         result.map_err(Arc::new)
     }
 
+    /// Until when the transaction of these batches may pause; `None` if that would hold up other work.
+    fn paced_until(&self, batches: &[Batch]) -> Option<Instant> {
+        let all = batches.iter().chain(&self.pending);
+        // `None` sorts first.
+        let earliest = all.map(|it| it.update.paced_until).min()?;
+        earliest.filter(|_| self.loads.is_empty())
+    }
+
     async fn commit(&mut self, mut batches: Vec<Batch>) {
         let started = Instant::now();
         let mut builds: Vec<BuildId> = batches.iter().map(|batch| batch.build.id).collect();
@@ -344,7 +353,12 @@ impl Writer {
         let committed = if batches.iter().any(|it| it.build.sharing.borrowed.is_some()) {
             Box::pin(self.try_commit_borrowed(&mut batches)).await
         } else {
-            Box::pin(self.try_commit(&mut batches, &builds)).await
+            let (deadline, readers) = (
+                self.paced_until(&batches),
+                self.options.reader_activity.clone(),
+            );
+            let commit = Box::pin(self.try_commit(&mut batches, &builds));
+            paced(commit, deadline, &readers).await
         };
         if let Err(error) = committed {
             self.give_up(&builds, &error).await;

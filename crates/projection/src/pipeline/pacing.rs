@@ -1,0 +1,89 @@
+//! Spreads the work for views that nobody reads over their interval.
+//!
+//! In one burst, a second's events would occupy the runtime's threads long enough to delay commands. A lower thread
+//! priority cannot be raised again when a reader returns, but a pause can end at once.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use crate::state::reader_activity::ReaderActivity;
+
+/// The events that a projector handles between two pauses.
+pub(super) const CHUNK_EVENTS: usize = 256;
+/// How long the writer runs between two pauses: until the timer's next tick.
+const SLICE: Duration = Duration::from_micros(1);
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// Until when one batch may pause. The last fifth of the interval is left for catching up.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Deadlines {
+    pub(super) projector: Instant,
+    pub(super) writer: Instant,
+}
+
+impl Deadlines {
+    pub(super) fn within(interval: Duration) -> Self {
+        let now = Instant::now();
+        Self {
+            projector: now + interval * 3 / 10,
+            writer: now + interval * 8 / 10,
+        }
+    }
+}
+
+/// Pauses briefly. Returns `false` instead if the deadline has passed, or as soon as a view is read.
+pub(super) async fn pause(deadline: Instant, readers: &ReaderActivity) -> bool {
+    let mut returned = readers.returned();
+    Instant::now() < deadline
+        && readers.is_gone()
+        && timeout(PAUSE, returned.changed()).await.is_err()
+}
+
+/// Runs `work`, with pauses between its steps for as long as [`pause`] allows them.
+pub(super) async fn paced<F: Future + Unpin>(
+    mut work: F,
+    deadline: Option<Instant>,
+    readers: &ReaderActivity,
+) -> F::Output {
+    let Some(deadline) = deadline else {
+        return work.await;
+    };
+    loop {
+        if let Ok(output) = timeout(SLICE, &mut work).await {
+            return output;
+        }
+        if !pause(deadline, readers).await {
+            return work.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The simulated time for 100 steps of 2 ms each. A view is read before the step `read_at`.
+    async fn elapsed_ms(deadline_ms: Option<u64>, read_at: Option<u32>) -> u128 {
+        let (readers, began) = (ReaderActivity::new(false), Instant::now());
+        let work = Box::pin(async {
+            for step in 0..100 {
+                if read_at == Some(step) {
+                    readers.record_read();
+                }
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        });
+        let deadline = deadline_ms.map(|ms| began + Duration::from_millis(ms));
+        paced(work, deadline, &readers).await;
+        began.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_end_at_the_deadline_or_with_the_first_read() {
+        assert_eq!(elapsed_ms(None, None).await, 200);
+        assert_eq!(elapsed_ms(Some(1000), None).await, 300);
+        assert_eq!(elapsed_ms(Some(60), None).await, 220);
+        assert_eq!(elapsed_ms(Some(1000), Some(10)).await, 210);
+    }
+}
