@@ -126,7 +126,7 @@ impl<'a> Dispatcher<'a> {
             effects.deliverer.router.layout().clone(),
         );
         let reader = || Reader {
-            backlog: Backlog::new(shard, layout, effects.max_in_flight),
+            backlog: Backlog::new(shard, layout.clone(), effects.max_in_flight),
             head: Vec::new(),
             is_behind: false,
         };
