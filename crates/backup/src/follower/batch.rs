@@ -3,6 +3,7 @@
 use std::mem;
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
 use phalanx_actors::format::erasure::{self, PURGE_REQUEST_TYPE};
 use phalanx_actors::format::modules::{self, MODULES_TYPE};
@@ -10,6 +11,7 @@ use phalanx_actors::format::phase::{self, PHASE_TYPE, Phase};
 use phalanx_actors::format::record::{Draft, Record};
 use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_base::timeline::{self, GAP_TYPE};
 use phalanx_outbox::restore::{Mirror, STREAM_TYPE as OUTBOX_TYPE};
 
 use super::error::CopyError;
@@ -97,9 +99,15 @@ impl Batch {
         let contents = &mut self.contents;
         if contents.records.len() > count {
             let previous = mem::replace(&mut contents.last_old_position, record.first_position);
+            // A gap that is kept shrinks to one position.
+            let events = if timeline::is_gap(record) {
+                1
+            } else {
+                record.event_count
+            };
             contents
                 .moves
-                .push((record.first_position - previous, record.event_count));
+                .push((record.first_position - previous, events));
         }
         Ok(())
     }
@@ -157,8 +165,22 @@ impl Batch {
             PURGE_REQUEST_TYPE => self.state.purge.get_or_insert_default().fold(record)?,
             OUTBOX_TYPE => self.mirror_subscriptions(record)?,
             MODULES_TYPE => self.mirror_marker(record)?,
-            // The membership and gaps.
+            GAP_TYPE => self.keep_undo_marker(record)?,
+            // The membership.
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Without the marker of `restore --undo-erasures`, a restore of this cluster would repeat those erasures.
+    fn keep_undo_marker(&mut self, gap: &Record) -> Result<(), CopyError> {
+        let Some(until_us) = timeline::undone_until_us(gap) else {
+            return Ok(());
+        };
+        let time = Timestamp::from_microsecond(gap.time_us).unwrap_or_default();
+        let position = gap.first_position;
+        for marker in timeline::undo_gap_records(position - 1, position + 1, time, until_us)? {
+            self.push_bytes(marker.bytes);
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use phalanx_actors::format::{codec, erasure, group};
 use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_base::settings::BackupSettings;
+use phalanx_base::timeline;
 
 use super::batch::Batch;
 use super::error::CopyError;
@@ -382,6 +383,26 @@ async fn a_mark_locates_positions_inside_and_between_its_records() {
         found.map(|it| it.is_exact),
         [false, true, true, false, true, false]
     );
+}
+
+#[tokio::test]
+async fn only_a_gap_that_undoes_erasures_is_kept_and_takes_one_position() {
+    let mut pair = Pair::new(1, 2).await;
+    let time = jiff::Timestamp::UNIX_EPOCH;
+    pair.push_record(0, &timeline::gap_records(0, 101, time).unwrap()[0]);
+    pair.push_record(
+        0,
+        &timeline::undo_gap_records(100, 201, time, 7).unwrap()[0],
+    );
+    pair.ship(0).await;
+    let mut rounds = pair.resume().await;
+    let batches = rounds.poll().await.unwrap().unwrap();
+    assert_eq!(batches[0].contents.moves, [(101, 1)]);
+    pair.apply(batches);
+    for log in &pair.logs {
+        assert_eq!((log.len(), log[0].event_count), (1, 1));
+        assert_eq!(timeline::undone_until_us(&log[0]), Some(7));
+    }
 }
 
 #[test]
