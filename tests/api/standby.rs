@@ -7,6 +7,7 @@ mod erasure;
 mod following;
 mod lost;
 mod seals;
+mod shared_rows;
 
 use harness::client;
 use harness::http::Request;

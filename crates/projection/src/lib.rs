@@ -297,6 +297,7 @@ impl Projections {
         let writing_task = tasks.spawn("view-writer", writer.run());
         let upkeep_due = Arc::new(Notify::new());
         let context = ProjectorContext {
+            timeline: node.timeline.clone(),
             program,
             upkeep_due: Arc::clone(&upkeep_due),
             feed: Arc::clone(&deps.feed),

@@ -1,5 +1,6 @@
 //! The path from committed events to rows.
 
+mod copy_rounds;
 mod inputs;
 mod merge;
 mod pacing;

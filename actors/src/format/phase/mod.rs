@@ -157,7 +157,7 @@ pub struct Mark {
     pub number: u64,
     /// Its position.
     pub position: u64,
-    /// The progress of the copy, which is opaque here.
+    /// A version byte, the copied position of each source shard, and then the follower's own state.
     pub content: Vec<u8>,
 }
 
@@ -216,6 +216,21 @@ pub(crate) fn mark_of(record: &Record) -> Result<Mark, CodecError> {
         position: record.first_position,
         content,
     })
+}
+
+/// How far a standby's shard has copied at this record: the sum of the source's positions in a mark, or 0 at the
+/// founding. It is the same in all shards once a round is complete. `None` for any other record, or a damaged one.
+#[must_use]
+pub fn copy_progress(record: &Record) -> Option<u64> {
+    if record.stream.aggregate_type() != PHASE_TYPE {
+        return None;
+    }
+    if let Some(phase) = phase_of(record).ok()? {
+        return phase.is_standby().then_some(0);
+    }
+    let mark = mark_of(record).ok()?;
+    let (positions, _) = codec::take_borrowed::<Vec<u64>>(mark.content.get(1..)?).ok()?;
+    Some(positions.into_iter().fold(0, u64::saturating_add))
 }
 
 fn event_of(record: &Record) -> Result<PhaseEvent, CodecError> {

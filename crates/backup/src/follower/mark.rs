@@ -21,7 +21,7 @@ pub(super) type Move = (u64, u32);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
     /// A position of each source shard. This shard has its records up to its parent's, and they depend on nothing
-    /// beyond the others.
+    /// beyond the others. Views read it too, through [`phalanx_actors::format::phase::copy_progress`].
     pub(super) cut: Vec<u64>,
     /// The time of the parent's record at the cut.
     pub(super) time_us: i64,

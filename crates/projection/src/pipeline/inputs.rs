@@ -17,8 +17,10 @@ use phalanx_actors::format::retries::RETRIES_TYPE;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::timeline::Mode;
 use tokio::time::Instant;
 
+use super::copy_rounds;
 use super::merge::{self, Input};
 use super::projector::ProjectorContext;
 use super::shared_pass::PassReader;
@@ -141,7 +143,15 @@ impl Inputs {
         for (shard, input) in self.shards.clone().zip(&mut self.inputs) {
             *input = Input::after(shard, input.taken(), horizon.get(shard));
         }
+        self.leave_turn();
+    }
+
+    /// The next turn has other ends, which are not confirmed.
+    fn leave_turn(&mut self) {
         self.turn = None;
+        if self.ends == Ends::Confirmed {
+            self.ends = Ends::Assumed;
+        }
     }
 
     /// Whether a full disk blocks progress. Sets that failure on each lagging shard.
@@ -179,10 +189,7 @@ impl Inputs {
         if self.inputs.iter().any(Input::is_due) {
             return false;
         }
-        self.turn = None;
-        if self.ends == Ends::Confirmed {
-            self.ends = Ends::Assumed;
-        }
+        self.leave_turn();
         // After a start, the ends are confirmed only once there is an event.
         if self.ends == Ends::Assumed {
             let outages = self.outages.iter().zip(&mut self.was_left_out);
@@ -319,6 +326,7 @@ impl Inputs {
             Ends::Assumed => {
                 let now_us = self.context.clock.now().as_microsecond();
                 self.awaits_replicas
+                    || self.context.timeline.mode() == Mode::Standby
                     || now_us.saturating_sub(oldest_us) > CATCH_UP_AGE_US
                     || self.context.missing_shards.load(Ordering::Relaxed) > 0
             }
@@ -328,8 +336,16 @@ impl Inputs {
 
     /// Extends the turn to what the replicas here have yet to receive or to apply: after a downtime each of
     /// them catches up at its own pace. `false` while the end of a shard is unknown and worth waiting for.
+    ///
+    /// On a standby, older events may also be in batches that are not committed yet. Those are always waited for.
     async fn confirm_ends(&mut self) -> bool {
         let Self { context, build, .. } = self;
+        if context.timeline.mode() == Mode::Standby {
+            let waiting = copy_rounds::wait_until_complete(&*context.feed, self.shards.clone());
+            if !Box::pin(waiting).await {
+                return false;
+            }
+        }
         context.feed.look_around().await;
         let unreadable = context.feed.unreadable_shards();
         let mut is_known = true;

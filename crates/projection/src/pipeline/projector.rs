@@ -19,6 +19,7 @@ use phalanx_actors::projection::{DecodedEvent, ProjectionDefinition};
 use phalanx_actors::replay::ports::{Clock, Feed, Streams};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::timeline::Timeline;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -108,6 +109,7 @@ pub(crate) struct ProjectorContext {
     pub(crate) streams: Arc<dyn Streams>,
     pub(crate) recorder: Option<Arc<dyn RetryRecorder>>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) timeline: Timeline,
     /// How much a file may grow.
     pub(crate) room: Arc<DiskQuota>,
     pub(crate) writer: WriterHandle,

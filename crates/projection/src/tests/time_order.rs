@@ -5,11 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use phalanx_actors::format::record::Record;
+use phalanx_actors::format::phase::{Origin, PHASE_TYPE, Phase, PhaseEvent, change_record};
+use phalanx_actors::format::record::{Draft, Record};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::{Projection, ProjectionRegistry, Row, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_actors::testkit::{Projecting, projecting};
+use phalanx_base::timeline::{ClusterRole, Mode, STANDBY_GAP, Timeline, gap_records};
 use phalanx_domain::{Account, AccountEvent, Customer, CustomerEvent, Order, OrderEvent};
 use phalanx_journal::Journal;
 
@@ -390,4 +392,75 @@ fn the_test_kit_keeps_the_order_within_an_aggregate() {
         .given::<Account>("a", [opened.clone(), deposited.clone()])
         .given::<Account>("b", [opened, deposited])
         .then_same_in_any_order();
+}
+
+/// Starts the read side of a standby that has copied nothing yet.
+async fn start_standby(world: &mut World) -> (Projections, Timeline) {
+    let standby = Phase::Standby(Origin {
+        source: 0,
+        source_shards: 1,
+        instance: 1,
+    });
+    for shard in 0..SHARDS {
+        let mut records = gap_records(0, STANDBY_GAP, jiff::Timestamp::now()).unwrap();
+        records.push(change_record(shard, SHARDS, 1, 0, &standby).unwrap());
+        world.append(shard, records.iter().map(Draft::copy_of).collect());
+    }
+    let (node, registry) = (NodeOptions::default(), registry::<NamedOrders>());
+    let timeline = node.timeline.clone();
+    timeline.set_role(ClusterRole {
+        mode: Mode::Standby,
+        ..ClusterRole::default()
+    });
+    let started = Projections::start_on(node, &registry, world.options(), world.deps());
+    let projections = Box::pin(started).await.unwrap();
+    writes(&projections).await;
+    (projections, timeline)
+}
+
+fn stream_in(shard: ShardId, kind: &str) -> StreamName {
+    StreamName::in_shard(kind, "a", shard, SHARDS).unwrap()
+}
+
+/// Commits a batch that reaches this position of the source, and then a record of the standby's own.
+fn copy_batch(world: &mut World, shard: ShardId, mut drafts: Vec<Draft>, position: u8) {
+    let content = vec![1, 1, position];
+    drafts.push(
+        world.draft_with(&stream_in(shard, PHASE_TYPE), 1, 9, |head| {
+            Draft::new(head, 1, &[PhaseEvent::Marked { content }]).unwrap()
+        }),
+    );
+    world.append(shard, drafts);
+    let own = world.draft_with(&stream_in(shard, "_members"), 1, 9, |head| {
+        Draft::new(head, 1, &[0_u8]).unwrap()
+    });
+    world.append(shard, vec![own]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standbys_view_waits_until_all_shards_have_a_round_or_it_is_promoted() {
+    let mut world = World::new();
+    let (projections, timeline) = Box::pin(start_standby(&mut world)).await;
+    let views = projections.views();
+    assert_named(views, &world, 0).await;
+    let (customer, order) = (stream_in(0, "customer"), stream_in(1, "order"));
+    let cause = world.draft::<Customer>(customer.id(), &[registered(order.id())], 1);
+    let effect = world.draft::<Order>(order.id(), &[created(customer.id())], 2);
+
+    // After an interrupted round, marks of the same number may reach different positions.
+    copy_batch(&mut world, 0, Vec::new(), 1);
+    copy_batch(&mut world, 1, vec![effect], 3);
+    copy_batch(&mut world, 2, Vec::new(), 3);
+    let mut briefly = world.now();
+    briefly.wait = Duration::from_millis(300);
+    assert!(views.list("named", &[], &briefly).await.is_err());
+    copy_batch(&mut world, 0, vec![cause], 3);
+    assert_named(views, &world, 1).await;
+
+    // The last round of a lost source may stay incomplete.
+    let last = world.draft::<Customer>(customer.id(), &[registered("later")], 3);
+    copy_batch(&mut world, 0, vec![last], 4);
+    timeline.set_role(ClusterRole::default());
+    assert_named(views, &world, 1).await;
+    projections.stop().await;
 }

@@ -1,0 +1,62 @@
+//! Waits until all shards of a standby have the same part of the source's history.
+//!
+//! A standby copies in rounds, with one batch for each shard. The batches commit independently, so one shard may
+//! show an event while another lacks an earlier one. The mark that ends a batch tells how far its round goes.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use phalanx_actors::format::phase::{self, PHASE_TYPE};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::Feed;
+use phalanx_base::timeline::{STANDBY_GAP, record_at};
+
+/// The projector takes no messages while it waits.
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Waits until every shard has committed all rounds that any of them has now. Returns `false` if that takes too
+/// long, or a shard is unreadable or promoted.
+pub(super) async fn wait_until_complete(feed: &dyn Feed, shards: Range<ShardId>) -> bool {
+    let waiting = async {
+        let newest = all_reach(feed, shards.clone(), 0).await?;
+        all_reach(feed, shards, newest).await
+    };
+    matches!(tokio::time::timeout(TIMEOUT, waiting).await, Ok(Some(_)))
+}
+
+/// Waits until every shard's [`phase::copy_progress`] is at least `wanted`, and returns the highest.
+async fn all_reach(feed: &dyn Feed, shards: Range<ShardId>, wanted: u64) -> Option<u64> {
+    let mut waits = Vec::new();
+    for shard in shards {
+        waits.push(reach(feed, shard, wanted));
+    }
+    let reached: Option<Vec<u64>> = join_all(waits).await.into_iter().collect();
+    reached?.into_iter().max()
+}
+
+async fn reach(feed: &dyn Feed, shard: ShardId, wanted: u64) -> Option<u64> {
+    loop {
+        let end = feed.committed_position(shard);
+        let progress = progress_at(feed, shard, end).await?;
+        if progress >= wanted {
+            return Some(progress);
+        }
+        feed.wait_committed(shard, end).await;
+    }
+}
+
+/// The progress of a log that ends at `position`.
+async fn progress_at(feed: &dyn Feed, shard: ShardId, mut position: u64) -> Option<u64> {
+    while position >= STANDBY_GAP {
+        feed.wait_committed(shard, position - 1).await;
+        let record = record_at(feed, shard, position).await.ok()??;
+        let kind = record.stream.aggregate_type();
+        if kind == PHASE_TYPE || !kind.starts_with('_') {
+            return phase::copy_progress(&record);
+        }
+        // The standby records its own membership between batches.
+        position = record.first_position.saturating_sub(1);
+    }
+    Some(0)
+}
