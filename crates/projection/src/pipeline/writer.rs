@@ -8,6 +8,7 @@
 //! A batch that does not start at the stored offset is rejected, so no event is applied twice. Invariant: after a
 //! failed transaction, the `ledger` of each of its builds is loaded again.
 
+mod budget;
 mod bulk;
 mod bulk_load;
 mod control;

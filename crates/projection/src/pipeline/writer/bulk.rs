@@ -11,8 +11,8 @@ use phalanx_actors::projection::{Key, Scan};
 use phalanx_base::util::failpoints::crash_point;
 use tokio::time::Instant;
 
-use super::Writer;
 use super::bulk_load::{BulkLoad, Phase};
+use super::{Writer, budget};
 use crate::pipeline::work::{Batch, Control, Found, Read, Work, far_behind_events};
 use crate::state::build::Build;
 use crate::state::error::StoreError;
@@ -21,6 +21,8 @@ use crate::store::sqlite::commit_digest;
 
 /// A transaction of a flush takes no further slice after this time, or once other work waits.
 const TRANSACTION_TIME: Duration = Duration::from_millis(250);
+/// The same while views have no readers. Each commit rewrites most pages of an index with scattered values.
+const UNREAD_TRANSACTION_TIME: Duration = Duration::from_secs(4);
 /// The longest pause for other work, in which a live projector can read and then commit.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 /// How often an idle writer checks whether a load is due.
@@ -102,12 +104,7 @@ impl Writer {
             self.metrics.handled(&build.name, update.events);
         }
         let _gone = reply.send(absorbed.map(|()| update.workspace));
-        if self.loads.iter().map(BulkLoad::bytes).sum::<usize>() > self.options.buffer_bytes {
-            let buffering = self.loads.iter_mut().filter(|it| !it.is_flushing());
-            if let Some(largest) = buffering.max_by_key(|it| it.bytes()) {
-                largest.begin_flush();
-            }
-        }
+        budget::evict(&mut self.loads, self.options.buffer_bytes);
         None
     }
 
@@ -161,7 +158,7 @@ impl Writer {
 
     /// When [`Self::advance_loads`] is due at the latest.
     pub(super) fn loads_due(&self) -> Option<Instant> {
-        if self.loads.iter().any(BulkLoad::is_flushing) {
+        if budget::next_flush(&self.loads, self.options.buffer_bytes).is_some() {
             return Some(self.flush_at);
         }
         (!self.loads.is_empty()).then(|| Instant::now() + POLL_INTERVAL)
@@ -182,7 +179,7 @@ impl Writer {
                 load.held.retain(|work| matches!(work, Work::Control(_)));
             }
         }
-        let next = self.loads.iter().position(BulkLoad::is_flushing);
+        let next = budget::next_flush(&self.loads, self.options.buffer_bytes);
         let Some(at) = next.filter(|_| self.flush_at <= Instant::now()) else {
             return Vec::new();
         };
@@ -215,6 +212,13 @@ impl Writer {
         }
     }
 
+    fn transaction_time(&self, phase: Phase) -> Duration {
+        match phase {
+            Phase::Applying if self.options.reader_activity.is_gone() => UNREAD_TRANSACTION_TIME,
+            _ => TRANSACTION_TIME,
+        }
+    }
+
     fn has_other_work(&self) -> bool {
         !self.receiver.is_empty() || !self.pending.is_empty()
     }
@@ -226,7 +230,12 @@ impl Writer {
             false => self.options.room.lack(&load.build),
         };
         if failure.is_none() {
+            // The memory that staging has freed holds the transaction's pages, so that each is written once.
+            let used = load.bytes() + budget::used(&self.loads);
+            let free = self.options.buffer_bytes.saturating_sub(used);
+            Box::pin(self.store.set_extra_cache(free)).await;
             let flushed = Box::pin(self.try_flush(load)).await;
+            Box::pin(self.store.set_extra_cache(0)).await;
             if let Err(error) = flushed {
                 Box::pin(self.give_up(&[load.build.id], &error)).await;
                 failure = Some(error.to_string());
@@ -246,7 +255,7 @@ impl Writer {
             phase = Box::pin(load.step(phase, ledger, store)).await?;
             if std::mem::discriminant(&phase) != std::mem::discriminant(&load.phase)
                 || self.has_other_work()
-                || began.elapsed() >= TRANSACTION_TIME
+                || began.elapsed() >= self.transaction_time(phase)
             {
                 break;
             }

@@ -50,6 +50,8 @@ pub(super) struct BulkLoad {
     pub(super) held: Vec<Work>,
     /// Whether a request has needed the stored rows.
     pub(super) is_cut_short: bool,
+    /// Whether it is flushed to free its memory.
+    pub(super) is_evicted: bool,
     pub(super) table: StagedTable,
     notes: Vec<Note>,
     /// Slices that have left `rows`, until they are committed.
@@ -91,6 +93,7 @@ impl BulkLoad {
             moves: Vec::new(),
             held: Vec::new(),
             is_cut_short: false,
+            is_evicted: false,
             table: StagedTable::of(build, dialect),
             notes: Vec::new(),
             slices: Vec::new(),

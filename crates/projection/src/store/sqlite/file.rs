@@ -64,9 +64,14 @@ pub(crate) struct FileBackend {
     pub(crate) alarm: CorruptionAlarm,
 }
 
+/// The value of `PRAGMA cache_size` for the usual page cache and `extra_bytes` more.
+fn cache_size(extra_bytes: usize) -> String {
+    let bytes = phalanx_base::util::cgroup::scaled(16 << 20) + extra_bytes;
+    format!("-{}", bytes >> 10)
+}
+
 /// How every connection is opened.
 pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
-    let cache_kib = phalanx_base::util::cgroup::scaled(16 << 20) >> 10;
     SqliteConnectOptions::new()
         .filename(path)
         .journal_mode(SqliteJournalMode::Wal)
@@ -74,7 +79,7 @@ pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
         .synchronous(SqliteSynchronous::Normal)
         .busy_timeout(BUSY_TIMEOUT)
         .statement_cache_capacity(512)
-        .pragma("cache_size", format!("-{cache_kib}"))
+        .pragma("cache_size", cache_size(0))
         .pragma("temp_store", "MEMORY")
         // With `mmap`, an unreadable sector would kill the process instead of returning an error.
         .pragma("mmap_size", "0")
@@ -159,6 +164,16 @@ impl Store {
             .next()
             .map(|row| Fields::of(row).integer());
         Ok(was_busy.transpose()? == Some(0))
+    }
+
+    /// Sets by how much a file's page cache exceeds its usual size.
+    pub(crate) async fn set_extra_cache(&mut self, bytes: usize) {
+        let text = format!("PRAGMA cache_size = {}", cache_size(bytes));
+        if !self.is_shared()
+            && let Err(error) = self.run(&text, &[]).await
+        {
+            phalanx_base::debug!(%error, "failed to resize the page cache");
+        }
     }
 
     async fn wait_for_others(&mut self, at_most: Duration) -> Result<(), StoreError> {

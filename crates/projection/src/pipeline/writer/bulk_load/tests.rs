@@ -5,7 +5,7 @@ use phalanx_actors::projection::{ProjectionRegistry, Stored, Value};
 use phalanx_domain::views::Accounts;
 
 use super::*;
-use crate::pipeline::writer::{Writer, WriterOptions};
+use crate::pipeline::writer::{Writer, WriterOptions, budget};
 use crate::state::reader_activity::ReaderActivity;
 use crate::state::stored::BuildState;
 use crate::store::sqlite::check::check;
@@ -137,4 +137,36 @@ async fn a_live_view_commits_after_each_slice_of_a_flush() {
     }
     assert_eq!(next.shards[0].reached(), ROWS);
     assert_eq!(Box::pin(check(&path)).await.unwrap(), 2 * ROWS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loads_that_do_not_fit_together_take_turns() {
+    let mut registry = ProjectionRegistry::default();
+    registry.register::<Accounts>().unwrap();
+    let definition = registry.iter().next().unwrap();
+    let directory = tempfile::TempDir::new().unwrap();
+    let path = directory.path().join("views.sqlite");
+    let mut store = Box::pin(Store::open(&path, "journal", 1)).await.unwrap();
+    let mut loads = Vec::new();
+    for _ in 0..2 {
+        let build = Box::pin(store.create(definition, BuildState::Building)).await;
+        let mut load = filled(&Arc::new(build.unwrap()));
+        load.phase = Phase::Buffering;
+        loads.push(load);
+    }
+    let bytes = budget::used(&loads);
+    budget::evict(&mut loads, 2 * bytes);
+    assert_eq!(budget::next_flush(&loads, 2 * bytes), None);
+
+    while loads[1].phase != Phase::Applying {
+        budget::evict(&mut loads, bytes);
+        assert_eq!(budget::next_flush(&loads, bytes), Some(1));
+        Box::pin(step(&mut loads[1], &mut store, true)).await;
+    }
+    assert_eq!(budget::next_flush(&loads, bytes), None);
+    loads[1].is_cut_short = true;
+    assert_eq!(budget::next_flush(&loads, bytes), Some(1));
+    loads[1].is_cut_short = false;
+    assert_eq!(budget::next_flush(&loads[1..], bytes), Some(0));
+    store.close().await;
 }

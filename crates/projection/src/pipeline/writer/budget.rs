@@ -1,0 +1,38 @@
+//! Shares the memory for bulk loads among them.
+//!
+//! Loads that do not fit together take turns. Side by side, each would be flushed many times, in transactions that
+//! the reads of the others keep short.
+
+use super::bulk_load::{BulkLoad, Phase};
+
+pub(super) fn used(loads: &[BulkLoad]) -> usize {
+    loads.iter().map(BulkLoad::bytes).sum()
+}
+
+/// Begins the flush of the largest load if the memory is nearly used up. The rest lets the others continue until it
+/// is staged.
+pub(super) fn evict(loads: &mut [BulkLoad], budget: usize) {
+    let is_staging = loads.iter().any(|it| matches!(it.phase, Phase::Staging(_)));
+    let limit = if is_staging {
+        budget
+    } else {
+        budget - budget / 8
+    };
+    if used(loads) > limit {
+        let buffering = loads.iter_mut().filter(|it| !it.is_flushing());
+        if let Some(largest) = buffering.max_by_key(|it| it.bytes()) {
+            largest.is_evicted = true;
+            largest.begin_flush();
+        }
+    }
+}
+
+/// The index of the load whose flush continues next. Once staged, an evicted load waits while the others need much of
+/// the memory, unless a request needs its stored rows.
+pub(super) fn next_flush(loads: &[BulkLoad], budget: usize) -> Option<usize> {
+    let is_contended = used(loads) > budget / 4;
+    loads.iter().position(|load| match load.phase {
+        Phase::Applying if load.is_evicted && !load.is_cut_short => !is_contended,
+        _ => load.is_flushing(),
+    })
+}
