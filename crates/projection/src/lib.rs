@@ -560,9 +560,14 @@ async fn gauges(views: Views, store: String, upkeep_due: Arc<Notify>) {
     let mut rounds = tokio::time::interval(GAUGE_INTERVAL);
     let mut last = tokio::time::Instant::now();
     let mut before: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut mode = views.0.timeline.watch_mode();
     loop {
         tokio::select! {
             _ = rounds.tick() => {}
+            Ok(()) = mode.changed() => {
+                views.0.begin_upkeep();
+                continue;
+            }
             () = upkeep_due.notified() => {
                 views.0.begin_upkeep();
                 continue;

@@ -1,10 +1,11 @@
-//! A view that depends on the order between aggregates has the same rows after growing from one shard.
+//! A view that depends on the order between aggregates has the same rows after a switch.
 
 use std::ops::Range;
 
+use harness::cluster::SOON;
 use harness::http::Request;
 use harness::standby::Site;
-use harness::{build, client};
+use harness::{build, client, wait};
 use serde_json::json;
 
 /// Counts the steps, and those that came in their turn.
@@ -36,6 +37,13 @@ export default {
 };
 "#;
 
+fn source_with_steps(shards: u64) -> Site {
+    let source = Site::source(shards);
+    let deploy = Request::new("PUT", "/v1/modules/steps");
+    source.ok(&deploy.header("Content-Type", "text/javascript").body(STEPS));
+    source
+}
+
 fn take_steps(site: &Site, numbers: Range<u64>) {
     let mut http = site.http();
     for number in numbers {
@@ -55,9 +63,7 @@ fn the_order_of_one_shard_holds_in_the_first_copy_under_traffic_and_at_the_switc
     if build::lacks_failpoints("delayed batches of a standby") {
         return;
     }
-    let source = Site::source(1);
-    let deploy = Request::new("PUT", "/v1/modules/steps");
-    source.ok(&deploy.header("Content-Type", "text/javascript").body(STEPS));
+    let source = source_with_steps(1);
     take_steps(&source, 0..1000);
     // Small rounds, whose batches reach their leaders one after the other.
     let standby = Site::new(3, 4).standby_of(&source).with(|setup| {
@@ -75,4 +81,21 @@ fn the_order_of_one_shard_holds_in_the_first_copy_under_traffic_and_at_the_switc
     standby.take_over_from(&source);
     take_steps(&standby, 1600..1601);
     assert_in_turn(&standby, 1601);
+}
+
+#[test]
+fn the_order_of_several_shards_is_restored_after_the_switch() {
+    let source = source_with_steps(2);
+    let standby = source.standby(4);
+    take_steps(&source, 0..500);
+    standby.wait_for("/v1/views/steps/all", "/seen", 500);
+    let build = standby.get("/v1/projections/steps")["build"].clone();
+
+    standby.take_over_from(&source);
+    take_steps(&standby, 500..510);
+    wait::until("the view is rebuilt", SOON, || {
+        (standby.get("/v1/projections/steps")["build"] != build).then_some(())
+    });
+    assert_in_turn(&standby, 510);
+    standby.wait_for("/v1/projections/steps", "/state", "running");
 }

@@ -5,6 +5,7 @@
 //! | has other code, or a newer module runtime, than last attempted its dead letters | a retry of each, and a rebuild if a retry or a skip has left its mark on the rows |
 //! | has letters of events that an older program could not read | a retry of those |
 //! | has taken in a shard's events too late | a rebuild |
+//! | has merged events on a standby whose source has several shards | a rebuild after the promotion |
 //! | is early in a long [first fill](super::first_fill) | a rebuild |
 //! | has new events, or the [sample](super::sampling) of another program | a new sample, and a rebuild if that one differs. This holds for the next build too |
 //!
@@ -43,6 +44,7 @@ enum UpkeepError {
 enum Need {
     RetryAll { code: u64 },
     RetryTooNew,
+    MarkOutdated,
     Rebuild,
     BulkFill,
     Sample,
@@ -94,7 +96,7 @@ impl Shared {
         if self.needs_bulk_fill(entry) {
             return Some((live, Need::BulkFill));
         }
-        Self::need_of_live(entry).or_else(|| {
+        self.need_of_live(entry).or_else(|| {
             let (definition, mut builds) = (entry.definition(), entry.builds().into_iter());
             Some((
                 builds.find(|it| self.needs_sample(it, &definition))?,
@@ -103,9 +105,22 @@ impl Shared {
         })
     }
 
-    fn need_of_live(entry: &Entry) -> Option<(Arc<Build>, Need)> {
+    /// A source ships its shards independently, so their events may have reached this cluster out of time order.
+    fn is_promoted_from_several_shards(&self) -> bool {
+        let role = self.timeline.role();
+        let promotion = role.promotion.as_ref();
+        promotion.is_some_and(|it| it.origin.source_shards > 1)
+    }
+
+    fn need_of_live(&self, entry: &Entry) -> Option<(Arc<Build>, Need)> {
         let build = Some(entry.live()).filter(|live| live.definition.is_some())?;
         let notes = build.notes.lock().clone()?;
+        if notes.has_merged_on_standby
+            && !build.needs_rebuild()
+            && self.is_promoted_from_several_shards()
+        {
+            return Some((build, Need::MarkOutdated));
+        }
         let definition = entry.definition();
         let needs_rebuild =
             notes.needs_rebuild || (definition.has_zones() && notes.has_older_zones());
@@ -181,6 +196,7 @@ impl Views {
                 self.0.store_notes(&build, notes).await?;
             }
             Need::RetryTooNew => self.0.retry_letters(&build, true).await?,
+            Need::MarkOutdated => self.0.store_notes(&build, vec![Note::NeedsRebuild]).await?,
             Need::Sample => self.0.sample(&build, entry.definition()).await?,
             Need::BulkFill => {
                 self.replace(entry, false).await?;

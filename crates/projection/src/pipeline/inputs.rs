@@ -55,6 +55,8 @@ pub(super) struct Inputs {
     awaits_replicas: bool,
     /// An event of a shard that was left out is late if it is older than this.
     passed_us: Option<i64>,
+    /// Whether [`Note::MergedOnStandby`] is stored or in `notes`.
+    has_merged_on_standby: bool,
     /// Notes to store with the next offsets.
     notes: Vec<Note>,
     /// Purge records that a borrowed build has read, stored likewise.
@@ -100,11 +102,11 @@ impl Inputs {
             .collect();
         let input =
             |(shard, offset): (ShardId, &u64)| Input::after(shard, *offset, horizon.get(shard));
-        let passed_us = build
+        let (passed_us, has_merged_on_standby) = build
             .notes
             .lock()
             .as_ref()
-            .and_then(|notes| notes.passed_us);
+            .map_or((None, false), |it| (it.passed_us, it.has_merged_on_standby));
         Self {
             types: definition.aggregate_types().chain([RETRIES_TYPE]).collect(),
             passes: Box::new(PassReader::new(
@@ -123,6 +125,7 @@ impl Inputs {
             ends: Ends::Unknown,
             awaits_replicas: definition.awaits_replicas(),
             passed_us,
+            has_merged_on_standby,
             notes: Vec::new(),
             purges: Purges::default(),
         }
@@ -338,12 +341,16 @@ impl Inputs {
     /// them catches up at its own pace. `false` while the end of a shard is unknown and worth waiting for.
     ///
     /// On a standby, older events may also be in batches that are not committed yet. Those are always waited for.
+    /// Events that the source has yet to ship are not, so the build is noted for a rebuild after the promotion.
     async fn confirm_ends(&mut self) -> bool {
         let Self { context, build, .. } = self;
         if context.timeline.mode() == Mode::Standby {
             let waiting = copy_rounds::wait_until_complete(&*context.feed, self.shards.clone());
             if !Box::pin(waiting).await {
                 return false;
+            }
+            if !std::mem::replace(&mut self.has_merged_on_standby, true) {
+                self.notes.push(Note::MergedOnStandby);
             }
         }
         context.feed.look_around().await;

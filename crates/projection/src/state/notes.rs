@@ -24,6 +24,9 @@ pub(crate) struct BuildNotes {
     pub(crate) has_retries: bool,
     /// The time up to which it has taken in events while a shard was missing.
     pub(crate) passed_us: Option<i64>,
+    /// It has merged shards while a standby's copy was still growing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_merged_on_standby: bool,
     /// A replay would give other rows.
     pub(crate) needs_rebuild: bool,
     /// The code that made its rows is gone, or has met an event that it cannot read.
@@ -86,6 +89,8 @@ pub(crate) enum Note {
     },
     /// Takes an erased aggregate out of the sample.
     Forget(StreamName),
+    /// Never in a report, since only scoped builds are lent.
+    MergedOnStandby,
 }
 
 impl BuildNotes {
@@ -99,6 +104,7 @@ impl BuildNotes {
             Note::Code(code) => (self.code, self.runtime) = (Some(code), RuntimeVersion::default()),
             Note::HasRetries => self.has_retries = true,
             Note::Passed(time_us) => self.passed_us = time_us,
+            Note::MergedOnStandby => self.has_merged_on_standby = true,
             Note::NeedsRebuild => self.needs_rebuild = true,
             Note::Frozen => (self.is_frozen, self.needs_rebuild) = (true, true),
             Note::Erased(Position { shard, number }) => self.erased.raise(shard, number),

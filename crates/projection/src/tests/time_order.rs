@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use phalanx_actors::format::phase::{Origin, PHASE_TYPE, Phase, PhaseEvent, change_record};
+use phalanx_actors::format::phase::{
+    Origin, PHASE_TYPE, Phase, PhaseEvent, Promotion, change_record,
+};
 use phalanx_actors::format::record::{Draft, Record};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::{Projection, ProjectionRegistry, Row, Subscriptions, Table};
@@ -462,5 +464,60 @@ async fn a_standbys_view_waits_until_all_shards_have_a_round_or_it_is_promoted()
     copy_batch(&mut world, 0, vec![last], 4);
     timeline.set_role(ClusterRole::default());
     assert_named(views, &world, 1).await;
+    projections.stop().await;
+}
+
+fn promoted_from(source_shards: u32) -> ClusterRole {
+    let promotion = Promotion {
+        origin: Origin {
+            source: 0,
+            source_shards,
+            instance: 1,
+        },
+        time_us: 9,
+        predecessors: Vec::new(),
+        ends: Vec::new(),
+        left_out: Vec::new(),
+    };
+    ClusterRole {
+        promotion: Some(promotion),
+        ..ClusterRole::default()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_from_several_shards_rebuilds_a_view_once_also_after_a_restart() {
+    let mut world = World::new();
+    let (projections, _) = Box::pin(start_standby(&mut world)).await;
+    let (customer, order) = (stream_in(0, "customer"), stream_in(1, "order"));
+    let cause = world.draft::<Customer>(customer.id(), &[registered(order.id())], 1);
+    let effect = world.draft::<Order>(order.id(), &[created(customer.id())], 2);
+    // The order is shipped a round before its customer.
+    for (position, shard, draft) in [(1, 1, effect), (2, 0, cause)] {
+        copy_batch(&mut world, shard, vec![draft], position);
+        for other in (0..SHARDS).filter(|it| *it != shard) {
+            copy_batch(&mut world, other, Vec::new(), position);
+        }
+        let rows = all(projections.views(), "named", &world).await;
+        assert_eq!(rows[0]["name"], "");
+    }
+    // An outdated view would block the switch.
+    let before = projections.views().status("named").unwrap();
+    assert_eq!(before.state, Activity::Running);
+    projections.stop().await;
+
+    let (node, registry) = (NodeOptions::default(), registry::<NamedOrders>());
+    node.timeline.set_role(promoted_from(SHARDS));
+    let started = Projections::start_on(node, &registry, world.options(), world.deps());
+    let projections = Box::pin(started).await.unwrap();
+    let views = projections.views();
+    until("a new build", async || {
+        views.status("named").unwrap().build != before.build
+    })
+    .await;
+    assert_named(views, &world, 1).await;
+    let live = views.0.entries.get("named").unwrap().live();
+    let notes = live.notes.lock().clone().unwrap();
+    assert!(!notes.has_merged_on_standby && !notes.needs_rebuild);
     projections.stop().await;
 }
