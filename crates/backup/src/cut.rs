@@ -155,7 +155,7 @@ impl Cut {
         Ok(Self::new(manifest, points, sources, bounds))
     }
 
-    /// Continues a cut that has kept each shard's records up to `from`, with the module code up to `revision`.
+    /// Resumes a cut after the positions in `from`, with module code kept up to `revision`.
     ///
     /// With `until`, the shards end there or at damage, and what lacks a dependency is left out. Without it, this is
     /// a following cut.
@@ -215,7 +215,7 @@ impl Cut {
         }
     }
 
-    /// Makes a following cut look for new objects in the shards that it has read to their end.
+    /// Makes a following cut look for new objects in fully read shards.
     pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
         self.unqueued.clear();
         let mut listings = Vec::new();
@@ -228,7 +228,6 @@ impl Cut {
         try_join_all(listings).await.map(drop)
     }
 
-    /// Whether every shard is read as far as its log reached when the backup began.
     pub(super) fn has_first_copy(&self) -> bool {
         self.sources.iter().all(Source::has_first_copy)
     }

@@ -97,7 +97,7 @@ pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
     Ok(Survey::Unused(Leftovers(names)))
 }
 
-/// A standby would take a new cluster for its source, and a successor would seal it.
+/// A standby would mistake a new cluster for its source, and a successor would seal it.
 async fn is_followed(source: &SourceFolder) -> Result<bool, BackupError> {
     Ok(!source.standbys().await?.is_empty() || source.current_seal().await?.successor.is_some())
 }

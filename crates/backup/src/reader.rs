@@ -160,7 +160,7 @@ impl ShardReader {
         Ok(())
     }
 
-    /// Looks for new objects, if all that were listed have been read.
+    /// Looks for new objects once all listed ones are read.
     pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
         if self.records.is_empty() && self.listed.is_empty() {
             Box::pin(self.list(self.position + 1)).await?;

@@ -34,7 +34,7 @@ use super::new_directory::{DirectoryError, NewDirectory};
 use super::rewrite::{self, Placement};
 use super::store::Store;
 
-/// Begins the ids of the hidden streams that a restore writes or retires.
+/// The id prefix of hidden streams that a restore writes or retires.
 const ID_PREFIX: &str = "restore-";
 
 /// What to restore.
@@ -304,8 +304,8 @@ impl NewLog {
         })
     }
 
-    /// Keeps a record's position. The old membership moves to a stream that nobody reads, so the new
-    /// cluster knows none of the old nodes, and their ids are free. So do the phases, so it is never sealed.
+    /// Keeps a record's position. The old membership and phases move to streams that nobody reads, so the new
+    /// cluster knows no old nodes, can reuse their ids, and never starts sealed.
     async fn copy(&mut self, shard: ShardId, mut record: Record) -> Result<(), RestoreError> {
         let last = self.directory.last_position(shard);
         if record.first_position > last + 1 {

@@ -21,11 +21,11 @@ pub(super) enum Placement {
     /// It moves to this shard. A receipt or a header needs a new stream there, since its name was unique only within
     /// its old shard.
     Shard(ShardId),
-    /// It describes the old cluster or the old shard, and is not valid as it is.
+    /// It describes the old cluster or shard, and cannot be copied unchanged.
     Local,
     /// It is the header of a transaction that the layout does not allow.
     SplitHeader,
-    /// It is bookkeeping for several aggregates: these updates of effects, or a purge record, which has none.
+    /// It is bookkeeping for several aggregates: effect updates, or a purge record (an empty list).
     Updates(Vec<Update>),
 }
 

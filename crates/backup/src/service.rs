@@ -131,7 +131,7 @@ impl Backup {
             .filter(|_| self.timeline.mode() != Mode::Standby)
     }
 
-    /// The same for a shard that is led here, by its phase: the cached role may be stale.
+    /// Like [`Self::active_worker`], but checks a locally led shard's phase: the cached role may be stale.
     fn worker_for(&self, shard: ShardId) -> Option<&Worker> {
         let leadership = self.router.local_leadership(shard);
         let is_standby = leadership.is_some_and(|it| it.phase().is_standby());

@@ -53,7 +53,7 @@ struct Owner {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Report {
-    /// The writer's. The last report of a forgotten standby may arrive after its name is reused.
+    /// Identifies the writer: a forgotten standby's last report may arrive after its name is reused.
     pub(crate) timeline: u64,
     pub(crate) state: StandbyState,
     pub(crate) cause: Option<String>,
@@ -135,7 +135,7 @@ impl SourceFolder {
         self.read_or_create(&object, registration).await
     }
 
-    /// Whether `instance` owns the name. The first to ask does.
+    /// Whether `instance` owns the name. The first claim wins.
     pub(crate) async fn claim(&self, name: &str, instance: u64) -> Result<bool, BackupError> {
         let object = self.of_standby(name, OWNER);
         let owner = self.read_or_create(&object, Owner { instance }).await?;
@@ -175,8 +175,8 @@ impl SourceFolder {
         Box::pin(self.store.replace(&object, objects::seal(report))).await
     }
 
-    /// Returns whether anything of the standby was there. The registration goes first, since a running standby writes
-    /// the other objects again while it is registered.
+    /// Returns whether the standby had any objects. Deletes the registration first, since a running standby recreates
+    /// the others while it is registered.
     pub(crate) async fn forget(&self, name: &str) -> Result<bool, BackupError> {
         let mut was_known = false;
         for part in [REGISTRATION, OWNER, REPORT] {
@@ -271,7 +271,7 @@ impl SourceFolder {
         Ok(CurrentSeal { number, successor })
     }
 
-    /// Always reads the object back: a request that the client repeated reports its own write as a conflict.
+    /// Always reads the object back: a retried request reports its own write as a conflict.
     async fn read_or_create<T: Serialize + DeserializeOwned>(
         &self,
         object: &str,

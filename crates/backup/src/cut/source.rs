@@ -30,7 +30,7 @@ pub(super) struct Source {
     reader: Option<ShardReader>,
     /// The last position, if the target is a point.
     end: Option<u64>,
-    /// The position at which the backup is taken to end. Unlike after a point, later records count as lost.
+    /// Where the backup is assumed to end. Later records count as lost, unlike those after a point.
     limit: Option<u64>,
     /// The time of each point, with this shard's position in it.
     points: Vec<(i64, u64)>,
@@ -128,7 +128,7 @@ impl Source {
         self.position
     }
 
-    /// Looks for new objects, if all that were listed have been read.
+    /// Looks for new objects once all listed ones are read.
     pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
         match &mut self.reader {
             Some(reader) => Box::pin(reader.refresh()).await,
@@ -136,7 +136,7 @@ impl Source {
         }
     }
 
-    /// Whether all that the log held when its backup began has been taken.
+    /// Whether every record from before the backup began has been taken.
     pub(super) fn has_first_copy(&self) -> bool {
         let reader = self.reader.as_ref();
         reader.is_some_and(|it| it.head_damage().is_none() && it.first_copy_end() <= self.position)
@@ -193,7 +193,7 @@ impl Source {
             // This record must not delay later ones, and shards past the target take turns.
             self.merged_us.saturating_add(1)
         } else if [PHASE_TYPE, Members::TYPE].contains(&record.stream.aggregate_type()) {
-            // A standby writes these between the older records that it copies, which they must not delay.
+            // A standby interleaves these with older, copied records, which they must not delay.
             self.merged_us
         } else {
             record.time_us

@@ -34,10 +34,10 @@ pub(super) struct Batch {
 
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    /// Sealed records. The leader sets their positions.
+    /// Encoded records. The leader sets their positions.
     pub(super) records: Vec<Bytes>,
     pub(super) bytes: usize,
-    /// One for each record, except in the final batch, which has nothing with an old position.
+    /// One per record, except in the final batch, whose records have no old positions.
     pub(super) moves: Vec<Move>,
     last_old_position: u64,
     pub(super) visible_events: u64,
@@ -81,7 +81,7 @@ impl Batch {
         }
     }
 
-    /// Adds this shard's part of a record of its parent, unless an earlier batch had it.
+    /// Adds this shard's part of a parent's record, unless it is already copied.
     pub(super) fn copy(&mut self, record: &Record, placement: &Placement) -> Result<(), CopyError> {
         if record.first_position <= self.state.position(self.parent()) {
             return Ok(());
@@ -129,7 +129,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Adds a record with those of the updates that concern this shard, if any do.
+    /// Adds a record with this shard's updates, if there are any.
     pub(super) fn push_updates(
         &mut self,
         time_us: i64,
@@ -158,7 +158,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Takes over what a record says about the parent as a whole.
+    /// Applies a record that describes the parent shard as a whole.
     fn inherit(&mut self, record: &Record) -> Result<(), CopyError> {
         match record.stream.aggregate_type() {
             PHASE_TYPE => self.note_phase(record)?,

@@ -11,7 +11,7 @@ use crate::error::BackupError;
 /// A follower's error, by what its caller should do.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FollowError {
-    /// An election, overload or another follower. It passes by itself.
+    /// Transient: an election, overload or a competing follower.
     #[error("{0}")]
     Retry(String),
     /// An operator may have to act.

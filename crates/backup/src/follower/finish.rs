@@ -1,6 +1,6 @@
 //! Ends the copy: stores the ending, and gives each shard a final batch with its subscriptions and its purge request.
 //!
-//! Invariant: every decision is in shard 0 before another shard acts on it, so a repetition completes the same promotion.
+//! Invariant: every decision is stored in shard 0 before another shard acts on it, so a retry completes the same promotion.
 
 use jiff::Timestamp;
 use phalanx_actors::format::effects::Update;

@@ -20,11 +20,11 @@ use super::service::{Call, Locations, Records};
 /// Events that this node has copied from the source's backup into the standby.
 const EVENTS_TOTAL: &str = "phalanx_standby_events_total";
 
-/// How long a call is repeated through elections and overload.
+/// How long a call is retried during elections and overload.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The lists are by shard, and describe its newest known mark.
+/// The newest known mark of each shard.
 #[derive(Debug)]
 pub(super) struct Logs {
     router: Router,
@@ -35,7 +35,7 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    /// Knows no mark until [`Self::reload`].
+    /// Has no marks until [`Self::reload`].
     pub(super) fn new(router: Router, source_shards: u32) -> Self {
         metrics::counter!(EVENTS_TOTAL).increment(0);
         let shards = router.shards() as usize;
@@ -124,7 +124,7 @@ impl Logs {
         try_join_all(calls).await
     }
 
-    /// Locates positions of each shard's parent in that shard.
+    /// Translates each parent's positions into positions of its child shards.
     pub(super) async fn locate(
         &self,
         wanted: Vec<BTreeSet<u64>>,

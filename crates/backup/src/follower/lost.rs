@@ -26,7 +26,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Attempts while the store answers with errors.
 const ATTEMPTS: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Names in one line of the report.
+/// The most names per report line.
 const MAX_NAMES: usize = 20;
 
 const STORE_FAILED: &str = "perhaps the source's newest events and erasures: the store did not answer, or its backup \
@@ -43,7 +43,7 @@ pub(super) struct Loss {
     pub(super) left_out: Vec<String>,
 }
 
-/// What the backup has beyond the copy; `None` if the store fails.
+/// The uncopied part of the backup; `None` if the store fails.
 pub(super) async fn find_rest(plan: &Plan, states: &[State]) -> Result<Option<Rest>, CopyError> {
     for attempt in 1..=ATTEMPTS {
         let error = match within(LISTING_TIMEOUT, list_ends(plan)).await {
@@ -91,7 +91,7 @@ async fn list_end(folder: ShardFolder) -> Result<u64, BackupError> {
     Ok(head.position.max(last.unwrap_or(object.first)))
 }
 
-/// Copies `end.rest`. Clears it if the store fails, so that a repetition does not read on.
+/// Copies `end.rest`. Clears it if the store fails, so that a retry reads no further.
 pub(super) async fn copy_rest(
     plan: &Plan,
     logs: &mut Logs,
@@ -136,7 +136,7 @@ async fn try_copy_rest(
     Ok(loss)
 }
 
-/// Erases the aggregates whose tombstones are beyond `rest.from`, and not among those `copied` from there.
+/// Erases the aggregates with a tombstone after `rest.from`, except those in `copied`.
 pub(super) async fn keep_erased(
     plan: &Plan,
     rest: &Rest,
@@ -178,7 +178,7 @@ pub(super) async fn keep_erased(
     })
 }
 
-/// Reads all that the standby has copied again, to find the claims and pending effects of erased aggregates.
+/// Rereads the copied history to find the claims and pending effects of erased aggregates.
 async fn read_history(plan: &Plan, rest: &Rest) -> Result<ErasedAggregates, CopyError> {
     let erasures = within(
         READ_TIMEOUT,
@@ -279,7 +279,7 @@ fn list(names: &[String]) -> String {
     }
 }
 
-/// Returns false if the store is to be given up. An error that is not the store's is passed on.
+/// Returns false to give up on the store. Propagates errors that are not store failures.
 async fn wait_to_retry(error: CopyError, attempt: u32) -> Result<bool, CopyError> {
     if !error.is_store_failure() {
         return Err(error);

@@ -1,7 +1,7 @@
 //! The content of a mark: the follower's state in one shard, and the old positions of the batch before it.
 //!
-//! It is a version byte and then bincode: never reorder fields or variants. No purge reaches a mark, so it holds
-//! nothing of any event.
+//! It is a version byte and then bincode: never reorder fields or variants. Marks are never purged, so they hold
+//! no event data.
 
 use phalanx_actors::format::codec::{self, CodecError};
 use phalanx_actors::format::phase::{Mark, Predecessor};
@@ -14,14 +14,14 @@ use super::purge_request::PurgeRequest;
 
 const VERSION: u8 = 1;
 
-/// A record of a batch: its old position minus that of the record before it, and its number of events.
+/// A copied record's distance from the previous one in the old log, and its event count.
 pub(super) type Move = (u64, u32);
 
 /// What one shard of the standby has copied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
-    /// A position of each source shard. This shard has its records up to its parent's, and they depend on nothing
-    /// beyond the others. Views read it too, through [`phalanx_actors::format::phase::copy_progress`].
+    /// One position per source shard. The parent's is how far this shard has copied; the others bound its records'
+    /// dependencies. Views also read it, through [`phalanx_actors::format::phase::copy_progress`].
     pub(super) cut: Vec<u64>,
     /// The time of the parent's record at the cut.
     pub(super) time_us: i64,
@@ -49,14 +49,14 @@ pub(super) struct Seal {
     pub(super) position: u64,
 }
 
-/// What has become of the source.
+/// Why the copy ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ending {
     Sealed,
     Lost,
 }
 
-/// What a promotion decides first, so that a repetition has the same result.
+/// A promotion's decisions, stored first so that a retry has the same result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct End {
     pub(super) ending: Ending,
@@ -104,7 +104,7 @@ pub(super) fn decode(content: &[u8]) -> Result<(State, Vec<Move>), CopyError> {
     }
 }
 
-/// For each source shard, the state of the child that has least of it. `states` is by shard of the standby.
+/// For each source shard, the state of its slowest child. `states` is indexed by standby shard.
 pub(super) fn slowest_children(states: &[State]) -> Vec<&State> {
     let parents = states.first().map_or(0, |it| it.cut.len());
     let mut slowest = Vec::new();

@@ -46,7 +46,7 @@ pub(crate) struct FollowerDeps {
     /// The standby's timeline.
     pub(crate) timeline: u64,
     pub(crate) split_transactions: bool,
-    /// A round ends with the group that takes a batch to this size.
+    /// A round ends once a group fills a batch to this size.
     pub(crate) batch_bytes: usize,
 }
 
@@ -148,7 +148,7 @@ impl Follower {
         Ok(has_round)
     }
 
-    /// Ends the copy. A repetition has the same result, and an ending that is stored already wins.
+    /// Ends the copy. Idempotent: an already stored ending overrides `ending`.
     pub(crate) async fn finish(&mut self, ending: Ending) -> Result<Promotion, FollowError> {
         self.reading = None;
         self.logs.reload().await?;

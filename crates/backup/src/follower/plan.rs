@@ -15,7 +15,7 @@ use crate::store::Store;
 pub(super) struct Plan {
     pub(super) store: Store,
     pub(super) origin: Origin,
-    /// The standby's.
+    /// The standby's layout.
     pub(super) layout: Layout,
     pub(super) timeline: u64,
     pub(super) split_transactions: bool,

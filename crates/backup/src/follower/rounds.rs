@@ -22,7 +22,7 @@ use super::plan::Plan;
 use crate::cut::Cut;
 use crate::rewrite::{self, Placement};
 
-/// The hidden types that move like visible ones. One of a newer release may need a rule of its own.
+/// The hidden types that are placed like visible ones. A newer release's type may need its own rule.
 pub const MOVED_TYPES: [&str; 10] = [
     "_audit",
     BOOKKEEPING_TYPE,
@@ -41,16 +41,16 @@ const GROUPS_PER_YIELD: u64 = 256;
 /// A group or single record of a source shard, with the placement of each record.
 type Group = (ShardId, Vec<(Record, Placement)>);
 
-/// It cannot be used after an error, or after a cancelled call.
+/// Unusable after an error or a cancelled call.
 #[derive(Debug)]
 pub(super) struct Rounds {
     plan: Plan,
     cut: Cut,
     batches: Vec<Batch>,
-    /// The last record taken of each source shard, and its time.
+    /// The position and time of each source shard's last taken record.
     positions: Vec<u64>,
     times_us: Vec<i64>,
-    /// An error that is returned after the round that it has ended.
+    /// Deferred until the round that it interrupted has been returned.
     error: Option<CopyError>,
     is_source_lost: bool,
     /// If the source is lost: the streams whose tombstones were taken.
@@ -59,15 +59,15 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// Follows the backup from what the shards have.
+    /// Follows the backup from the shards' copied positions.
     pub(super) async fn following(plan: &Plan, states: &[State]) -> Result<Self, CopyError> {
         let from = mark::positions(states);
         let cut = plan.cut(&from, mark::revision(states), None).await?;
         Self::new(plan, states, cut, from)
     }
 
-    /// Reads the rest of a lost source's backup. It starts at `rest.from` whatever the shards have, because a
-    /// record is left out together with its dependents.
+    /// Reads the rest of a lost source's backup. Always starts at `rest.from`, because omitting a record must also
+    /// omit its dependents.
     pub(super) async fn of_rest(
         plan: &Plan,
         states: &[State],

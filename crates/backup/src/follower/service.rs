@@ -53,7 +53,7 @@ impl ServiceCall for Call {
     type Codec = Bincode;
 }
 
-/// Sealed records, each after its length. They travel as one byte string, which serde copies at once.
+/// Encoded, length-prefixed records. They are sent as one byte string, which serde copies in bulk.
 #[derive(Debug, Clone)]
 pub(super) struct Records(Bytes);
 
@@ -111,7 +111,7 @@ impl de::Visitor<'_> for RecordsVisitor {
     }
 }
 
-/// Answers the follower's calls to this node for as long as the result is kept.
+/// Answers the follower's calls until the result is dropped.
 pub(crate) fn serve(router: &Router, journal: Journal) -> Arc<dyn LeaderService> {
     let service: Arc<dyn LeaderService> = Arc::new(Service { journal });
     router.serve_leader_calls(Call::SERVICE, Arc::downgrade(&service));
@@ -210,8 +210,8 @@ fn read_mirror(journal: &Journal, shard: ShardId, generation: u64) -> Result<Mir
     Ok(mirror)
 }
 
-/// Searches the marks for the first that reaches each position. Later marks do not change the result, unless they
-/// have more of the parent.
+/// Finds the first mark that reaches each position. Later marks change the result only if they cover more of
+/// the parent's log.
 async fn locate(
     leadership: &Leadership,
     parent: ShardId,

@@ -24,7 +24,7 @@ use crate::store::Store;
 pub(super) const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval during a switch.
 pub(super) const FAST_INTERVAL: Duration = Duration::from_millis(25);
-/// A goal outlives its request, but not for so long that the promotion would surprise the operator.
+/// A goal outlives its request, but expires before a late promotion could surprise the operator.
 const GOAL_LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -113,7 +113,7 @@ impl Context {
         }
     }
 
-    /// For a standby phase. The cached role stands in for what a new leader does not know yet.
+    /// Summarizes a standby's progress. A new leader fills gaps from the cached role.
     pub(super) fn summary(&self, phase: Phase) -> Summary {
         let (role, progress) = (self.timeline.role(), self.progress.lock());
         let cached_us = role.has_caught_up.then_some(role.current_as_of_us);
@@ -138,7 +138,7 @@ impl Context {
     }
 
     /// Hands a request to the driver, and waits. Only a dry run succeeds here: a promotion ends the term of shard 0,
-    /// whereupon the router repeats the call.
+    /// so the router retries the call.
     pub(super) async fn promote(
         &self,
         origin: Origin,

@@ -29,7 +29,7 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// How long a step may delay the promotion after a lost source.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs until the standby is promoted, and the source's store knows that.
+/// Runs until the promotion is complete and recorded in the source's store.
 pub(super) async fn run(context: Arc<Context>) {
     let promotion = tokio::select! {
         promotion = Box::pin(drive(&context)) => promotion,
@@ -199,7 +199,7 @@ async fn found(context: &Context, phase: Phase) -> Result<Origin, FollowError> {
     Ok(origin)
 }
 
-/// The source is the timeline in which this cluster's own is registered.
+/// The source is the timeline that holds this cluster's registration.
 async fn new_origin(context: &Context) -> Result<Origin, Finding> {
     let store = &context.store;
     for source in Manifest::list(store).await? {

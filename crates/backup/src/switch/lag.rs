@@ -11,7 +11,7 @@ use crate::standbys::Shipped;
 pub(super) struct Lag {
     /// By shard of the source; empty until the store has been read.
     pub(super) shipped: Vec<Option<Shipped>>,
-    /// When the last step began that found nothing to apply.
+    /// The start time of the last step with nothing to apply.
     pub(super) empty_step_us: i64,
     /// By shard of the source; 0 while unknown.
     current_us: Vec<i64>,

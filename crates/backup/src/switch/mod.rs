@@ -1,4 +1,4 @@
-//! Runs a standby, and moves the service to it from its source. The two clusters share only the source's backup.
+//! Runs a standby, and switches over to it from its source. The two clusters share only the source's backup.
 //!
 //! ```text
 //! source:   seal N --> ship ---.                    unseal
@@ -6,7 +6,7 @@
 //! standby:  follow --> apply the seal --> create switches/N --> finish the copy --> promote
 //! ```
 //!
-//! Invariant: of an unseal and the promotions at one seal, only the one that created its object goes on.
+//! Invariant: when an unseal and promotions race for seal N, only the creator of `switches/N` proceeds.
 
 mod api;
 mod blockers;
@@ -295,7 +295,7 @@ impl Switch {
         }
     }
 
-    /// On the leader of shard 0, which is in this phase.
+    /// Called on shard 0's leader, with that shard's phase.
     fn summary(&self, phase: &Phase) -> Summary {
         let cause = match (&self.standby, phase.is_standby()) {
             (Some(context), true) => return context.summary(phase.clone()),
@@ -349,7 +349,7 @@ impl Switch {
                 reply.with(())
             }
             MemberCall::Blockers(reply) => {
-                // A standby without blockers is known to be following on all its members.
+                // "No blockers" must imply that every member knows the first copy is complete.
                 if !self.backup.timeline().role().has_caught_up {
                     Box::pin(self.role.refresh(false)).await?;
                 }

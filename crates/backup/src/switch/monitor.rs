@@ -17,7 +17,7 @@ use crate::manifest::Manifest;
 use crate::standbys::{CurrentSeal, Report, Shipped, SourceFolder, Standby};
 
 const POLLS_PER_REPORT: u32 = 5;
-/// Well below the silence that the source takes for a failure.
+/// Well below the source's timeout for a silent standby.
 const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const STALL_TIME: Duration = Duration::from_secs(10);
 
@@ -188,7 +188,7 @@ async fn report(context: &Context, origin: Origin) -> Result<(), Finding> {
     checked
 }
 
-/// Fails if the source's history goes on elsewhere.
+/// Fails if the source was restored, recovered or replaced.
 async fn check_source(context: &Context, origin: Origin, standby: &Standby) -> Result<(), Finding> {
     let CurrentSeal { number, successor } = context.folder(origin).current_seal().await?;
     if let Some(successor) = successor {

@@ -97,7 +97,7 @@ async fn attempt(
         });
     }
     let folder = SourceFolder::new(store, manifest.timeline);
-    // An emptied node of a promoted cluster returns to that, even if its registration is forgotten.
+    // A wiped node of a promoted cluster rejoins it, even if the registration was deleted.
     let successor = folder.current_seal().await?.successor;
     if let Some(own) = successor.filter(|it| it.name == settings.name) {
         return Ok(own.timeline);

@@ -27,7 +27,7 @@ struct Saved {
     role: ClusterRole,
 }
 
-/// Sets the role that the node starts with. `may_be_standby` decides if none is saved.
+/// Sets the node's initial role. Without a saved role, `may_be_standby` decides.
 pub fn load_role(data_dir: &Path, timeline: &Timeline, may_be_standby: bool) {
     let bytes = std::fs::read(data_dir.join(FILE)).unwrap_or_default();
     match serde_json::from_slice::<Saved>(&bytes) {

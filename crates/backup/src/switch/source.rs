@@ -109,7 +109,7 @@ impl Source {
     pub(super) async fn unseal(&self, deadline: Instant) -> Result<(), SwitchError> {
         let gate = self.router.require_format(FORMAT_WITH_PHASES, "an unseal");
         if let Err(failure) = gate.await {
-            // Only an old member rules out a seal. A new one may not know its cluster's format yet.
+            // Only an old-release member proves that nothing is sealed. This node may not know the format yet.
             return self.host.old_member().map(drop).ok_or(failure.into());
         }
         let Some(seal) = highest_seal(&self.phases(deadline).await?) else {
@@ -200,7 +200,7 @@ impl Source {
         }
     }
 
-    /// Updates [`Self::successor`] and [`Self::standbys`], as far as the store answers.
+    /// Updates [`Self::successor`] and [`Self::standbys`] if the store answers.
     pub(super) async fn read_store(&self) {
         let Ok(folder) = self.folder() else {
             return;
@@ -282,7 +282,7 @@ impl Source {
     }
 }
 
-/// What brings a shard in line with the store.
+/// The change that reconciles a shard with the store.
 fn due_change(phase: &Phase, current: &CurrentSeal) -> Option<PhaseChange> {
     let is_undone = seal_of(phase).is_some_and(|seal| seal < current.number);
     match current.successor {

@@ -84,7 +84,7 @@ pub(super) async fn unplanned(
     }
     let (folder, me) = (context.folder(origin), context.as_successor(origin));
     let named = async {
-        // An object in an emptied or unmounted store would stop nobody.
+        // Writing to an emptied or unmounted store would not fence the source.
         Manifest::read(&folder.store, folder.timeline).await?;
         folder.take_over(&me).await
     };
@@ -112,7 +112,7 @@ async fn in_time(
     }
 }
 
-/// Records a promotion in the source's store, which may have been away. All members try, since any may be lost.
+/// Records a promotion in the source's store, which may have been unreachable. All members try, since any may fail.
 pub(super) async fn announce(context: &Context, promotion: &Promotion) {
     let mut backoff = ANNOUNCE_BACKOFF;
     while !matches!(Box::pin(try_announce(context, promotion)).await, Ok(true)) {
@@ -123,7 +123,7 @@ pub(super) async fn announce(context: &Context, promotion: &Promotion) {
 /// Returns whether nothing is left to do.
 async fn try_announce(context: &Context, promotion: &Promotion) -> Result<bool, BackupError> {
     let folder = context.folder(promotion.origin);
-    // Without the registration, the folder is deleted, or another cluster's by now.
+    // No registration means that the folder was deleted, or reused by another cluster.
     let Some(standby) = monitor::registered(context, &folder).await? else {
         return Ok(!promotion.predecessors.is_empty());
     };
