@@ -54,8 +54,8 @@ pub async fn read(
     router.ask(shard, Call::Read, within).await
 }
 
-/// Stores the change if it applies, and returns the shard's phase once a term runs in it. After a failure the change
-/// may be stored; it is safe to repeat.
+/// Stores the change if it applies, and returns the phase once it is in effect. A failed call may have stored
+/// the change, and is safe to retry.
 pub async fn change(
     router: &Router,
     shard: ShardId,

@@ -30,7 +30,7 @@ const STEP_BYTES: usize = 1 << 20;
 /// Few, because each may run a module's code.
 const STEP_EFFECTS: usize = 16;
 
-/// Where a survey goes on. The default is its start.
+/// Where a survey resumes. The default is its start.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Cursor {
     pub shard: ShardId,

@@ -44,7 +44,7 @@ impl RequestError {
         matches!(self, Self::Plain(failure) if failure.is_erased())
     }
 
-    /// Whether the shard is sealed or a standby's, which a retry soon will not change.
+    /// Whether the shard is sealed or a standby's, so an immediate retry is pointless.
     pub(crate) fn is_refused_by_phase(&self) -> bool {
         matches!(self, Self::Plain(failure) if failure.is_sealed() || failure.is_standby())
     }

@@ -35,7 +35,7 @@ impl TypeSummary {
     pub(super) fn add_transaction(&mut self, participants: &[StreamName]) {
         self.transactions += 1;
         let types = participants.iter().map(|it| it.aggregate_type().to_owned());
-        // Every count above one gives the same answer.
+        // Any shard count above one gives the same answer.
         let layout = Layout::new(2);
         let mut pairs = participants.windows(2);
         if pairs.any(|pair| !layout.keeps_together(&pair[0], &pair[1])) {
@@ -76,7 +76,7 @@ impl TypeSummary {
     }
 
     /// The smallest boundaries that keep every transaction together, each named after its first type. A boundary
-    /// takes its types out of their partitions, so it also needs the types that have met them within one.
+    /// takes its types out of their partitions, so it must include their partners in single-partition transactions.
     pub fn boundaries(&self) -> Boundaries {
         self.connected
             .iter()

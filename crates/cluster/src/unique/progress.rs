@@ -57,7 +57,7 @@ pub struct TypePasses {
 }
 
 impl TypePasses {
-    /// Whether each of that many shards has a pass of this timeline.
+    /// Whether every shard has a pass of this timeline.
     fn is_of(&self, timeline: u64, shards: u32) -> bool {
         let has_pass = |shard: ShardId| {
             self.shards
@@ -76,7 +76,7 @@ impl TypePasses {
             };
             // A finding may belong to another shard now, so a pass with findings starts over.
             let is_done = parent.is_done && parent.findings.is_empty() && !parent.has_more;
-            // The status adds up the counts, so only one shard takes over each.
+            // The status sums the counts, so only one child shard inherits each.
             let keeps_count = is_done && shard < from_shards;
             let pass = Pass {
                 timeline,

@@ -107,8 +107,8 @@ pub async fn list(
     Ok((page.into_iter().flatten().collect(), next))
 }
 
-/// Omits a schedule whose target is erased. The schedule's leader can check that only within its own shard, which
-/// leaves format 2 schedules and targets in a boundary.
+/// Omits a schedule whose target is erased. The schedule's leader checks only its own shard, so it can miss
+/// format 2 schedules and targets in a boundary.
 async fn unless_erased(
     client: EffectsClient<'_>,
     scheduled: Scheduled,
