@@ -28,8 +28,8 @@ pub(super) struct Resharding {
     new: Vec<Cursor>,
     /// Whether each new shard has an undelivered event, which pins its checkpoint.
     owes: Vec<bool>,
-    /// The groups with an undelivered event, by new shard. With boundaries, a group may span old shards, so a delivered
-    /// event can follow such an event. It is then delivered again.
+    /// The groups with an undelivered event, by new shard. With boundaries, a group may span old shards, so its later
+    /// events may already be delivered. Those are delivered again.
     owing_groups: BTreeSet<(usize, u64)>,
 }
 
