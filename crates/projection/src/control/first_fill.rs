@@ -1,7 +1,7 @@
 //! Turns the long first fill of a view into a rebuild, which loads in bulk. The live build is suspended meanwhile.
 //!
-//! So no reader can meet a build in the middle of its flush. Nothing of this is stored: each round of the upkeep
-//! decides anew, also because a new member learns only after its start how long the log is.
+//! This keeps readers from seeing a half-flushed build. The decision is not stored: each upkeep round makes it
+//! again, partly because a new member learns the log's length only after it starts.
 
 use std::sync::atomic::Ordering;
 
@@ -12,11 +12,11 @@ use crate::state::build::Build;
 use crate::state::coverage::Coverage;
 use crate::state::entry::Entry;
 
-/// A rebuild repeats the live build's work, so that build must lack this many times the events that it has.
+/// The minimum ratio of remaining to handled events, since a rebuild repeats the live build's work.
 const MIN_BACKLOG_RATIO: u64 = 4;
 
 impl Shared {
-    /// Whether a build lacks enough events for a bulk load, and more than `ratio` times those that it has.
+    /// Whether a build's backlog justifies a bulk load, and exceeds `ratio` times its handled events.
     pub(super) fn is_far_behind(&self, build: &Build, ratio: u64) -> bool {
         let (feed, mut done, mut left) = (&*self.feed, 0, 0);
         for (shard, progress) in build.by_shard() {
@@ -38,8 +38,8 @@ impl Shared {
             && self.is_far_behind(&live, MIN_BACKLOG_RATIO)
     }
 
-    /// Suspends a live build that answers nothing and is less than half done, for as long as its rebuild works. If
-    /// that fails, the live build goes on, and reports the failure or answers as it would without a rebuild.
+    /// Suspends a live build that serves no queries yet and is less than half done. If its rebuild fails, the live
+    /// build resumes, and reports the failure or answers as usual.
     pub(super) fn update_suspension(&self, entry: &Entry) {
         let builds = entry.builds();
         let live = &builds[0];

@@ -146,7 +146,7 @@ impl Lender {
         if entry.is_paused() || !build.definition.as_ref()?.is_scoped() {
             return None;
         }
-        // Holders neither load in bulk nor know of a suspension.
+        // Holders of a loan support neither bulk loads nor suspension.
         if (build.is_rebuild() && self.shared.is_far_behind(build, 0))
             || build.is_suspended.load(Ordering::Relaxed)
         {

@@ -269,7 +269,7 @@ impl Shared {
         // From now on the view waits for it.
         new.beside.store(false, Ordering::Relaxed);
         new.rebuild.store(false, Ordering::Relaxed);
-        // The old build keeps running while the new one flushes a last bulk load, and then takes in what came meanwhile.
+        // The old build keeps running while the new one flushes its last bulk load and catches up again.
         for _ in 0..2 {
             for (new, old) in new.shards.iter().zip(&old.shards) {
                 new.wait(new.handled().max(old.reached())).await;

@@ -345,8 +345,8 @@ impl Round {
     }
 }
 
-/// How many views may be rebuilt at once. Together they may double a file, whose rewrite then needs twice its rows,
-/// while one after the other they reuse its pages. A server's free space is unknown.
+/// How many views may be rebuilt at once. Concurrent rebuilds may double the file, and rewriting it needs twice the
+/// rows' size; sequential ones reuse pages. A database server's free space is unknown.
 fn concurrent_rebuilds(shared: &Shared, used_bytes: u64) -> usize {
     let needed = used_bytes.saturating_mul(3);
     if shared.lock_demand.is_none() && shared.room.missing_for(needed).is_none() {

@@ -175,7 +175,7 @@ impl Views {
             build: live.id,
             state,
             aggregate_types: entry.definition().aggregate_types().collect(),
-            // Without a standby's lag behind its source, which has its own status and alerts.
+            // Excludes a standby's lag behind its source, which has its own status and alerts.
             lag: reached.lag(&live, &*self.0.feed, &*self.0.clock),
             events_handled: live.handled.load(std::sync::atomic::Ordering::Relaxed),
             events_per_second: f64::from_bits(

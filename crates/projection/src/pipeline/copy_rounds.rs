@@ -12,7 +12,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Feed;
 use phalanx_base::timeline::{STANDBY_GAP, record_at};
 
-/// The projector takes no messages while it waits.
+/// Short, since a waiting projector handles no messages.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Waits until every shard has committed all rounds that any of them has now. Returns `false` if that takes too

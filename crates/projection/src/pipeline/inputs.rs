@@ -149,7 +149,7 @@ impl Inputs {
         self.leave_turn();
     }
 
-    /// The next turn has other ends, which are not confirmed.
+    /// The next turn must confirm its own end positions.
     fn leave_turn(&mut self) {
         self.turn = None;
         if self.ends == Ends::Confirmed {
@@ -340,8 +340,8 @@ impl Inputs {
     /// Extends the turn to what the replicas here have yet to receive or to apply: after a downtime each of
     /// them catches up at its own pace. `false` while the end of a shard is unknown and worth waiting for.
     ///
-    /// On a standby, older events may also be in batches that are not committed yet. Those are always waited for.
-    /// Events that the source has yet to ship are not, so the build is noted for a rebuild after the promotion.
+    /// On a standby, it always waits for uncommitted batches, which may hold older events. It does not wait for
+    /// events that the source has not shipped, so it marks the build for a rebuild after the promotion.
     async fn confirm_ends(&mut self) -> bool {
         let Self { context, build, .. } = self;
         if context.timeline.mode() == Mode::Standby {

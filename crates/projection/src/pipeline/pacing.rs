@@ -1,4 +1,4 @@
-//! Spreads the work for views that nobody reads over their interval.
+//! Spreads the work for unread views over their commit interval.
 //!
 //! In one burst, a second's events would occupy the runtime's threads long enough to delay commands. A lower thread
 //! priority cannot be raised again when a reader returns, but a pause can end at once.
@@ -15,7 +15,7 @@ pub(super) const CHUNK_EVENTS: usize = 256;
 const SLICE: Duration = Duration::from_micros(1);
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Until when one batch may pause. The last fifth of the interval is left for catching up.
+/// When a batch must stop pausing. The interval's last fifth is left for catching up.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Deadlines {
     pub(super) projector: Instant,

@@ -358,7 +358,7 @@ impl ProjectorState {
     /// Stores what is handled, and moves each shard's offset past what is taken.
     async fn commit(&mut self, is_urgent: bool) -> Result<(), ProjectorError> {
         let moves = self.inputs.moves();
-        // Other nodes see nothing but what is stored, and a bulk load ends by its own offsets.
+        // Other nodes see only stored offsets, and a bulk load's own offsets decide when it ends.
         let is_buffered = moves.iter().any(|it| {
             self.set
                 .build

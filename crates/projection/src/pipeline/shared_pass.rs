@@ -1,7 +1,7 @@
 //! Lets rebuilds that are far behind share their reads of the log.
 //!
-//! A *pass* keeps the pages that were last read of one shard. The first reader at its end fetches the next page, after a
-//! bounded wait for those who still need the oldest. A reader that finds no page for itself begins another pass.
+//! A *pass* caches one shard's most recently read pages. The first reader at its end fetches the next page, after a
+//! bounded wait for readers that still need the oldest. A reader that finds no suitable page begins another pass.
 //!
 //! Invariant: a reader gets only pages that have all records of its types, and were read under its horizon or a later one.
 
@@ -19,12 +19,12 @@ use tokio::time::Instant;
 
 use crate::state::build::Build;
 
-/// The pages of a pass over all shards.
+/// A pass's cache size, summed over all shards.
 const WINDOW_BYTES: usize = 16 << 20;
 /// A projector's longest wait for others. It earns that time back while it does not wait.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// A pass is not joined at an older page, which may show aggregates that were erased since.
+/// Readers do not join at an older page, which may show aggregates erased since.
 const MAX_JOIN_AGE: Duration = Duration::from_secs(2);
 
 /// The passes of a store.
@@ -32,7 +32,7 @@ const MAX_JOIN_AGE: Duration = Duration::from_secs(2);
 pub(crate) struct Passes {
     by_shard: Mutex<HashMap<ShardId, Vec<Weak<Pass>>>>,
     max_pages: usize,
-    /// A reader that lacks no more events of a shard than this reads alone.
+    /// A reader at most this many events behind in a shard reads alone.
     min_lag: u64,
 }
 
@@ -183,7 +183,7 @@ pub(super) struct PassReader {
     passes: Arc<Passes>,
     build: Arc<Build>,
     joined: HashMap<ShardId, Arc<Member>>,
-    /// How long it could still wait when its last wait ended, and when that was.
+    /// The remaining wait allowance, and when the last wait ended.
     credit: (Duration, Instant),
 }
 

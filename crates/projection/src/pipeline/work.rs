@@ -34,7 +34,7 @@ pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
     }
 }
 
-/// A rebuild that lacks more events than this loads in bulk. Fewer are not worth the staging, unless the buffer is small.
+/// The backlog above which a rebuild loads in bulk. Less is not worth staging, unless the buffer is small.
 pub(crate) fn far_behind_events(buffer_bytes: usize) -> u64 {
     match buffer_bytes {
         0 => u64::MAX,

@@ -63,7 +63,7 @@ pub(crate) struct Shared {
     /// Whether a view answers only once it has caught up.
     pub(crate) tracks_coverage: AtomicBool,
     pub(crate) max_group_rows: u64,
-    /// A rebuild that lacks more events than this loads in bulk.
+    /// The backlog above which a rebuild loads in bulk.
     pub(crate) far_behind_events: u64,
     /// Stands for the code of the views in Rust.
     pub(crate) program: u64,

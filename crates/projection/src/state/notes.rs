@@ -14,7 +14,7 @@ use super::sample::Sample;
 pub(crate) struct BuildNotes {
     /// The code that has attempted all of its dead letters.
     pub(crate) code: Option<u64>,
-    /// The module runtime that `code` ran on then.
+    /// The module runtime version that ran `code`.
     #[serde(
         default = "RuntimeVersion::unrecorded",
         skip_serializing_if = "RuntimeVersion::is_unrecorded"
@@ -58,7 +58,7 @@ impl Default for RuntimeVersion {
 }
 
 impl RuntimeVersion {
-    /// That of release 0.4.0.
+    /// The version in release 0.4.0.
     pub(crate) fn unrecorded() -> Self {
         Self(0)
     }

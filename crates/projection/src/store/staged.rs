@@ -1,7 +1,7 @@
 //! Stores the rows of a bulk load as numbered slices, until they are applied to the build's tables.
 //!
-//! Meanwhile the table of slices is listed among the build's tables. So checksums, scrubs and purges cover it, and a
-//! release that does not know it finds other tables than its definition has, and drops the build.
+//! Meanwhile the table of slices is listed among the build's tables. So checksums, scrubs and purges cover it, and an
+//! older release sees a mismatch with its definition and drops the build.
 //!
 //! Invariant: slices count only once they are sealed, which happens in the transaction that moves the offsets.
 
@@ -204,7 +204,7 @@ impl StagedTable {
         }))
     }
 
-    /// Drops the empty table, outside a transaction. One that a backup has locked is dropped with its build.
+    /// Drops the empty table, outside a transaction. If a backup locks it, it is dropped with its build.
     pub(crate) async fn remove(&self, store: &mut Store) {
         let text = format!("DROP TABLE IF EXISTS {}", quoted(&self.stored_as));
         let dropped = match store.is_shared() {

@@ -1,7 +1,7 @@
-//! Shares the memory for bulk loads among them.
+//! Divides the memory budget among bulk loads.
 //!
-//! Loads that do not fit together take turns. Side by side, each would be flushed many times, in transactions that
-//! the reads of the others keep short.
+//! Loads that do not fit together take turns. Run concurrently, each would be flushed many times, in transactions
+//! cut short by the others' reads.
 
 use super::bulk_load::{BulkLoad, Phase};
 
@@ -9,7 +9,7 @@ pub(super) fn used(loads: &[BulkLoad]) -> usize {
     loads.iter().map(BulkLoad::bytes).sum()
 }
 
-/// Begins the flush of the largest load if the memory is nearly used up. The rest lets the others continue until it
+/// Starts flushing the largest load when memory is nearly full. The headroom lets the others continue until it
 /// is staged.
 pub(super) fn evict(loads: &mut [BulkLoad], budget: usize) {
     let is_staging = loads.iter().any(|it| matches!(it.phase, Phase::Staging(_)));

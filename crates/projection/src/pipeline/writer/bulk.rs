@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a build is not buffered after it has needed its stored rows: it is likely to need them again.
 const COOLDOWN: Duration = Duration::from_secs(5);
-/// How long a writer that stops may spend on staging.
+/// The time limit for staging at shutdown.
 const STAGING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a request needs of its build's load.
@@ -164,7 +164,7 @@ impl Writer {
         (!self.loads.is_empty()).then(|| Instant::now() + POLL_INTERVAL)
     }
 
-    /// Runs one transaction of a flush, if one is due. After its last, returns the requests that have waited.
+    /// Runs one flush transaction, if due. Returns the held requests once the flush is complete.
     pub(super) async fn advance_loads(&mut self) -> Vec<Work> {
         if self.store.may_write().is_err() {
             // All projectors stop, and the next writer plans from what is stored.

@@ -24,7 +24,7 @@ use crate::state::stored::OffsetMove;
 use crate::store::Store;
 use crate::store::staged::{SEAL, StagedTable};
 
-/// The work that a kill may cost. Each flush may rewrite all rows, so they should be rare.
+/// Bounds the work lost in a crash. Long, because each flush may rewrite all rows.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The memory of a note, with its stream's name.
@@ -33,7 +33,7 @@ const NOTE_BYTES: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Buffering,
-    /// So many slices are staged.
+    /// The number of staged slices.
     Staging(usize),
     Applying,
     Done,
@@ -41,7 +41,7 @@ pub(super) enum Phase {
 
 pub(super) struct BulkLoad {
     pub(super) build: Arc<Build>,
-    /// As committed.
+    /// The last committed phase.
     pub(super) phase: Phase,
     pub(super) rows: RowBuffer,
     /// By shard, from the stored offset to the buffered one. Empty if an earlier writer began the load.
@@ -56,7 +56,7 @@ pub(super) struct BulkLoad {
     notes: Vec<Note>,
     /// Slices that have left `rows`, until they are committed.
     slices: Vec<String>,
-    /// Where the shards ended when it began.
+    /// Each shard's end when the load began.
     ends: Vec<u64>,
     began: Instant,
 }
@@ -116,7 +116,7 @@ impl BulkLoad {
         }
     }
 
-    /// Whether it should be flushed, whatever memory is left.
+    /// Whether to flush regardless of free memory.
     pub(super) fn is_due(&self) -> bool {
         let mut shards = self.build.shards.iter().zip(&self.ends);
         shards.all(|(progress, end)| progress.handled() >= *end)
@@ -146,7 +146,7 @@ impl BulkLoad {
         Ok(())
     }
 
-    /// Stages or applies one slice in the open transaction, which has come to `phase`. Returns the next phase.
+    /// Stages or applies one slice in the open transaction, starting from `phase`. Returns the next phase.
     pub(super) async fn step(
         &mut self,
         phase: Phase,

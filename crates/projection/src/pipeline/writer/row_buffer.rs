@@ -140,7 +140,7 @@ impl RowBuffer {
     /// The buffered rows of an aggregate, with the removed ones.
     fn owned(&self, scan: &Scan) -> Result<Vec<Loaded>, StoreError> {
         let (table, id) = (scan.table, text_of(&scan.value));
-        // `0` follows `/`.
+        // `0` follows `/` in ASCII.
         let [own, from, to] = ["", "/", "0"].map(|end| sort_key(format!("{id}{end}").into()));
         let (rows, mut found) = (&self.tables[table], Vec::new());
         for ((_, key), row) in rows
