@@ -16,7 +16,7 @@ use crate::response::problem::Problem;
 const TIMELINE: HeaderName = HeaderName::from_static("phalanx-timeline");
 const STANDBY: HeaderName = HeaderName::from_static("phalanx-standby");
 
-/// Names the timeline in a response, and marks that of a standby.
+/// Adds the timeline header, and on a standby `Phalanx-Standby`.
 pub(crate) fn announce(app: &App, headers: &mut HeaderMap) {
     let mut timeline = app.timeline.start();
     if app.timeline.mode() == Mode::Standby {

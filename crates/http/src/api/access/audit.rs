@@ -158,7 +158,7 @@ pub(crate) fn begin(
 
 impl Action {
     /// Records the outcome, and waits a moment so that the client finds the entry. The reply to a seal does not wait:
-    /// no cluster serves until its client goes on.
+    /// neither cluster serves until the caller continues.
     pub(crate) async fn finish(mut self: Box<Self>, status: StatusCode) {
         if let Some(task) = self.record(Some(status))
             && self.app.timeline.mode() == Mode::Serving

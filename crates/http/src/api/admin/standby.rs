@@ -158,7 +158,7 @@ fn refusal(error: SwitchError, is_change: bool) -> Problem {
     }
 }
 
-/// A change has several steps, and those before the failure stay.
+/// A failed change keeps the steps that it completed.
 fn interrupted(problem: Problem, is_change: bool) -> Problem {
     match is_change {
         true => problem.outcome_unknown(),

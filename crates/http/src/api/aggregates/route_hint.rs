@@ -19,7 +19,7 @@ pub(crate) fn add(app: &App, shard: Option<ShardId>, reply: &mut Reply) {
     write(app, shard, false, reply);
 }
 
-/// As [`add`], and tells whether the type of `stream` alone has chosen its `shard`, as in a boundary.
+/// Like [`add`], and also tells whether a boundary determines the shard of `stream`.
 pub(crate) fn add_for(app: &App, stream: &StreamName, shard: ShardId, reply: &mut Reply) {
     let layout = app.router.layout();
     let is_by_type =
@@ -53,7 +53,7 @@ fn write(app: &App, shard: Option<ShardId>, is_by_type: bool, reply: &mut Reply)
     }
 }
 
-/// Begins with a letter, to be a token of a structured field.
+/// Starts with a letter, as an HTTP structured-field token must.
 fn put_name(out: &mut BytesMut, node: u64, timeline: u64) {
     out.put_u8(b'n');
     put_number(out, node);

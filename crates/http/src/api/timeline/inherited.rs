@@ -48,7 +48,7 @@ pub(crate) fn for_fresh_read(
             Some(promotion) if is_inherited(promotion, after) => {
                 return Ok(Some(Position { shard, number: 0 }));
             }
-            // The aggregate may have moved since. The caller refuses the position as lost, not as a mistake.
+            // The aggregate may have changed shards. The caller refuses the position as lost, not as invalid.
             Some(_) if after.shard < app.router.shards() => return Ok(Some(after)),
             _ => {}
         }

@@ -46,12 +46,12 @@ pub(crate) fn require_readable(app: &App) -> Result<(), Problem> {
 fn uses_data(rules: &Rules) -> bool {
     match rules.permission {
         Permission::Deploy | Permission::SomeDeploy => !rules.is_read_only,
-        // Live queries are authorized one by one, so their endpoint's permission does not tell.
+        // Live queries are authorized individually, so the endpoint's permission does not identify them.
         other => other.needs_principal() || rules.role == NodeRole::Events,
     }
 }
 
-/// The handler of `State` refuses fresh reads, and the typed client those of an application's `Route`.
+/// Fresh reads are refused later: by the `State` handler, or by the typed client in a `Route`.
 fn is_served_by_standby(rules: &Rules) -> bool {
     matches!(
         rules.role,

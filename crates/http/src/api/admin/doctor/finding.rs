@@ -243,7 +243,7 @@ pub(super) const PURGE_WAITS_FOR_TIMELINE: Kind = Kind(
 );
 pub(super) const PURGE_WAITS_FOR_STANDBY: Kind = Kind(
     "purge-waits-for-standby",
-    "A standby that follows purges by itself; `phalanx standby status` shows whether it does. If it is gone \
+    "A healthy standby purges its copy automatically; check it with `phalanx standby status`. If it is gone \
      for good, delete its data, and run `phalanx standby forget NAME`.",
 );
 pub(super) const STANDBY_FAILING: Kind = Kind(

@@ -79,7 +79,7 @@ async function update(part, target) {
   }
 }
 
-/** For a part that is held while the cluster does not serve. @param {keyof Status} part @param {string} target */
+/** Updates a part, or clears it unless the cluster serves. @param {keyof Status} part @param {string} target */
 async function updateIfServing(part, target) {
   if (!idleMode()) await update(part, target);
   if (!idleMode()) return;
