@@ -20,7 +20,7 @@ use super::workload::{Kind, Next, Workload};
 /// A pause after a failure to connect, so that a server that is gone is not hammered.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Only one in so many replies is searched for a new leader, to save the generator's time.
+/// Replies are only sampled for leader hints, to save the generator's CPU time.
 const REPLIES_PER_HINT: u64 = 16;
 
 /// When things happen in a run.

@@ -21,7 +21,7 @@ pub(super) struct Node<'a> {
     authorization: Option<HeaderValue>,
     /// How long each request is repeated after a transient failure.
     retry_for: Duration,
-    /// Until it has, a failed connection more likely means a wrong address than a restart.
+    /// Before the first answer, a failed connection suggests a wrong address, not a restart.
     has_answered: Cell<bool>,
 }
 

@@ -39,7 +39,7 @@ pub(super) struct Promotion {
     target: Target,
 }
 
-/// An `Err` of these methods has been printed.
+/// These methods print their errors before returning them.
 impl Promotion {
     pub(super) fn run(&self) -> ExitCode {
         match self.promote() {
@@ -103,7 +103,7 @@ impl Promotion {
         promoted.map_err(|error| self.interrupted(source, standby, &error))
     }
 
-    /// Has the backlog shipped and applied while the source still serves, which keeps the backup's interval out of the pause.
+    /// Waits for the standby to apply the backlog before sealing, so the downtime excludes the backup interval.
     fn catch_up(
         &self,
         source: &Node<'_>,
@@ -134,7 +134,7 @@ impl Promotion {
         answer.map_err(|error| self.target.refused(asked.url(), &error))
     }
 
-    /// Reports a failure of the seal or after it, with the two ways to go on.
+    /// Reports a failure during or after sealing, and how to finish or cancel.
     fn interrupted(&self, source: &Node<'_>, asked: &Node<'_>, error: &RequestError) -> ExitCode {
         let code = self.target.refused(asked.url(), error);
         let problem = refusal::problem(error).unwrap_or_default();

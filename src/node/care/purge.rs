@@ -22,7 +22,7 @@ const ERROR_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
 /// Shorter waits are part of every purge, and are not logged.
 const WARN_AFTER: Duration = Duration::from_secs(10);
-/// A node counts as busy for this long after a commit, so that commands which the purge delays keep it throttled.
+/// A node counts as busy for this long after a commit, so the purge stays throttled between delayed commands.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// How often a pause checks whether the node has become idle.
 const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(100);
