@@ -18,7 +18,7 @@ export function shardKeyOf(aggregate: { type: string; id: string } | undefined):
   return aggregate ? `${aggregate.type}/${aggregate.id}` : ANY_SHARD;
 }
 
-/** The part of a key that counts in a boundary, and the part that counts elsewhere: the partition, or else all. */
+/** What selects the shard: in a boundary the type; otherwise the partition, or the whole key without one. */
 function partsOf(key: string): [byType: string, byId: string] {
   const type = key.slice(0, key.indexOf("/") + 1);
   return [type, /^[^!]*!/.exec(key.slice(type.length))?.[0] ?? key];
@@ -26,7 +26,7 @@ function partsOf(key: string): [byType: string, byId: string] {
 
 export class Leaders {
   readonly #settings: Settings;
-  /** By part of a key, least recently used first. */
+  /** Shards by key part, least recently used first. */
   readonly #shards = new Map<string, string>();
   /** Node names by shard. */
   readonly #leaders = new Map<string, string>();
@@ -79,7 +79,7 @@ export class Leaders {
     this.#nextProbeAt.set(url, performance.now() + PROBE_INTERVAL_MS);
   }
 
-  /** After a failover, whose URL may be of another cluster. */
+  /** Called after a failover, which may reach another cluster. */
   forgetLeaders(): void {
     this.#leaders.clear();
   }

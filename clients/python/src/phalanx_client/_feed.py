@@ -212,7 +212,7 @@ class Feed:
 
     def _refuse(self, subscriber: Subscriber, failure: Failure) -> None:
         if failure.code in ("position-unknown", "invalid-query") and (subscriber.after or subscriber.cursor):
-            # After a switch, only the cursor is void, and its positions hold as `after`. If that is refused too, they
+            # After a switch, the cursor is invalid, but its positions work as `after`. If that is refused too, they
             # are from another history. The session keeps its own, so its next read reports lost writes.
             kept = _positions.parse(subscriber.after, *subscriber.cursor.split("/")) if subscriber.cursor else {}
             subscriber.after, subscriber.cursor, self._is_outdated = _positions.render(kept), None, True

@@ -146,7 +146,7 @@ class Request:
     timeout: float = math.inf
     # Set if a shard's leader answers the request; see `shard_key_of`.
     shard_key: str | None = None
-    # Those of its conditions. Each is a header line of its own, and the node must accept all.
+    # The timelines of its conditions, one header line each. The node must accept all.
     timelines: Sequence[int] = ()
 
 

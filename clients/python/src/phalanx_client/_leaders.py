@@ -31,7 +31,7 @@ def shard_key_of(aggregate: AggregateName) -> str:
 
 
 def _parts_of(key: str) -> tuple[str, str]:
-    """The part of a key that counts in a boundary, and the part that counts elsewhere: the partition, or else all."""
+    """What selects the shard: in a boundary the type; otherwise the partition, or the whole key without one."""
     kind, slash, rest = key.partition("/")
     partition, mark, _ = rest.partition("!")
     return kind + slash, partition + mark if mark else key
@@ -48,7 +48,7 @@ class Leaders:
         self._io = io
         self._urls = urls
         self._is_enabled = is_enabled and len(urls) > 1
-        # By part of a key, least recently used first.
+        # Shards by key part, least recently used first.
         self._shards: OrderedDict[str, str] = OrderedDict()
         # Names by shard.
         self._leaders: dict[str, str] = {}
@@ -102,7 +102,7 @@ class Leaders:
         self._next_probe_at[node] = time.monotonic() + _PROBE_INTERVAL_S
 
     def forget_leaders(self) -> None:
-        """After a failover, whose URL may be of another cluster."""
+        """Called after a failover, which may reach another cluster."""
         self._leaders.clear()
 
     def _note_cluster(self, cluster: str) -> None:

@@ -208,7 +208,7 @@ def connect(
     """Makes a client. It connects at its first call. Times are in seconds.
 
     Args:
-        urls: The nodes. Leaders apart, it stays with one until a connection error, a timeout, or a 502, 503 or 504.
+        urls: The nodes. Requests not sent to a leader use one until a connection error, timeout, 502, 503 or 504.
         token: A bearer token, or a function that gives the current one before each attempt.
         on_unauthorized: Called after a 401, before `token` is asked again; clear a cached token in it.
         positions: The `export_positions()` of another client, whose writes this one's views must reflect.
