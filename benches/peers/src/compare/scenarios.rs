@@ -139,7 +139,7 @@ impl Scenario {
             let why = if variant.contestant != contestant {
                 format!("takes only variants of {}", contestant.name())
             } else if variant.route.is_some() {
-                "takes no route of a variant".to_owned()
+                "does not support +route".to_owned()
             } else if features.sagas.is_some() {
                 "sends no sagas".to_owned()
             } else if features.reader && self != Self::Growth {
