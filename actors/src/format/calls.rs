@@ -32,7 +32,7 @@ pub fn target(name: &str, source: &StreamName) -> Result<StreamName, InvalidId> 
 }
 
 /// Renames the target of a call, so that `layout` puts it into the shard of `source`. The name keeps its length.
-/// Returns whether it has changed, which no other kind of stream does.
+/// Returns whether it changed. Other kinds of stream never do.
 fn place_target(target: &mut StreamName, source: &StreamName, layout: &Layout) -> bool {
     let placed = || {
         let (old, new) = (

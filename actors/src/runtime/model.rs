@@ -455,7 +455,7 @@ pub fn weight(request: &CommandRequest) -> usize {
     request.body.len() + request.command.len() + 256
 }
 
-/// The failure for a write whose reply was dropped. A term that ends in order answers every appended record, so the
+/// The failure for a write whose reply was dropped. A term that ends cleanly answers every appended record, so the
 /// write was still in its actor's mailbox.
 fn dropped(term: &ShardTerm) -> Failure {
     match term.sequencer().has_last_record() {

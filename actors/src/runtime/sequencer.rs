@@ -13,7 +13,7 @@
 //! One failed proposal closes the sequencer permanently, because all later speculative state is
 //! invalid. The shard's next `ShardTerm` starts from the log.
 //!
-//! A record can also end the term in order, as a phase change does. Everything before it commits and
+//! A record can also end the term cleanly, as a phase change does. Everything before it commits and
 //! is answered, everything after it is refused, and its commit closes the sequencer.
 
 use std::collections::VecDeque;

@@ -61,7 +61,7 @@ fn address_of(table: Option<&str>, key: Json) -> Json {
 }
 
 /// Recognises a loop over an array in an event's `data`, and returns the addresses for all its items. The `missed`
-/// address and an `earlier` one must be equal but for two values of one field of those items.
+/// address and an `earlier` one must differ only in the value of one item field.
 pub(super) fn loop_addresses(data: &str, missed: &Json, earlier: &[Json]) -> Option<Vec<Json>> {
     let (table, key) = split_address(missed);
     let earlier: Vec<String> = (earlier.iter().map(split_address))

@@ -35,7 +35,7 @@ pub(crate) struct Shard {
     pub(crate) committed: watch::Sender<u64>,
     pub(crate) effect_news: watch::Sender<EffectNews>,
     pub(crate) erasures: Erasures,
-    /// The newest applied record that changes the phase. It leads its row in the index.
+    /// The newest applied phase change. Its row in the index may lag.
     pub(crate) phase_change: Mutex<Option<Record>>,
     /// Incremented by each discard.
     discards: AtomicU64,
