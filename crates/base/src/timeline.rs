@@ -321,6 +321,17 @@ pub async fn record_at(
         .next())
 }
 
+/// The last position of the gap that this record is a part of. A standby's gap has hundreds of records, and the id of
+/// each names the position after all of them.
+fn end_of_gap(record: &Record) -> u64 {
+    let own_suffix = format!("-{}", record.first_position);
+    let name = record.stream.id().strip_suffix(&own_suffix);
+    let next = name.and_then(|it| it.rsplit(['-', '.']).next()?.parse::<u64>().ok());
+    record
+        .last_position()
+        .max(next.unwrap_or(0).saturating_sub(1))
+}
+
 /// The number of events in `after + 1..=until`, excluding gaps. Reads the feed only for a billion positions or more;
 /// unreadable gaps count as events.
 pub fn events_between(feed: &dyn Feed, shard: ShardId, after: u64, until: u64) -> u64 {
@@ -333,7 +344,7 @@ pub fn events_between(feed: &dyn Feed, shard: ShardId, after: u64, until: u64) -
         let records = feed.read_committed(&mut FeedCursor::after(shard, probe - 1), 1);
         let record = records.ok().and_then(|records| records.into_iter().next());
         if let Some(gap) = record.filter(is_gap) {
-            probe = gap.last_position();
+            probe = end_of_gap(&gap);
             events -= probe.min(until) - after.max(gap.first_position - 1);
         }
         probe = (probe + 1).next_multiple_of(PROBE_STEP);
@@ -356,6 +367,20 @@ mod tests {
                 next = gap.last_position() + 1;
             }
             assert_eq!(next, start);
+        }
+    }
+
+    #[test]
+    fn each_record_of_a_gap_knows_its_end() {
+        let (start, now) = (choose_start(STANDBY_GAP), Timestamp::UNIX_EPOCH);
+        for records in [
+            gap_records(0, start, now),
+            import_gap_records(17, start, now),
+            undo_gap_records(17, start, now, 5),
+        ] {
+            let records = records.unwrap();
+            assert!(records.len() > 256);
+            assert!(records.iter().all(|it| end_of_gap(it) == start - 1));
         }
     }
 
