@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::BackupSettings;
 
-/// Makes empty nodes found a standby. All its members need the same values.
+/// Makes empty nodes form a standby. All its members need the same values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
