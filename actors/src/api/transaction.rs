@@ -163,6 +163,7 @@ pub(crate) fn check_partition(
         Some(other) => Err(InvalidTransaction::CrossPartition(format!(
             "{first} and {other} share no partition, which a transaction needs with several shards: \
              give the ids the same text before a `!`, as in `acme!a-1` and `acme!a-2`; or use a saga; \
+             or put their types into one of `cluster.boundaries`; \
              or run one shard, with `cluster.shards = 1` and, for existing data, \
              `phalanx restore --shards 1`"
         ))),
