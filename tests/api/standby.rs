@@ -1,6 +1,7 @@
 //! A single node as the standby of another, and the switch to it. Three nodes and the oracle are in `tests/cluster`.
 
 mod carried_over;
+mod checks;
 mod clients;
 mod crashes;
 mod erasure;

@@ -143,6 +143,14 @@ impl Backup {
         self.active_worker().map(Worker::source_folder)
     }
 
+    /// Writes a test object, if there is a store.
+    pub(crate) async fn check_writable(&self) -> Result<(), BackupError> {
+        match self.worker() {
+            Some(worker) => worker.store.check_writable().await,
+            None => Ok(()),
+        }
+    }
+
     pub(crate) fn set_has_standbys(&self, has_standbys: bool) {
         if let Some(worker) = self.worker() {
             worker.has_standbys.store(has_standbys, Ordering::Relaxed);

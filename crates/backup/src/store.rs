@@ -184,6 +184,11 @@ impl Store {
         self.put(name, bytes).await.map(drop)
     }
 
+    pub(super) async fn check_writable(&self) -> Result<(), BackupError> {
+        self.replace(WRITE_CHECK, WRITE_CHECK_TEXT.as_bytes().to_vec())
+            .await
+    }
+
     /// Like [`Self::replace`]. Returns the id of the new version, if the store keeps versions.
     pub(super) async fn put(
         &self,

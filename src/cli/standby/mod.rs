@@ -1,5 +1,6 @@
 //! `phalanx standby status|promote|forget`, and `phalanx cluster unseal`.
 
+mod differences;
 mod node;
 mod promote;
 mod status;

@@ -12,7 +12,7 @@ use phalanx_backup::switch::{PromoteRequest, StandbyState, SwitchStatus};
 use phalanx_base::util::duration;
 
 use super::node::Node;
-use super::{Target, status};
+use super::{Target, differences, status};
 use crate::cli::client::{RequestError, authorization_from};
 use crate::cli::{output, refusal};
 
@@ -32,6 +32,9 @@ pub(super) struct Promotion {
     /// The source is gone for good: what its backup lacks is lost, and effects and subscriptions are paused
     #[arg(long, group = "kind")]
     source_lost: bool,
+    /// Switch although the standby's clock differs, or it lacks the source's authentication, sinks or endpoints
+    #[arg(long, conflicts_with = "source_lost")]
+    accept_differences: bool,
     /// Give up once a step has been repeated for this long
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse_argument)]
     timeout: Duration,
@@ -56,13 +59,14 @@ impl Promotion {
         let token = token.map_or(Ok(None), authorization_from);
         let token = token.map_err(|error| output::unusable(&error))?;
         let standby = Node::with_retries(&self.target.url, None, self.timeout);
+        let started = Instant::now();
         let found = self.checked(&standby, standby.status())?;
         if found.state == StandbyState::Promoted {
             return Ok(found);
         }
         if let Some(url) = &self.source {
             let source = Node::with_retries(url, token, self.timeout);
-            return self.switch(&source, &standby, found);
+            return self.switch(&source, &standby, found, started);
         }
         let request = PromoteRequest {
             source_lost: self.source_lost,
@@ -76,6 +80,7 @@ impl Promotion {
         source: &Node<'_>,
         standby: &Node<'_>,
         mut found: SwitchStatus,
+        started: Instant,
     ) -> Result<SwitchStatus, ExitCode> {
         if found.source_timeline.is_none() {
             // Its refusal says why it has no source.
@@ -91,6 +96,14 @@ impl Promotion {
             )));
         }
         if of_source.seal.is_none() {
+            let lines = differences::find(&found.node, &of_source.node, started.elapsed());
+            if !lines.is_empty() && !self.accept_differences {
+                return Err(output::failed(&format_args!(
+                    "the standby differs from its source, so nothing was sealed\n{}\
+                     Next: correct that and retry, or pass --accept-differences if it is deliberate.",
+                    status::lines("not ready for a switch", &lines)
+                )));
+            }
             self.catch_up(source, standby, found.timeline)?;
         }
         let sealed = source.seal(found.timeline, false);

@@ -73,7 +73,7 @@ fn row(standby: &Registered) -> Vec<String> {
     ]
 }
 
-fn lines(label: &str, items: &[String]) -> String {
+pub(super) fn lines(label: &str, items: &[String]) -> String {
     let line = |item: &String| format!("{label}: {}\n", printable(item));
     items.iter().map(line).collect()
 }

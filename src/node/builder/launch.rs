@@ -357,7 +357,7 @@ impl<'a> Launch<'a> {
             host: Arc::new(host),
             source_store: self.source_store.take(),
         };
-        let (switch, tasks) = Switch::start(self.settings, &self.extra.standby, deps);
+        let (switch, tasks) = Switch::start(self.settings, self.extra, deps);
         self.keep(tasks);
         switch
     }

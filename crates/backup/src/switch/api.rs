@@ -1,5 +1,6 @@
 //! The requests, answers and errors of a switch. The data types are the HTTP bodies.
 
+use jiff::Timestamp;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_net::NodeId;
 use schemars::JsonSchema;
@@ -72,6 +73,18 @@ pub struct SwitchStatus {
     pub successor: Option<u64>,
     /// The standbys of this cluster, as last read from the backup.
     pub standbys: Vec<Registered>,
+    pub node: NodeFacts,
+}
+
+/// The clock and settings of the answering node. `phalanx standby promote` compares those of both clusters.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct NodeFacts {
+    pub time: Timestamp,
+    /// Whether requests need a token.
+    pub auth: bool,
+    pub sinks: Vec<String>,
+    pub endpoints: Vec<String>,
 }
 
 /// A standby, according to its last report.

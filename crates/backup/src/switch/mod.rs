@@ -34,7 +34,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
-use phalanx_base::settings::{Settings, StandbySettings};
+use phalanx_base::settings::{ExtraSettings, Settings};
 use phalanx_base::timeline::{Mode, STANDBY_GAP};
 use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_cluster::manager::ClusterManager;
@@ -46,7 +46,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-pub use self::api::{PromoteRequest, Registered, Seal, SealRequest, SwitchError, SwitchStatus};
+pub use self::api::{
+    NodeFacts, PromoteRequest, Registered, Seal, SealRequest, SwitchError, SwitchStatus,
+};
 use self::api::{Refusal, not_ready};
 use self::calls::{Call, FORMAT_WITH_PHASES, MemberCall, Summary, left, push_role, source_of};
 use self::context::{Context, IDLE_INTERVAL};
@@ -98,6 +100,7 @@ pub struct Switch {
     host: Arc<dyn Host>,
     role: RoleCache,
     source: Source,
+    facts: NodeFacts,
     /// `None` without `standby.from`.
     standby: Option<Arc<Context>>,
     /// The router holds them only weakly.
@@ -108,7 +111,7 @@ impl Switch {
     /// Starts the tasks, which run until they are aborted.
     pub fn start(
         settings: &Settings,
-        standby: &StandbySettings,
+        extra: &ExtraSettings,
         deps: SwitchDeps,
     ) -> (Arc<Self>, Vec<JoinHandle<()>>) {
         let (router, backup, host) = (deps.router, deps.backup, deps.host);
@@ -120,7 +123,7 @@ impl Switch {
                 timeline: timeline.clone(),
                 host: Arc::clone(&host),
                 store,
-                settings: standby.clone(),
+                settings: extra.standby.clone(),
                 batch_bytes: settings.raft.max_batch_bytes.min(MAX_BATCH_BYTES),
                 progress: Mutex::default(),
                 requests: Mutex::default(),
@@ -134,6 +137,12 @@ impl Switch {
             ],
             role: RoleCache::new(router.clone(), timeline, settings.node.data_dir.clone()),
             source: Source::new(router.clone(), Arc::clone(&backup), Arc::clone(&host)),
+            facts: NodeFacts {
+                time: router.now(),
+                auth: settings.auth.is_on(),
+                sinks: settings.sinks.keys().cloned().collect(),
+                endpoints: extra.endpoints.keys().cloned().collect(),
+            },
             manager: deps.manager,
             router,
             backup,
@@ -188,6 +197,10 @@ impl Switch {
             seal,
             successor: self.source.successor(),
             standbys: self.source.standbys(),
+            node: NodeFacts {
+                time: self.router.now(),
+                ..self.facts.clone()
+            },
         })
     }
 
@@ -232,6 +245,7 @@ impl Switch {
             push_role(&self.router).await;
             return Ok(());
         }
+        self.check_own_backup(left(deadline) / 2).await?;
         // The views need a moment for the events that have just been applied.
         let within = ANSWER_TIMEOUT.min(left(deadline) / 3);
         let last_attempt = Instant::now() + within;
@@ -245,6 +259,18 @@ impl Switch {
             }
             sleep(IDLE_INTERVAL).await;
         }
+    }
+
+    /// Nothing else writes to a standby's own store before the promotion.
+    async fn check_own_backup(&self, within: Duration) -> Result<(), Refusal> {
+        let cause = match timeout(within, Box::pin(self.backup.check_writable())).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the store did not answer in time".to_owned(),
+        };
+        Err(Refusal::NotReady(format!(
+            "it cannot write its own backup ({cause}); repair that store, or change its `backup.url`"
+        )))
     }
 
     async fn blockers(&self, within: Duration) -> Vec<String> {

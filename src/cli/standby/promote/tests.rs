@@ -14,6 +14,7 @@ fn status_of(state: &str, timeline: u64, seal: Option<u64>) -> Value {
     json!({
         "state": state, "timeline": timeline, "source_timeline": 7, "seal": seal, "positions": [],
         "blockers": [], "source_lost": false, "left_out": [], "standbys": [],
+        "node": {"time": "2026-01-01T00:00:00Z", "auth": false, "sinks": [], "endpoints": []},
     })
 }
 
@@ -69,6 +70,7 @@ fn play(source: Value, mut faults: Vec<(&'static str, u16)>) -> (bool, Vec<&'sta
         source: Some(format!("http://{address}/source")),
         source_token_file: Some(token_file),
         source_lost: false,
+        accept_differences: false,
         timeout: Duration::from_secs(60),
         target: Target {
             url: format!("http://{address}/standby"),
@@ -106,4 +108,17 @@ fn nothing_is_sealed_for_another_timeline_or_after_a_refused_dry_run() {
         played,
         (false, vec!["standby", "source", "dry seal", "dry promote"])
     );
+}
+
+#[test]
+fn nothing_is_sealed_if_the_clocks_differ_or_only_the_source_needs_tokens() {
+    for (fact, value) in [
+        ("time", json!("2025-12-31T22:00:00Z")),
+        ("time", json!("2026-01-01T02:00:00Z")),
+        ("auth", json!(true)),
+    ] {
+        let mut source = status_of("off", 7, None);
+        source["node"][fact] = value;
+        assert_eq!(play(source, Vec::new()), (false, vec!["standby", "source"]));
+    }
 }

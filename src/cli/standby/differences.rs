@@ -1,0 +1,53 @@
+//! Finds the differences between a standby and its source that would do harm after a switch.
+
+use std::time::Duration;
+
+use phalanx_backup::switch::NodeFacts;
+
+const MAX_CLOCK_SKEW_S: f64 = 5.0;
+
+/// Each line says what to change. The standby answered first, and the source at most `elapsed` later.
+pub(super) fn find(standby: &NodeFacts, source: &NodeFacts, elapsed: Duration) -> Vec<String> {
+    let mut found = Vec::new();
+    let ahead_s = standby.time.duration_since(source.time).as_secs_f64();
+    let behind_s = -ahead_s - elapsed.as_secs_f64();
+    for (skew_s, direction) in [(ahead_s, "ahead of"), (behind_s, "behind")] {
+        if skew_s > MAX_CLOCK_SKEW_S {
+            found.push(format!(
+                "its clock is {skew_s:.0} s {direction} the source's, and timers fire by it: synchronize the clocks"
+            ));
+        }
+    }
+    if source.auth && !standby.auth {
+        found.push("it serves without a token: set `auth.policy_file`".to_owned());
+    }
+    for (section, wanted, present) in [
+        ("sinks", &source.sinks, &standby.sinks),
+        ("endpoints", &source.endpoints, &standby.endpoints),
+    ] {
+        for name in wanted.iter().filter(|name| !present.contains(name)) {
+            found.push(format!("it lacks `[{section}.{name}]`: add that section"));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_is_a_difference_and_a_slow_call_is_not() {
+        let at = |second| NodeFacts {
+            time: jiff::Timestamp::from_second(second).unwrap(),
+            ..NodeFacts::default()
+        };
+        let compare = |standby, source, elapsed| {
+            find(&at(standby), &at(source), Duration::from_secs(elapsed)).concat()
+        };
+        assert!(compare(7200, 0, 60).contains("7200 s ahead"));
+        assert!(compare(0, 7200, 60).contains("7140 s behind"));
+        assert_eq!(compare(0, 60, 60), "");
+        assert_eq!(compare(3, 0, 60), "");
+    }
+}

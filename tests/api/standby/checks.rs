@@ -1,0 +1,46 @@
+//! What a planned switch does before it seals the source.
+
+use std::fs;
+
+use harness::cluster::SOON;
+use harness::standby::{Site, promote, was_blocked};
+use harness::{client, wait};
+
+use super::{balance, fund};
+
+#[test]
+fn missing_settings_need_a_flag_and_an_unusable_backup_needs_a_repair() {
+    let source = Site::new(1, 1);
+    let key = source.directory().join("hook.key");
+    fs::write(&key, format!("whsec_{}", "abcd".repeat(8))).unwrap();
+    let receiver = harness::receiver::Receiver::start();
+    let sections = format!(
+        "[endpoints.mail]\nurl = 'http://{0}'\n\
+         [sinks.hook]\nkind = 'webhook'\nurl = 'http://{0}'\nsecret_files = [{key:?}]\n",
+        receiver.address
+    );
+    let source = source.with(|setup| setup.with_config(&sections)).serving();
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    let refused = promote(standby.address(), source.address());
+    refused.fails(1, "[sinks.hook]");
+    refused.fails(1, "[endpoints.mail]");
+
+    let url = format!("http://{}", source.address());
+    let flag = "--accept-differences";
+    let accept = || standby.cli(&["standby", "promote", "--json", "--source", &url, flag]);
+    fs::remove_dir_all(standby.store()).unwrap();
+    fs::write(standby.store(), "").unwrap();
+    accept().fails(1, "backup.url");
+    source.ok(&client::deposit("a", 2));
+
+    fs::remove_file(standby.store()).unwrap();
+    fs::create_dir(standby.store()).unwrap();
+    let ran = wait::until("the standby has no blocker", SOON, || {
+        let ran = accept();
+        (!was_blocked(&ran)).then_some(ran)
+    });
+    ran.ok();
+    standby.cluster.wait_settled();
+    assert_eq!(balance(&standby, "a"), 7);
+}
