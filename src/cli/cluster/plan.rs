@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::cli::backup::export::get_page;
-use crate::cli::{output, refusal};
+use crate::cli::{output, standby};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -33,6 +33,7 @@ pub(crate) struct Arguments {
 #[derive(Debug, Deserialize)]
 struct Page {
     summary: TypeSummary,
+    deployed: Vec<String>,
     next_cursor: Option<String>,
 }
 
@@ -47,11 +48,17 @@ impl Arguments {
     fn plan(&self) -> Result<String, ExitCode> {
         let status: ClusterStatus = self.get("/v1/cluster")?;
         let current = Layout::with_boundaries(status.view.shards, status.boundaries);
-        let summary = self.survey()?;
+        let (summary, deployed) = self.survey()?;
         let planned = choose(self.shards, &current, &summary);
         let warnings = warnings(&planned, &current, &summary);
         if !self.json {
-            return Ok(settings(&planned, &summary, &warnings));
+            let mut text = settings(&planned, &summary, &warnings);
+            if self.shards > 1 && !deployed.is_empty() {
+                text += "# A transaction that has not run yet may need another boundary.\n";
+                let names = output::printable(&Vec::from_iter(deployed).join(", "));
+                writeln!(text, "# Check the deployed ones: {names}").ok();
+            }
+            return Ok(text);
         }
         let boundaries = planned.boundaries();
         let shares = boundaries
@@ -60,29 +67,31 @@ impl Arguments {
         let shares: BTreeMap<_, _> = shares.collect();
         let plan = json!({
             "shards": self.shards, "boundaries": boundaries, "shares": shares, "warnings": warnings,
-            "events": summary.events, "transactions": summary.transactions,
+            "events": summary.events, "transactions": summary.transactions, "deployed": deployed,
         });
         Ok(format!("{plan:#}\n"))
     }
 
-    fn survey(&self) -> Result<TypeSummary, ExitCode> {
+    /// Also returns the names of the deployed transactions.
+    fn survey(&self) -> Result<(TypeSummary, BTreeSet<String>), ExitCode> {
+        let mut deployed = BTreeSet::new();
         let (mut summary, mut next) = (TypeSummary::default(), Some(String::new()));
         while let Some(cursor) = next {
             let page: Page = self.get(&format!("/v1/cluster/survey?cursor={cursor}"))?;
             summary.merge(page.summary);
+            deployed.extend(page.deployed);
             next = page.next_cursor;
             if io::stderr().is_terminal() {
                 let end = if next.is_some() { '\r' } else { '\n' };
                 write!(io::stderr(), "{} events read{end}", summary.events).ok();
             }
         }
-        Ok(summary)
+        Ok((summary, deployed))
     }
 
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ExitCode> {
         let url = &self.url;
-        let page = get_page(url, path)
-            .map_err(|error| refusal::show(&error, refusal::Subject::Node(url), self.json))?;
+        let page = get_page(url, path).map_err(|error| standby::refused(url, &error, self.json))?;
         serde_json::from_slice(&page.body).map_err(|error| {
             output::failed(&format_args!(
                 "{url} sent an answer that this program cannot read: {error}"

@@ -53,6 +53,9 @@ fn the_printed_section_keeps_partitioned_and_purged_transactions_whole() {
         "{text}"
     );
 
+    let deployed = text.split_once("# Check the deployed ones: ").unwrap().1;
+    assert!(deployed.contains("MoveMoney"), "{text}");
+
     point(&mut http, "end");
     let section = text.strip_prefix("[cluster]\nshards = 4\n").unwrap();
     let setup = NodeSetup::new(directory.path()).with_config(section);

@@ -33,6 +33,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 #[schemars(inline)]
 struct SurveyPage {
     summary: TypeSummary,
+    /// The named transactions of the active code, whether or not they have run.
+    deployed: Vec<String>,
     /// Null on the last page.
     next_cursor: Option<String>,
 }
@@ -51,8 +53,11 @@ async fn answer(State(app): AppState, parts: request::Parts) -> Answered {
     let page = survey::page(&app.router, &cursor, app.limits.answer_within());
     let (summary, next) = page.await.map_err(Problem::from)?;
     let next_cursor = next.map(|next| URL_SAFE_NO_PAD.encode(json!(next).to_string()));
+    let types = app.router.current_types();
+    let deployed = types.transactions().map(|it| it.name.to_owned()).collect();
     rendered(&SurveyPage {
         summary,
+        deployed,
         next_cursor,
     })
 }
