@@ -86,7 +86,10 @@ fn obstacles(waiting_for: &[String]) -> String {
         _ if name.starts_with("timeline-") => format!(
             "{name} (another cluster's backup: delete that folder only if that cluster is gone for good)"
         ),
-        _ if name.starts_with("standby-") => format!("{name} (see `phalanx standby status`)"),
+        _ if name.starts_with("standby-") => format!(
+            "{name} (`phalanx standby status` shows that timeline's name; if the standby is gone for good, \
+             run `phalanx standby forget NAME`)"
+        ),
         _ => name.clone(),
     };
     let names: Vec<String> = waiting_for.iter().map(explain).collect();

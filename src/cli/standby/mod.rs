@@ -39,7 +39,7 @@ enum Command {
     Promote(promote::Promotion),
     /// Make the source at --url forget a standby that is gone for good, so that purges no longer wait for it
     Forget {
-        /// Its `standby.name`
+        /// Its `standby.name`; `phalanx standby status` shows the name for a purge's `standby-TIMELINE`
         name: String,
         #[command(flatten)]
         target: Target,
@@ -91,7 +91,7 @@ impl Target {
 
     pub(super) fn unseal(&self) -> ExitCode {
         match Node::new(&self.url).unseal() {
-            Ok(found) => self.print(&found, "the cluster is not sealed\n", false),
+            Ok(found) => self.print(&found, "done: the cluster is unsealed\n", false),
             Err(error) => self.refused(&self.url, &error),
         }
     }

@@ -46,15 +46,16 @@ pub(super) struct Promotion {
 impl Promotion {
     pub(super) fn run(&self) -> ExitCode {
         match self.promote() {
-            Ok(done) => {
-                let words = status::describe_promotion(&done);
+            Ok((done, is_repeat)) => {
+                let words = status::describe_promotion(&done, is_repeat);
                 self.target.print(&done, &words, !done.left_out.is_empty())
             }
             Err(code) => code,
         }
     }
 
-    fn promote(&self) -> Result<SwitchStatus, ExitCode> {
+    /// Also returns whether the standby was already promoted.
+    fn promote(&self) -> Result<(SwitchStatus, bool), ExitCode> {
         let token = self.source_token_file.as_deref();
         let token = token.map_or(Ok(None), authorization_from);
         let token = token.map_err(|error| output::unusable(&error))?;
@@ -62,17 +63,19 @@ impl Promotion {
         let started = Instant::now();
         let found = self.checked(&standby, standby.status())?;
         if found.state == StandbyState::Promoted {
-            return Ok(found);
+            return Ok((found, true));
         }
         if let Some(url) = &self.source {
             let source = Node::with_retries(url, token, self.timeout);
-            return self.switch(&source, &standby, found, started);
+            return Ok((self.switch(&source, &standby, found, started)?, false));
         }
         let request = PromoteRequest {
             source_lost: self.source_lost,
             ..PromoteRequest::default()
         };
-        self.checked(&standby, standby.promote(&request))
+        let mut done = self.checked(&standby, standby.promote(&request))?;
+        done.complete_until = found.complete_until;
+        Ok((done, false))
     }
 
     fn switch(
@@ -144,12 +147,27 @@ impl Promotion {
     }
 
     fn checked<T>(&self, asked: &Node<'_>, answer: Result<T, RequestError>) -> Result<T, ExitCode> {
-        answer.map_err(|error| self.target.refused(asked.url(), &error))
+        answer.map_err(|error| self.refused(asked, &error))
+    }
+
+    fn refused(&self, asked: &Node<'_>, error: &RequestError) -> ExitCode {
+        let url = asked.url();
+        let problem = refusal::problem(error).unwrap_or_default();
+        if matches!(problem["status"].as_u64(), Some(401 | 403)) {
+            let (cluster, flag) = match url == self.target.url {
+                true => ("standby", "--token-file"),
+                false => ("source", "--source-token-file"),
+            };
+            let _same_code = output::failed(&format_args!(
+                "the {cluster} at {url} denied access; give its token with {flag}"
+            ));
+        }
+        self.target.refused(url, error)
     }
 
     /// Reports a failure during or after sealing, and how to finish or cancel.
     fn interrupted(&self, source: &Node<'_>, asked: &Node<'_>, error: &RequestError) -> ExitCode {
-        let code = self.target.refused(asked.url(), error);
+        let code = self.refused(asked, error);
         let problem = refusal::problem(error).unwrap_or_default();
         if matches!(
             problem["rejection"].as_str(),

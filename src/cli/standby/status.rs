@@ -52,9 +52,20 @@ pub(super) fn describe(status: &SwitchStatus) -> String {
     text
 }
 
-pub(super) fn describe_promotion(status: &SwitchStatus) -> String {
+pub(super) fn describe_promotion(status: &SwitchStatus, is_repeat: bool) -> String {
     let mut text = describe(status);
-    if status.source_lost {
+    if !status.source_lost {
+        return text;
+    }
+    let until = status
+        .complete_until
+        .map(|time| format!("at least {time:.0}"));
+    let until = until.as_deref().unwrap_or("the last backup that it copied");
+    text += &format!("It has the source's data up to {until}. Repeat any later erasures.\n");
+    if is_repeat {
+        text += "It was already promoted, so nothing has changed. Resume effects and subscriptions if you have not \
+                 done so.\n";
+    } else {
         text += "The promotion has paused effects and subscriptions, because the source may have sent more than its \
                  backup shows.\nNext: check that, then run `phalanx effects resume` and `phalanx subscriptions \
                  resume NAME`.\n";

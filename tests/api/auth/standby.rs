@@ -47,7 +47,7 @@ fn only_an_operator_switches_and_the_audit_trail_goes_on() {
     }
     assert_eq!(standby.send(&client::deposit("ada", 1)).status, 401);
 
-    let [own, other] = ["ops", "root"].map(|principal| {
+    let [own, other, weak] = ["ops", "root", "till-1"].map(|principal| {
         let file = home.path().join(principal);
         fs::write(&file, token(principal)).unwrap();
         file.display().to_string()
@@ -66,6 +66,16 @@ fn only_an_operator_switches_and_the_audit_trail_goes_on() {
         "--source-token-file",
         &other,
     ];
+    for (file, words) in [(&own, "the standby at"), (&other, "the source at")] {
+        let denied = arguments.map(|it| {
+            if it == file.as_str() {
+                weak.as_str()
+            } else {
+                it
+            }
+        });
+        standby.cli(&denied).fails(1, words);
+    }
     let ran = wait::until("the standby has no blocker", SOON, || {
         let ran = standby.cli(&arguments);
         (!was_blocked(&ran)).then_some(ran)

@@ -37,7 +37,7 @@ fn the_option_goes_before_or_after_a_subcommand_and_overrides_the_variable() {
         ("backup", "status", 1, "the backup is off"),
         ("standby", "status", 0, "not a standby"),
         ("standby", "promote --source-lost", 1, "switch-refused"),
-        ("cluster", "unseal", 0, "is not sealed"),
+        ("cluster", "unseal", 0, "is unsealed"),
         ("export", "--type account", 0, ""),
         (
             "bench",

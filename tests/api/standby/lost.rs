@@ -52,7 +52,12 @@ fn a_standby_replaces_a_lost_source_which_seals_itself_when_it_returns() {
     let standby = source.standby(2);
     standby.wait_for(ROW, "/balance_cents", 5);
     source.kill();
-    promote_alone(&standby, 0);
+    let first = promote_alone(&standby, 0).out;
+    for words in ["up to at least 20", "later erasures", "has paused"] {
+        assert!(first.contains(words), "{first}");
+    }
+    let again = promote_alone(&standby, 0).out;
+    assert!(!again.contains("has paused"), "{again}");
     assert_eq!(standby.get("/v1/standby")["source_lost"], true);
     assert_eq!(standby.get("/v1/effects")["paused"], true);
     assert_replays(&standby, &client::deposit("a", 5).key("fund"));

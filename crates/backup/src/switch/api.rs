@@ -59,6 +59,8 @@ pub struct SwitchStatus {
     pub source_timeline: Option<u64>,
     /// The standby has all that its source had committed this long ago.
     pub lag_seconds: Option<f64>,
+    /// The standby has its source's data at least up to this time, by the source's clock. Null once it is promoted.
+    pub complete_until: Option<Timestamp>,
     /// How far each shard of the source is applied.
     pub positions: Vec<u64>,
     /// Why a planned switch would be refused.

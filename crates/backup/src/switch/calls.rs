@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt as _, stream};
+use jiff::Timestamp;
 use phalanx_actors::format::phase::Phase;
 use phalanx_actors::names::ShardId;
 use phalanx_cluster::routing::Router;
@@ -62,6 +63,7 @@ pub(super) struct Summary {
     pub(super) cause: Option<String>,
     pub(super) has_caught_up: bool,
     pub(super) current_as_of_us: Option<i64>,
+    pub(super) complete_until: Option<Timestamp>,
     /// Empty until the leader has resumed the copy.
     pub(super) positions: Vec<u64>,
 }

@@ -122,6 +122,7 @@ impl Context {
             cause: progress.finding.clone().or_else(|| progress.error.clone()),
             has_caught_up: progress.copied.has_caught_up || role.has_caught_up,
             current_as_of_us: progress.lag.current_as_of_us().or(cached_us),
+            complete_until: progress.lag.complete_until(&progress.copied),
             positions: progress.copied.positions.clone(),
         }
     }

@@ -34,6 +34,19 @@ impl Lag {
         }
     }
 
+    /// Unlike [`Self::current_as_of_us`], this never assumes that a silent source is idle.
+    pub(super) fn complete_until(&self, copied: &Copied) -> Option<Timestamp> {
+        let applied = copied.positions.iter().zip(&copied.times_us).enumerate();
+        let times_us =
+            applied.map(
+                |(shard, (position, record_us))| match self.shipped.get(shard) {
+                    Some(Some(shipped)) if shipped.position <= *position => shipped.time_us,
+                    _ => *record_us,
+                },
+            );
+        Timestamp::from_microsecond(times_us.min().filter(|it| *it > 0)?).ok()
+    }
+
     pub(super) fn current_as_of_us(&self) -> Option<i64> {
         self.current_us.iter().copied().filter(|it| *it > 0).min()
     }
@@ -69,5 +82,7 @@ mod tests {
         assert_eq!(after(Some((6, 60)), 70), Some(30), "not applied yet");
         assert_eq!(after(Some((5, 9000)), 80), Some(9000));
         assert_eq!(after(Some((5, 85)), 90), Some(85), "a corrected clock");
+        assert_eq!(after(None, 95), Some(95));
+        assert_eq!(lag.complete_until(&copied).unwrap().as_microsecond(), 10);
     }
 }

@@ -187,6 +187,7 @@ impl Switch {
         Ok(SwitchStatus {
             state: summary.state(),
             lag_seconds: self.lag_seconds(&summary),
+            complete_until: summary.complete_until,
             cause: summary.cause,
             timeline: self.backup.timeline().start(),
             source_timeline: source_of(&summary.phase).or(promotion.map(|it| it.origin.source)),
