@@ -3,6 +3,7 @@
 use std::fs;
 
 use harness::cluster::SOON;
+use harness::http::Request;
 use harness::standby::{Site, promote, was_blocked};
 use harness::{client, wait};
 
@@ -12,7 +13,7 @@ use super::{balance, fund};
 fn missing_settings_need_a_flag_and_an_unusable_backup_needs_a_repair() {
     let source = Site::new(1, 1);
     let key = source.directory().join("hook.key");
-    fs::write(&key, format!("whsec_{}", "abcd".repeat(8))).unwrap();
+    fs::write(&key, format!("whsec_{}", "abcd".repeat(10))).unwrap();
     let receiver = harness::receiver::Receiver::start();
     let sections = format!(
         "[endpoints.mail]\nurl = 'http://{0}'\n\
@@ -43,4 +44,16 @@ fn missing_settings_need_a_flag_and_an_unusable_backup_needs_a_repair() {
     ran.ok();
     standby.cluster.wait_settled();
     assert_eq!(balance(&standby, "a"), 7);
+}
+
+#[test]
+fn a_standby_refuses_reads_after_a_dry_run_and_serves_them_again_if_no_seal_follows() {
+    let source = Site::source(1);
+    fund(&source, "a", 5);
+    let (standby, row) = (source.standby(1), "/v1/views/accounts/a");
+    standby.wait_for(row, "/balance_cents", 5);
+    let body = r#"{"dry_run": true, "positions": [1]}"#;
+    standby.ok(&Request::post("/v1/standby/promote", body));
+    standby.assert_unavailable(&Request::get(row), "standby");
+    standby.wait_for(row, "/balance_cents", 5);
 }

@@ -42,7 +42,8 @@ pub struct PromoteRequest {
     pub seal: Option<u64>,
     /// Take over with what the backup holds.
     pub source_lost: bool,
-    /// Only wait until `positions` are applied, and check that the standby is ready.
+    /// Only wait until `positions` are applied, and check that the standby is ready. With `positions`, success
+    /// pauses its reads for ten seconds, or until the promotion.
     pub dry_run: bool,
     /// A position for each shard of the source.
     pub positions: Vec<u64>,

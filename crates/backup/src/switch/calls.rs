@@ -49,6 +49,7 @@ impl ServiceCall for Call {
 pub(super) enum MemberCall {
     RefreshRole(#[serde(skip)] Reply<(), Json>),
     Blockers(#[serde(skip)] Reply<Vec<String>, Json>),
+    PauseReads(#[serde(skip)] Reply<(), Json>),
 }
 
 impl ServiceCall for MemberCall {
@@ -101,9 +102,14 @@ pub(super) fn source_of(phase: &Phase) -> Option<u64> {
 
 /// Makes all reachable members refresh their role now. One that misses this does so within a second.
 pub(super) async fn push_role(router: &Router) {
+    tell_members(router, MemberCall::RefreshRole).await;
+}
+
+/// Calls all reachable members, and ignores failures.
+pub(super) async fn tell_members(router: &Router, call: fn(Reply<(), Json>) -> MemberCall) {
     let mut calls = Vec::new();
     for node in router.reached_peers().into_iter().chain([router.node_id()]) {
-        calls.push(router.ask_member(node, 0, MemberCall::RefreshRole, PUSH_TIMEOUT));
+        calls.push(router.ask_member(node, 0, call, PUSH_TIMEOUT));
     }
     join_all(calls).await;
 }

@@ -50,7 +50,9 @@ pub use self::api::{
     NodeFacts, PromoteRequest, Registered, Seal, SealRequest, SwitchError, SwitchStatus,
 };
 use self::api::{Refusal, not_ready};
-use self::calls::{Call, FORMAT_WITH_PHASES, MemberCall, Summary, left, push_role, source_of};
+use self::calls::{
+    Call, FORMAT_WITH_PHASES, MemberCall, Summary, left, push_role, source_of, tell_members,
+};
 use self::context::{Context, IDLE_INTERVAL};
 use self::lag::seconds_since;
 use self::monitor::Finding;
@@ -66,6 +68,8 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BATCH_BYTES: usize = 256 << 10;
 /// How long a status waits for a member, a shard or the store.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a standby refuses reads before a seal. The source's clients would otherwise find older rows here.
+const READ_PAUSE: Duration = Duration::from_secs(10);
 const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the switch needs of the other parts of its node.
@@ -232,6 +236,7 @@ impl Switch {
             return Err(Refusal::NotAStandby.into());
         }
         let (deadline, is_dry_run) = (Instant::now() + within, request.dry_run);
+        let precedes_seal = !request.positions.is_empty();
         let call = |reply| Call::Promote {
             request,
             // Leaves time for the leader's explanation, and for what follows.
@@ -253,6 +258,9 @@ impl Switch {
         loop {
             let blockers = self.blockers(within).await;
             if blockers.is_empty() || self.backup.timeline().role().promotion.is_some() {
+                if precedes_seal {
+                    Box::pin(tell_members(&self.router, MemberCall::PauseReads)).await;
+                }
                 return Ok(());
             }
             if Instant::now() >= last_attempt {
@@ -373,6 +381,10 @@ impl Switch {
         match MemberCall::decode(&request)? {
             MemberCall::RefreshRole(reply) => {
                 Box::pin(self.role.refresh(true)).await?;
+                reply.with(())
+            }
+            MemberCall::PauseReads(reply) => {
+                self.backup.timeline().pause_standby_reads(READ_PAUSE);
                 reply.with(())
             }
             MemberCall::Blockers(reply) => {

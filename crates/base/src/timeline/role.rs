@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
 use phalanx_actors::format::phase::Promotion;
@@ -46,6 +46,7 @@ pub(super) struct SharedRole {
     /// The mode of `current`, which every request reads.
     mode: AtomicU8,
     changes: watch::Sender<Mode>,
+    reads_paused_until: RwLock<Option<Instant>>,
 }
 
 impl Default for SharedRole {
@@ -54,6 +55,7 @@ impl Default for SharedRole {
             current: RwLock::default(),
             mode: AtomicU8::new(Mode::Serving as u8),
             changes: watch::Sender::new(Mode::Serving),
+            reads_paused_until: RwLock::default(),
         }
     }
 }
@@ -90,6 +92,18 @@ impl Timeline {
     #[doc(hidden)]
     pub fn watch_mode(&self) -> watch::Receiver<Mode> {
         self.0.role.changes.subscribe()
+    }
+
+    /// Makes a standby refuse reads for this long, or until its promotion.
+    #[doc(hidden)]
+    pub fn pause_standby_reads(&self, length: Duration) {
+        *self.0.role.reads_paused_until.write() = Some(Instant::now() + length);
+    }
+
+    /// Whether a standby's first copy is complete, and its reads are not paused.
+    #[doc(hidden)]
+    pub fn is_standby_readable(&self) -> bool {
+        self.role().has_caught_up && *self.0.role.reads_paused_until.read() <= Some(Instant::now())
     }
 
     /// How far a standby lags behind its source; zero in any other mode.

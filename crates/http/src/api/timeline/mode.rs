@@ -34,10 +34,10 @@ pub(crate) fn require_serving(app: &App) -> Result<(), Problem> {
     refusal(app.timeline.mode()).map_or(Ok(()), Err)
 }
 
-/// For the reads that a standby serves too, once its first copy is complete.
+/// For the reads that a standby serves too, except during its first copy and a planned switch.
 pub(crate) fn require_readable(app: &App) -> Result<(), Problem> {
     match app.timeline.mode() {
-        Mode::Standby if app.timeline.role().has_caught_up => Ok(()),
+        Mode::Standby if app.timeline.is_standby_readable() => Ok(()),
         mode => refusal(mode).map_or(Ok(()), Err),
     }
 }
