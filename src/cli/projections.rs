@@ -176,6 +176,24 @@ struct Projections {
     projections: Vec<Projection>,
     #[serde(default)]
     unavailable: Vec<Unavailable>,
+    #[serde(default)]
+    stores: Vec<Store>,
+}
+
+impl Projections {
+    /// The node that writes a projection's store, unless that is the one that answered.
+    fn other_writer(&self, projection: &Projection) -> Option<u64> {
+        let name = projection.store.as_deref()?;
+        let store = self.stores.iter().find(|it| it.name == name)?;
+        let writer: u64 = store.standing["writer"].as_str()?.parse().ok()?;
+        (writer != self.node).then_some(writer)
+    }
+}
+
+#[derive(Debug, Deserialize)]
+struct Store {
+    name: String,
+    standing: serde_json::Value,
 }
 
 #[derive(Debug, Deserialize)]
@@ -438,7 +456,14 @@ fn listed(all: &Projections) -> String {
         "STORE",
     ];
     let row = |projection: &Projection| {
-        let rebuild = projection.rebuild.as_ref();
+        let rebuild = match (&projection.rebuild, all.other_writer(projection)) {
+            (None, _) => "-".to_owned(),
+            (Some(it), None) => rebuild::words(it),
+            // Only the writer knows how much a bulk load holds in memory.
+            (Some(it), Some(writer)) => {
+                format!("at least {:.1} %, see --node {writer}", it.percent)
+            }
+        };
         vec![
             projection.name.clone(),
             projection.version.to_string(),
@@ -447,7 +472,7 @@ fn listed(all: &Projections) -> String {
             format!("{:.1}", projection.lag.seconds),
             format!("{:.0}", projection.events_per_second),
             projection.dead_letters.to_string(),
-            rebuild.map_or("-".to_owned(), rebuild::words),
+            rebuild,
             projection.store.as_deref().unwrap_or("default").to_owned(),
         ]
     };

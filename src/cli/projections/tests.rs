@@ -65,3 +65,20 @@ fn a_name_stays_within_its_segment() {
     named.name = "account_totals".to_owned();
     assert_eq!(named.path(""), "/v1/projections/account_totals");
 }
+
+#[test]
+fn a_rebuild_on_another_node_names_that_node() {
+    for (writer, expected) in [
+        ("1", "at least 50.0 %, see --node 1"),
+        ("2", "50.0 %, 5 events/s"),
+    ] {
+        let mut list: serde_json::Value = serde_json::from_str(LIST).unwrap();
+        list["projections"][0]["store"] = "shared".into();
+        list["stores"] = serde_json::json!([
+            {"name": "default", "standing": {"state": "writing"}},
+            {"name": "shared", "standing": {"writer": writer}},
+        ]);
+        let text = listed(&serde_json::from_value(list).unwrap());
+        assert!(text.contains(expected), "{text}");
+    }
+}
