@@ -144,7 +144,10 @@ impl Progress {
         let views: Vec<&str> = self.views_to_rebuild.keys().map(String::as_str).collect();
         match views.is_empty() {
             true => line,
-            false => format!("{line}; views to rebuild: {}", views.join(", ")),
+            false => format!(
+                "{line}; views to rebuild: {} (stalled? See `phalanx doctor`)",
+                views.join(", ")
+            ),
         }
     }
 
@@ -171,7 +174,8 @@ mod tests {
             "views_to_rebuild":{"owners":[1],"totals":[1]}}"#;
         assert_eq!(
             serde_json::from_str::<Progress>(answer).unwrap().running(),
-            "1 of 2 shards are purged; waiting for node-1; views to rebuild: owners, totals"
+            "1 of 2 shards are purged; waiting for node-1; views to rebuild: owners, totals \
+             (stalled? See `phalanx doctor`)"
         );
     }
 

@@ -13,7 +13,7 @@ use phalanx_cluster::protocol::QueryResponse;
 use phalanx_erasure::LeftoverSearch;
 use phalanx_journal::Journal;
 use phalanx_net::NodeId;
-use phalanx_projection::{Activity, StoreRole};
+use phalanx_projection::{Activity, RebuildStatus, StoreRole};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -254,6 +254,7 @@ async fn of_views(app: &App) -> Vec<Finding> {
                 let detail = format!("dead letters of {what}: {}", view.dead_letters);
                 findings.push(finding::VIEW_DEAD_LETTERS.found(detail));
             }
+            findings.extend(view.rebuild.as_ref().and_then(|it| of_rebuild(&what, it)));
             findings.push(match view.state {
                 Activity::Running => continue,
                 Activity::Paused => finding::VIEW_STOPPED.found(format!("{what} is paused")),
@@ -265,6 +266,11 @@ async fn of_views(app: &App) -> Vec<Finding> {
         }
     }
     findings
+}
+
+fn of_rebuild(what: &str, rebuild: &RebuildStatus) -> Option<Finding> {
+    let cause = rebuild.failure.as_ref()?;
+    Some(finding::VIEW_STOPPED.found(format!("the rebuild of {what} has stopped: {cause}")))
 }
 
 fn of_view_definitions(app: &App) -> Vec<Finding> {
@@ -286,6 +292,26 @@ fn of_view_definitions(app: &App) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stopped_rebuild_is_reported_with_its_cause() {
+        let mut rebuild = RebuildStatus {
+            version: 1,
+            percent: 0.0,
+            events_left: 9,
+            events_per_second: 0.0,
+            seconds_left: None,
+            failure: None,
+        };
+        assert!(of_rebuild("the view `a`", &rebuild).is_none());
+        rebuild.failure = Some("no space".to_owned());
+        let found = of_rebuild("the view `a`", &rebuild).unwrap();
+        assert_eq!(found.code, "view-stopped");
+        assert_eq!(
+            found.detail,
+            "the rebuild of the view `a` has stopped: no space"
+        );
+    }
 
     #[test]
     fn open_ports_beyond_loopback_need_tls() {
