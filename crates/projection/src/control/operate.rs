@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_base::util::Backoff;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::status::offsets;
@@ -154,6 +155,17 @@ async fn reach_paused_rows(entry: &Entry, build: &Build) {
     }
 }
 
+/// Returns when the ends of all shards are known, and a build has reached them. After a restart, this node's own
+/// commit positions may be far lower.
+async fn reach_ends(build: &Build, ends: &mut watch::Receiver<Option<Vec<u64>>>) {
+    // Without a sender, the node is stopping.
+    let _is_known = ends.wait_for(Option::is_some).await.is_ok();
+    let ends = ends.borrow().clone().unwrap_or_default();
+    for (progress, end) in build.shards.iter().zip(ends) {
+        progress.wait(end).await;
+    }
+}
+
 impl Shared {
     /// Starts projectors for all planned live and next builds.
     pub(crate) fn fill_all(self: &Arc<Self>, planned: Vec<Planned>) {
@@ -204,6 +216,7 @@ impl Shared {
         self.fill(entry, &build);
         let (shared, entry) = (Arc::downgrade(self), Arc::clone(entry));
         let feed = Arc::clone(&self.feed);
+        let mut ends = self.on_demand.ends();
         let (id, slot) = (build.id, Arc::clone(&entry));
         let task = self.tasks.spawn("view-rebuild", async move {
             build.recovered().await;
@@ -213,6 +226,7 @@ impl Shared {
                 let caught_up = async {
                     for _ in 0..3 {
                         build.catch_up(&*feed).await;
+                        reach_ends(&build, &mut ends).await;
                     }
                 };
                 tokio::select! {

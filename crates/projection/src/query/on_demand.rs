@@ -62,6 +62,11 @@ impl OnDemand {
         self.ends.send_replace(ends.map(<[u64]>::to_vec));
     }
 
+    /// Follows the positions given to [`Self::require`].
+    pub(crate) fn ends(&self) -> watch::Receiver<Option<Vec<u64>>> {
+        self.ends.subscribe()
+    }
+
     /// All rows of an aggregate as of a position in its shard, from one revision of the modules.
     pub(super) async fn fold(
         &self,

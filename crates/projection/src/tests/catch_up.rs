@@ -11,6 +11,7 @@ on_both_stores!(
     an_empty_view_of_an_empty_journal_answers_the_first_query,
     the_rows_of_an_older_version_answer_but_deny_no_row,
     a_view_stays_whole_through_a_rebuild,
+    a_rebuild_ends_only_at_the_ends_of_all_shards,
 );
 
 async fn held_back<P: Projection>(world: &World) -> Projections {
@@ -119,5 +120,30 @@ async fn a_view_stays_whole_through_a_rebuild(mut world: World) {
     })
     .await;
     assert_eq!(views.coverage("counts"), Some(Coverage::Whole));
+    projections.stop().await;
+}
+
+async fn a_rebuild_ends_only_at_the_ends_of_all_shards(mut world: World) {
+    let last = world.open("a-1", "ada", "EUR");
+    let projections = held_back::<Counts<1>>(&world).await;
+    let views = projections.views();
+    let status = || views.status("counts").unwrap();
+    until("the first fill", async || status().lag.events == 0).await;
+    let before = status().build;
+    views.rebuild("counts").await.unwrap();
+    until("the end of the local log", async || {
+        status().rebuild.is_none_or(|it| it.events_left == 0)
+    })
+    .await;
+    let mut ends = ends(&world);
+    ends[last.shard as usize] += 1;
+    // First the ends are unknown. Then the leader has an event that has not arrived here.
+    for known in [None, Some(ends.as_slice())] {
+        views.hold_back(known);
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        assert_eq!(status().build, before);
+    }
+    world.deposit("a-1", 5);
+    until("the swap", async || status().build != before).await;
     projections.stop().await;
 }

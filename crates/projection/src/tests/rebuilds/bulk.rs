@@ -385,11 +385,12 @@ async fn a_first_fill_is_a_bulk_load_that_survives_a_stop(mut world: World) {
         views.0.ask_projector(&first, shard, flush).await.unwrap();
     }
     let before = first.positions();
+    let ends: Vec<u64> = world.ends().iter().map(|end| end.number).collect();
+    views.hold_back(Some(ends.as_slice()));
     gate.close_at(OPEN);
     swapped(views, "entries").await;
     assert_eq!(first.positions(), before);
     assert_eq!(views.status("entries").unwrap().build, rebuild);
-    let ends: Vec<u64> = world.ends().iter().map(|end| end.number).collect();
     views.hold_back(Some(ends.as_slice()));
     assert_eq!(all(views, "entries", &world).await.len(), 1800);
     projections.stop().await;
