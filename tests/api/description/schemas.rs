@@ -56,6 +56,11 @@ fn wrong(document: &Value, schema: &Value, value: &Value, at: &str, found: &mut 
                     }
                 }
             }
+            "additionalProperties" => {
+                for (name, part) in value.as_object().into_iter().flatten() {
+                    wrong(document, said, part, &format!("{at}/{name}"), found);
+                }
+            }
             "items" => {
                 for (number, part) in value.as_array().into_iter().flatten().enumerate() {
                     wrong(document, said, part, &format!("{at}/{number}"), found);
