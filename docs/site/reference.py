@@ -70,9 +70,7 @@ def settings() -> Iterator[str]:
             yield f"## `[{section}]`"
         elif keys := re.findall(r"(?m)^(\w+) = ", block):
             yield "### " + ", ".join(f"`{section}.{key}`" for key in keys)
-        elif found := re.search(r"(?m)^#\[\[(.+)\]\]$", block):
-            yield f"### `{found[1]}`"
-        elif found := re.search(r"(?m)^# {2,}\[(cluster\.\w+)\]$", block):
+        elif found := re.search(r"(?m)^#\[\[(.+)\]\]$", block) or re.search(r"(?m)^# {2,}\[(cluster\.\w+)\]$", block):
             yield f"### `{found[1]}`"
         elif found := re.search(r"(?m)^# {2,}\[(\w+)(\.)?", block):
             yield f"## `[{found[1]}{'.NAME' if found[2] else ''}]`"
