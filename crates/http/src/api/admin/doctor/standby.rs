@@ -91,6 +91,7 @@ mod tests {
         let mut status = json!({
             "state": "off", "timeline": 0, "positions": [], "blockers": [], "source_lost": false,
             "left_out": [], "standbys": [],
+            "node": {"time": "2030-01-01T00:00:00Z", "auth": false, "sinks": [], "endpoints": []},
         });
         for (name, value) in changes.as_object().unwrap() {
             status[name] = value.clone();
