@@ -74,6 +74,10 @@ impl ReaderPool {
                 self.pool.set_connect_options(options);
                 Box::pin(self.pool.acquire()).await?
             }
+            // The pool retries refused connections, and then reports the same error as when all are in use.
+            Err(sqlx::Error::PoolTimedOut) if self.pool.size() == 0 => {
+                return Err(std::io::Error::other("no connection could be opened in time").into());
+            }
             acquired => acquired?,
         };
         Ok(Session {
