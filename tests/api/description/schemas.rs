@@ -61,6 +61,12 @@ fn wrong(document: &Value, schema: &Value, value: &Value, at: &str, found: &mut 
                     wrong(document, said, part, &format!("{at}/{name}"), found);
                 }
             }
+            "uniqueItems" => {
+                let items = value.as_array().cloned().unwrap_or_default();
+                if (1..items.len()).any(|end| items[..end].contains(&items[end])) {
+                    found.push(format!("{at}: {value} repeats an item"));
+                }
+            }
             "items" => {
                 for (number, part) in value.as_array().into_iter().flatten().enumerate() {
                     wrong(document, said, part, &format!("{at}/{number}"), found);
