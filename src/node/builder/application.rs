@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use phalanx_actors::effects::{Attempt, Call, CallError};
 use phalanx_auth::route_prefix;
 use phalanx_base::settings::{AppSettings, AppSettingsError, Settings};
+use phalanx_base::timeline::Timeline;
 use phalanx_http::{App, Mounts, OwnRoutes};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -82,7 +83,8 @@ impl NodeBuilder {
     /// Runs a task on every node, from when the node is first ready. After an error or a panic it is started
     /// again, with a pause that doubles from a second to a minute; `Ok(())` ends it.
     ///
-    /// When [`Stop`] is requested, it has half of `node.shutdown_grace_ms` to return, and may still send commands.
+    /// When [`Stop`] is requested, it has half of `node.shutdown_grace_ms` to return. During a shutdown it may still
+    /// send commands. A task that a seal has stopped starts again after an unseal, whatever it returned.
     #[must_use]
     pub fn task<F>(
         mut self,
@@ -270,13 +272,15 @@ impl Application {
         self,
         app: &Arc<App>,
         client: &Client,
+        timeline: &Timeline,
         route_timeout: Duration,
+        task_grace: Duration,
     ) -> Result<RunningApplication, ApplicationError> {
         let routes = self.routes.into_iter().map(|it| it.build(client.clone()));
         let routes = routes.collect::<Result<Vec<_>, _>>()?;
         Ok(RunningApplication {
             mounts: Mounts::new(app, routes, route_timeout),
-            tasks: RunningTasks::start(self.tasks, app, client),
+            tasks: RunningTasks::start(self.tasks, app, client, timeline, task_grace),
         })
     }
 }

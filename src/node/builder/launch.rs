@@ -151,7 +151,9 @@ impl NodeBuilder {
         let app = Arc::new(app);
         let client = Client::new(Arc::clone(&app), extra.app.clone());
         let route_timeout = Duration::from_millis(extra.http.route_timeout_ms);
-        let (application, failure) = match application.start(&app, &client, route_timeout) {
+        let task_grace = Duration::from_millis(settings.node.shutdown_grace_ms) / 2;
+        let started = application.start(&app, &client, &launch.timeline, route_timeout, task_grace);
+        let (application, failure) = match started {
             Ok(application) => (application, None),
             Err(failure) => (RunningApplication::default(), Some(failure)),
         };

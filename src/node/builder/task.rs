@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use phalanx_base::telemetry::user_code::{Failure, Monitor};
+use phalanx_base::timeline::{Mode, Timeline};
 use phalanx_base::util::Backoff;
 use phalanx_http::{App, serving_checks};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::application::AnyError;
 use crate::client::Client;
@@ -18,23 +19,44 @@ use crate::client::Client;
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
+const CANCELLED: &str = "it did not return after `Stop`, and was cancelled";
 
-/// Tells a [task](super::NodeBuilder::task) that its node is stopping.
+/// Tells a [task](super::NodeBuilder::task) that its node is stopping, or that its cluster has been sealed.
 #[derive(Debug, Clone)]
-pub struct Stop(watch::Receiver<bool>);
+pub struct Stop {
+    shutdown: watch::Receiver<bool>,
+    /// Last seen as serving, so any change is a seal, and an unseal does not withdraw the request.
+    mode: watch::Receiver<Mode>,
+}
 
 impl Stop {
-    /// Completes once the node is stopping. Safe to cancel.
+    /// Completes once the task should return. Safe to cancel.
     pub async fn requested(&self) {
-        // An error means that the node is gone.
-        let mut requested = self.0.clone();
-        drop(requested.wait_for(|is_requested| *is_requested).await);
+        tokio::select! {
+            () = self.shutting_down() => {}
+            () = self.sealed() => {}
+        }
     }
 
-    /// Whether the node is stopping.
+    /// Whether the task should return.
     #[must_use]
     pub fn is_requested(&self) -> bool {
-        self.0.has_changed().is_err() || *self.0.borrow()
+        self.is_shutting_down() || self.mode.has_changed().unwrap_or(true)
+    }
+
+    fn is_shutting_down(&self) -> bool {
+        self.shutdown.has_changed().is_err() || *self.shutdown.borrow()
+    }
+
+    async fn shutting_down(&self) {
+        // An error means that the node is gone.
+        let mut shutdown = self.shutdown.clone();
+        drop(shutdown.wait_for(|is_requested| *is_requested).await);
+    }
+
+    async fn sealed(&self) {
+        let mut mode = self.mode.clone();
+        let _gone = mode.changed().await;
     }
 
     async fn is_requested_within(&self, pause: Duration) -> bool {
@@ -50,12 +72,37 @@ pub(super) struct Task {
 }
 
 impl Task {
-    async fn supervise(self, monitor: Arc<Monitor>, app: Arc<App>, client: Client, stop: Stop) {
-        while !is_ready(&app) {
-            if stop.is_requested_within(READY_POLL_INTERVAL).await {
+    /// Runs the task whenever the cluster serves. After a seal, it has `grace` to return.
+    async fn supervise(
+        self,
+        monitor: Arc<Monitor>,
+        app: Arc<App>,
+        client: Client,
+        mut stop: Stop,
+        grace: Duration,
+    ) {
+        while !stop.is_shutting_down() {
+            let mode = *stop.mode.borrow_and_update();
+            if mode != Mode::Serving || !is_ready(&app) {
+                let _due = timeout(READY_POLL_INTERVAL, stop.shutting_down()).await;
+                continue;
+            }
+            let overdue = async {
+                stop.sealed().await;
+                sleep(grace).await;
+            };
+            tokio::select! {
+                () = self.run_with_retries(&monitor, &client, &stop) => {}
+                () = overdue => monitor.report(Failure::Timeout, self.name, &CANCELLED),
+            }
+            if !stop.is_requested() {
                 return;
             }
         }
+    }
+
+    /// Returns when an attempt succeeds, or none is running and a stop is requested.
+    async fn run_with_retries(&self, monitor: &Monitor, client: &Client, stop: &Stop) {
         let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
         loop {
             let started = Instant::now();
@@ -88,12 +135,19 @@ pub(super) struct RunningTasks {
 }
 
 impl RunningTasks {
-    pub(super) fn start(tasks: Vec<Task>, app: &Arc<App>, client: &Client) -> Self {
+    pub(super) fn start(
+        tasks: Vec<Task>,
+        app: &Arc<App>,
+        client: &Client,
+        timeline: &Timeline,
+        grace: Duration,
+    ) -> Self {
         let stop = watch::Sender::new(false);
         let start = |task: Task| {
             let (name, monitor) = (task.name, Arc::new(Monitor::new(task.name)));
-            let (app, stop) = (Arc::clone(app), Stop(stop.subscribe()));
-            let supervised = task.supervise(Arc::clone(&monitor), app, client.clone(), stop);
+            let (shutdown, mode) = (stop.subscribe(), timeline.watch_mode());
+            let (app, stop) = (Arc::clone(app), Stop { shutdown, mode });
+            let supervised = task.supervise(Arc::clone(&monitor), app, client.clone(), stop, grace);
             (name, monitor, tokio::spawn(supervised))
         };
         let running = tasks.into_iter().map(start).collect();
@@ -107,8 +161,7 @@ impl RunningTasks {
     pub(super) async fn finish(self, deadline: Instant) {
         for (name, monitor, mut handle) in self.running {
             if timeout_at(deadline, &mut handle).await.is_err() {
-                let detail = "it did not return after `Stop`, and was cancelled";
-                monitor.report(Failure::Timeout, name, &detail);
+                monitor.report(Failure::Timeout, name, &CANCELLED);
                 handle.abort();
             }
         }
