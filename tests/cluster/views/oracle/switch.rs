@@ -166,11 +166,16 @@ impl Switch {
         let erased = self.run.erase();
         erase_and_start_purge(&mut self.run.http(), &[&erased]);
         restart_with(&mut self.other, (crashed + 1) % 3 + 1, &promoting);
-        if self.run.random.random_ratio(1, 2) {
-            wait_for_only(&mut self.run.http(), &[&erased], &[]);
-        }
         self.traffic.progress(REQUESTS);
-        status_when(&self.other, standby::is_ready);
+        let awaits_purge = self.run.random.random_ratio(1, 2);
+        // Six nodes rebuild their views. On a busy machine, they barely gain on the full traffic.
+        self.traffic.slowed(|| {
+            if awaits_purge {
+                wait_for_only(&mut self.run.http(), &[&erased], &[]);
+            }
+            status_when(&self.other, standby::is_ready);
+        });
+        self.traffic.progress(REQUESTS);
         erased
     }
 

@@ -18,6 +18,8 @@ use crate::wait;
 const ROAMING_CLIENTS: usize = 2;
 /// After all nodes have refused a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How many times longer the clients pause in [`Traffic::slowed`].
+const SLOWDOWN: usize = 10;
 
 /// Makes a fresh read, or a command with the given idempotency key.
 pub type Generator = fn(&str, &mut StdRng) -> Request;
@@ -38,6 +40,7 @@ pub struct Success {
 #[derive(Default)]
 struct Shared {
     successes: AtomicUsize,
+    is_slowed: AtomicBool,
     /// Clients begin no new request.
     is_stopping: AtomicBool,
     /// Clients give up their current request too.
@@ -89,6 +92,13 @@ impl Traffic {
         wait::until("requests succeed", SOON, || {
             (self.successes() >= goal).then_some(())
         });
+    }
+
+    /// Sends fewer requests while `work` runs.
+    pub fn slowed(&self, work: impl FnOnce()) {
+        self.shared.is_slowed.store(true, Ordering::Relaxed);
+        work();
+        self.shared.is_slowed.store(false, Ordering::Relaxed);
     }
 
     /// Lets each client finish its request. Asserts that first only the source served, and then only the standby.
@@ -150,7 +160,12 @@ impl Sender {
             done.push(success);
             self.shared.successes.fetch_add(1, Ordering::Relaxed);
             self.turn += usize::from(number < ROAMING_CLIENTS);
-            wait::let_pass(pause);
+            for _ in 0..SLOWDOWN {
+                wait::let_pass(pause);
+                if !self.shared.is_slowed.load(Ordering::Relaxed) {
+                    break;
+                }
+            }
         }
         done
     }
