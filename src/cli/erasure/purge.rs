@@ -140,7 +140,9 @@ impl Progress {
     fn running(&self) -> String {
         let (purged, shards) = (self.shards_purged, self.shards);
         let obstacles = obstacles(&self.waiting_for);
-        let line = format!("{purged} of {shards} shards are purged; waiting for {obstacles}");
+        let line = format!(
+            "{purged} of {shards} shards are purged and confirmed; waiting for {obstacles}"
+        );
         let views: Vec<&str> = self.views_to_rebuild.keys().map(String::as_str).collect();
         match views.is_empty() {
             true => line,
@@ -151,10 +153,20 @@ impl Progress {
         }
     }
 
+    /// A member or a backup that does not answer is listed like one that is still purging.
+    fn may_lack_answers(&self) -> bool {
+        let mut names = self.waiting_for.iter();
+        names.any(|name| name == "backup" || name.starts_with("node-"))
+    }
+
     /// `idle` is what to say if no purge is running.
     fn describe(&self, idle: &str) -> String {
         let purge = match self.waiting_for.is_empty() {
             true => idle.to_owned(),
+            false if self.may_lack_answers() => format!(
+                "{}\nmore may be purged: a member or a backup that does not answer confirms no shard",
+                self.running()
+            ),
             false => self.running(),
         };
         match self.erased {
@@ -174,9 +186,24 @@ mod tests {
             "views_to_rebuild":{"owners":[1],"totals":[1]}}"#;
         assert_eq!(
             serde_json::from_str::<Progress>(answer).unwrap().running(),
-            "1 of 2 shards are purged; waiting for node-1; views to rebuild: owners, totals \
+            "1 of 2 shards are purged and confirmed; waiting for node-1; views to rebuild: owners, totals \
              (stalled? See `phalanx doctor`)"
         );
+    }
+
+    #[test]
+    fn the_status_says_when_its_count_may_be_too_low() {
+        for (obstacle, is_uncertain) in [("node-3", true), ("backup", true), ("effects", false)] {
+            let progress = Progress {
+                erased: 0,
+                shards: 8,
+                shards_purged: 0,
+                waiting_for: vec![obstacle.to_owned()],
+                views_to_rebuild: BTreeMap::new(),
+            };
+            let text = progress.describe("");
+            assert_eq!(text.contains("more may be purged"), is_uncertain, "{text}");
+        }
     }
 
     #[test]
@@ -192,8 +219,10 @@ mod tests {
         };
         assert_eq!(
             progress.describe(""),
-            "3 of 8 shards are purged; waiting for effects (parked or paused? See `phalanx effects list`), node-2, \
+            "3 of 8 shards are purged and confirmed; waiting for effects (parked or paused? See \
+             `phalanx effects list`), node-2, \
              timeline-0 (another cluster's backup: delete that folder only if that cluster is gone for good)\n\
+             more may be purged: a member or a backup that does not answer confirms no shard\n\
              left for the next purge: 1 aggregate"
         );
     }

@@ -86,7 +86,7 @@ async function drawPurges() {
   /** @type {Purges} */
   const { erased, due, blocked, shards, shards_purged: finished, waiting_for: obstacles, views_to_rebuild: views } = await call("/v1/erasures");
   return card("Pending purges", erased > 0 && purgeButton(),
-    stats([["Awaiting the next purge", erased], ["Due", due], ["Blocked by effects", blocked], ["Shards at work", `${shards - finished} of ${shards}`]]),
+    stats([["Awaiting the next purge", erased], ["Due", due], ["Blocked by effects", blocked], ["Unconfirmed shards", `${shards - finished} of ${shards}`]]),
     obstacles.length > 0 && obstacleTable(obstacles),
     views !== undefined && h("p", {}, `Views to rebuild: ${Object.keys(views).join(", ")}.`),
     erased + due + blocked + obstacles.length === 0 && notice("good", "No erased aggregate has data left."));
