@@ -459,10 +459,7 @@ fn listed(all: &Projections) -> String {
         let rebuild = match (&projection.rebuild, all.other_writer(projection)) {
             (None, _) => "-".to_owned(),
             (Some(it), None) => rebuild::words(it),
-            // Only the writer knows how much a bulk load holds in memory.
-            (Some(it), Some(writer)) => {
-                format!("at least {:.1} %, see --node {writer}", it.percent)
-            }
+            (Some(it), Some(writer)) => rebuild::lower_bound(it, writer),
         };
         vec![
             projection.name.clone(),

@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::{Failed, Named, Projection, REQUEST_TIMEOUT, Rebuild, read, verbatim};
+use super::{Failed, Named, Projection, Projections, REQUEST_TIMEOUT, Rebuild, read, verbatim};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How often progress is printed without a terminal.
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the store's writer is looked up. That request covers all views, and may reach other members.
+const WRITER_INTERVAL: Duration = Duration::from_secs(5);
 /// Consecutive polls that may fail: a rebuild resumes after a node restart.
 const MAX_FAILURES: u32 = 60;
 /// Cells of the bar.
@@ -56,11 +58,18 @@ impl Arguments {
         read(&node.get(&self.named.path(""))?)
     }
 
+    /// Only the list names a store's writer, which can change during a rebuild. A failure must not end the wait.
+    fn other_writer(&self, projection: &Projection) -> Option<u64> {
+        let answer = self.named.node.get("/v1/projections").ok()?;
+        read::<Projections>(&answer).ok()?.other_writer(projection)
+    }
+
     /// Polls until the rebuild has ended.
     fn follow(&self, before: &Projection) -> Result<String, Failed> {
         let mut progress = ProgressLine::new(WithoutTerminal::Every(PRINT_INTERVAL));
         let mut failures = 0;
         let started = Instant::now();
+        let (mut writer, mut lookup_at) = (None, started);
         let ended = loop {
             match self.fetch() {
                 Ok(projection) => {
@@ -68,7 +77,12 @@ impl Arguments {
                     let Some(rebuild) = &projection.rebuild else {
                         break projection;
                     };
-                    show(&mut progress, &projection, rebuild);
+                    if Instant::now() >= lookup_at {
+                        writer = self.other_writer(&projection);
+                        lookup_at = Instant::now() + WRITER_INTERVAL;
+                    }
+                    let text = line(&projection, rebuild, writer, progress.is_terminal());
+                    progress.show(&text);
                 }
                 Err(failed) => {
                     failures += 1;
@@ -117,6 +131,11 @@ pub(crate) fn words(rebuild: &Rebuild) -> String {
     format!("{percent:.1} %, {events_per_second:.0} events/s{left}")
 }
 
+/// The progress of a rebuild that another node writes. Only that node knows how much a bulk load holds in memory.
+pub(super) fn lower_bound(rebuild: &Rebuild, writer: u64) -> String {
+    format!("at least {:.1} %, see --node {writer}", rebuild.percent)
+}
+
 /// Formats a duration in its two largest units.
 fn time(seconds: f64) -> String {
     let whole = Duration::try_from_secs_f64(seconds)
@@ -139,17 +158,28 @@ fn bar(percent: f64) -> String {
     format!("[{}{}]", "#".repeat(filled), "-".repeat(BAR_WIDTH - filled))
 }
 
-fn show(progress: &mut ProgressLine, projection: &Projection, rebuild: &Rebuild) {
-    let (name, mut words) = (&projection.name, words(rebuild));
+/// The progress line of `--wait`.
+pub(super) fn line(
+    projection: &Projection,
+    rebuild: &Rebuild,
+    other_writer: Option<u64>,
+    is_terminal: bool,
+) -> String {
+    let name = &projection.name;
+    let mut words = match other_writer {
+        Some(writer) => lower_bound(rebuild, writer),
+        None => words(rebuild),
+    };
     if projection.state == "paused" {
         words.push_str(", paused until `phalanx projections resume`");
     }
-    let text = if progress.is_terminal() {
+    if is_terminal {
         format!("{name} {} {words}", bar(rebuild.percent))
+    } else if other_writer.is_some() {
+        format!("{name}: {words}")
     } else {
         format!("{name}: {words}, {} events left", rebuild.events_left)
-    };
-    progress.show(&text);
+    }
 }
 
 #[cfg(test)]

@@ -82,3 +82,20 @@ fn a_rebuild_on_another_node_names_that_node() {
         assert!(text.contains(expected), "{text}");
     }
 }
+
+#[test]
+fn waiting_for_a_rebuild_on_another_node_shows_a_lower_bound() {
+    let list: Projections = serde_json::from_str(LIST).unwrap();
+    let projection = &list.projections[0];
+    let running = projection.rebuild.as_ref().unwrap();
+    let line = |writer, is_terminal| rebuild::line(projection, running, writer, is_terminal);
+    assert_eq!(
+        line(Some(1), false),
+        "account_totals: at least 50.0 %, see --node 1"
+    );
+    assert!(line(Some(1), true).ends_with("-] at least 50.0 %, see --node 1"));
+    assert_eq!(
+        line(None, false),
+        "account_totals: 50.0 %, 5 events/s, 2 s left, 10 events left"
+    );
+}
