@@ -16,17 +16,21 @@
 //! A record can also end the term cleanly, as a phase change does. Everything before it commits and
 //! is answered, everything after it is refused, and its commit closes the sequencer.
 
+mod reply;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
-use super::admission::Permit;
+pub use self::reply::Reply;
+pub(crate) use self::reply::closed;
+use self::reply::unknown;
 use super::metrics::SequencerMetrics;
 use crate::api::names::{ShardId, StreamName};
-use crate::api::request::{Accepted, Answer, Failure, FailureKind};
+use crate::api::request::{Accepted, Answer};
 use crate::format::group::Tracker;
 use crate::format::record::{Draft, Record};
 use crate::replay::ports::{Batch, Journal, Proposed, Replicator};
@@ -34,43 +38,6 @@ use crate::replay::ports::{Batch, Journal, Proposed, Replicator};
 /// Proof that an answer's records are durable on a quorum.
 #[derive(Debug)]
 pub struct Committed(());
-
-/// A request's reply channel. Dropping it unanswered reports an unknown outcome to the caller.
-#[derive(Debug)]
-pub struct Reply {
-    sender: oneshot::Sender<Answer>,
-    permit: Permit,
-}
-
-impl Reply {
-    /// Creates a reply and its receiver.
-    #[must_use]
-    pub fn new(permit: Permit) -> (Self, oneshot::Receiver<Answer>) {
-        let (sender, receiver) = oneshot::channel();
-        (Self { sender, permit }, receiver)
-    }
-
-    /// Access to the permit, to add the aggregate's share.
-    pub fn permit(&mut self) -> &mut Permit {
-        &mut self.permit
-    }
-
-    /// Sends a failure that reveals no state, and so needs no receipt.
-    pub fn fail(self, failure: Failure) {
-        self.send(Answer::Failed(failure));
-    }
-
-    fn release(self, answer: Answer, _: &Committed) {
-        self.send(answer);
-    }
-
-    fn send(self, answer: Answer) {
-        // Release the permit before waking the caller, so it can send again at once.
-        drop(self.permit);
-        // The caller may be gone.
-        let _gone = self.sender.send(answer);
-    }
-}
 
 /// Bounds on what is proposed at once.
 #[derive(Debug, Clone, Copy)]
@@ -604,19 +571,4 @@ impl Sequencer {
         self.gate_wake.notify_one();
         self.closed_wake.notify_waiters();
     }
-}
-
-fn unknown() -> Failure {
-    Failure::new(
-        FailureKind::OutcomeUnknown,
-        "the shard's leader changed while the command was being stored; retry with the same \
-         idempotency key",
-    )
-}
-
-pub(crate) fn closed() -> Failure {
-    Failure::new(
-        FailureKind::NoLeader,
-        "the shard's leader is changing; nothing was stored",
-    )
 }
