@@ -31,11 +31,10 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::num::NonZero;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use phalanx_actors::layout::{Boundaries, Layout};
@@ -99,7 +98,6 @@ use self::query::views::Shared;
 use self::state::build::Build;
 use self::state::demand::LockDemand;
 use self::state::entry::{Entries, Entry};
-use self::state::metrics;
 use self::state::reader_activity::ReaderActivity;
 use self::state::store_status::StoreStatusCell;
 use self::store::database::Readers;
@@ -113,9 +111,6 @@ use self::store::sqlite::disk_quota::DiskQuota;
 use self::store::sqlite::file::{self, connect_options, is_damage};
 use self::store::sqlite::list_slots::ListSlots;
 use self::store::{Backend, Store};
-
-/// How often the gauges are set.
-const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a query waits for a connection.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -369,8 +364,11 @@ impl Projections {
             ));
         }
         // An alert sees a counter's first increase only if the first scrape has it at zero.
-        show_gauges(&views, &node.store);
-        let gauges = tasks.spawn("view-gauges", gauges(views.clone(), node.store, upkeep_due));
+        control::gauges::show_all(&views, &node.store);
+        let gauges = tasks.spawn(
+            "view-gauges",
+            control::gauges::run(views.clone(), node.store, upkeep_due),
+        );
         Ok(Self {
             views,
             writer: handle,
@@ -553,54 +551,4 @@ fn corruption_recovery(
         check_wait,
         interval: options.check_interval,
     }
-}
-
-/// Sets the gauges and begins the upkeep that is due, until the task is aborted.
-async fn gauges(views: Views, store: String, upkeep_due: Arc<Notify>) {
-    let mut rounds = tokio::time::interval(GAUGE_INTERVAL);
-    let mut last = tokio::time::Instant::now();
-    let mut before: BTreeMap<&str, u64> = BTreeMap::new();
-    let mut mode = views.0.timeline.watch_mode();
-    loop {
-        tokio::select! {
-            _ = rounds.tick() => {}
-            Ok(()) = mode.changed() => {
-                views.0.begin_upkeep();
-                continue;
-            }
-            () = upkeep_due.notified() => {
-                views.0.begin_upkeep();
-                continue;
-            }
-        }
-        let seconds = last.elapsed().as_secs_f64().max(0.001);
-        last = tokio::time::Instant::now();
-        views.0.begin_upkeep();
-        for entry in views.0.entries.all() {
-            let handled = entry.handled();
-            let since =
-                handled.saturating_sub(before.insert(entry.name, handled).unwrap_or(handled));
-            #[expect(
-                clippy::cast_precision_loss,
-                reason = "a rate needs no more than a float holds"
-            )]
-            let rate = since as f64 / seconds;
-            entry.rate.store(rate.to_bits(), Ordering::Relaxed);
-        }
-        show_gauges(&views, &store);
-    }
-}
-
-fn show_gauges(views: &Views, store: &str) {
-    for status in views.statuses() {
-        // A view that moves is in two stores, and the new one reports it.
-        let entry = views.0.entries.get(status.name);
-        if entry.is_none_or(|it| it.definition().store() != store) {
-            continue;
-        }
-        control::gauges::show(&status);
-        let is_whole = views.coverage(status.name) == Some(Coverage::Whole);
-        metrics::show_whole(status.name, is_whole);
-    }
-    show_store(store, views.standing().state);
 }

@@ -1,19 +1,80 @@
-//! Publishes a projection's status as gauges.
+//! The periodic task of a store: publishes each projection's status as gauges, and starts upkeep.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use metrics::{counter, gauge};
+use tokio::sync::Notify;
 
 use super::status::ProjectionStatus;
+use crate::query::views::Views;
+use crate::state::coverage::Coverage;
 use crate::state::metrics::{
     DEAD_LETTERS, EVENTS_PER_SECOND, EVENTS_TOTAL, LAG_EVENTS, LAG_SECONDS, REBUILD_RATE,
-    REBUILD_RATIO, REBUILD_SECONDS,
+    REBUILD_RATIO, REBUILD_SECONDS, show_store, show_whole,
 };
+
+/// How often the gauges are set.
+const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sets the gauges and begins the upkeep that is due, until the task is aborted.
+pub(crate) async fn run(views: Views, store: String, upkeep_due: Arc<Notify>) {
+    let mut rounds = tokio::time::interval(GAUGE_INTERVAL);
+    let mut last = tokio::time::Instant::now();
+    let mut before: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut mode = views.0.timeline.watch_mode();
+    loop {
+        tokio::select! {
+            _ = rounds.tick() => {}
+            Ok(()) = mode.changed() => {
+                views.0.begin_upkeep();
+                continue;
+            }
+            () = upkeep_due.notified() => {
+                views.0.begin_upkeep();
+                continue;
+            }
+        }
+        let seconds = last.elapsed().as_secs_f64().max(0.001);
+        last = tokio::time::Instant::now();
+        views.0.begin_upkeep();
+        for entry in views.0.entries.all() {
+            let handled = entry.handled();
+            let since =
+                handled.saturating_sub(before.insert(entry.name, handled).unwrap_or(handled));
+            #[expect(
+                clippy::cast_precision_loss,
+                reason = "a rate needs no more than a float holds"
+            )]
+            let rate = since as f64 / seconds;
+            entry.rate.store(rate.to_bits(), Ordering::Relaxed);
+        }
+        show_all(&views, &store);
+    }
+}
+
+pub(crate) fn show_all(views: &Views, store: &str) {
+    for status in views.statuses() {
+        // A view that moves is in two stores, and the new one reports it.
+        let entry = views.0.entries.get(status.name);
+        if entry.is_none_or(|it| it.definition().store() != store) {
+            continue;
+        }
+        show(&status);
+        let is_whole = views.coverage(status.name) == Some(Coverage::Whole);
+        show_whole(status.name, is_whole);
+    }
+    show_store(store, views.standing().state);
+}
 
 /// Sets the gauges of one projection.
 #[expect(
     clippy::cast_precision_loss,
     reason = "a gauge is a float, and nobody minds the last digits"
 )]
-pub(crate) fn show(status: &ProjectionStatus) {
+fn show(status: &ProjectionStatus) {
     let set = |gauge: &'static str, value: f64| {
         gauge!(gauge, "projection" => status.name).set(value);
     };
