@@ -35,10 +35,18 @@ data:
     # region = "eu-central-1"
     # credentials_file = "/etc/phalanx/secrets/s3-keys"
 
+    # Makes a new cluster a standby of the one whose backup this is. It needs a namespace and a backup.url of its own.
+    # [standby]
+    # from = "s3://company-backups/phalanx"
+    # region = "eu-central-1"
+    # credentials_file = "/etc/phalanx/secrets/s3-keys"
+
     [cluster]
     listen = "0.0.0.0:7080"
     # Enable this before a new cluster's first start, so that any aggregates can share a transaction. The default is 8.
     # shards = 1
+    # Types that stay in one of several shards, from `phalanx cluster plan`. Also fixed at the first start.
+    # boundaries.enrolment = ["course", "student"]
     # Set this to false before you add or replace a node.
     bootstrap = true
     peers = [
