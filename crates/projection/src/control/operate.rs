@@ -77,17 +77,23 @@ impl Views {
     /// # Errors
     /// See [`OperationError`].
     pub async fn rebuild(&self, name: &str) -> Result<(), OperationError> {
-        self.replace(&self.changed(name)?, false).await
+        self.replace(&self.changed(name)?, None, false).await
     }
 
-    /// Starts the next build, either empty or as a copy of the live one.
-    pub(super) async fn replace(
+    /// Starts the next build, either empty or as a copy of the live one. It refuses if the `stale` build that is
+    /// the reason for it has been replaced meanwhile.
+    pub(crate) async fn replace(
         &self,
         entry: &Arc<Entry>,
+        stale: Option<BuildId>,
         is_copy: bool,
     ) -> Result<(), OperationError> {
         let _alone = self.0.planning.lock().await;
-        if entry.rebuild.lock().is_some() || entry.is_withdrawn.load(Ordering::Relaxed) {
+        let is_replaced = stale.is_some_and(|build| !entry.uses(build));
+        if is_replaced
+            || entry.rebuild.lock().is_some()
+            || entry.is_withdrawn.load(Ordering::Relaxed)
+        {
             return Err(OperationError::Rebuilding);
         }
         let definition = entry.definition();

@@ -306,10 +306,7 @@ impl Round {
             }
         }
         for (entry, build, is_copy) in due.into_iter().take(max_rebuilds) {
-            // Its rebuild may have ended meanwhile.
-            if entry.uses(build) {
-                rebuild(shared, &entry, is_copy).await?;
-            }
+            rebuild(shared, &entry, build, is_copy).await?;
         }
         Ok(is_clean)
     }
@@ -409,9 +406,13 @@ async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bo
 async fn rebuild(
     shared: &Arc<Shared>,
     entry: &Arc<Entry>,
+    stale: BuildId,
     is_copy: bool,
 ) -> Result<(), PurgeError> {
-    match Views(Arc::clone(shared)).replace(entry, is_copy).await {
+    match Views(Arc::clone(shared))
+        .replace(entry, Some(stale), is_copy)
+        .await
+    {
         Ok(()) => {
             crash_point!("projection::purge_rebuilding");
         }

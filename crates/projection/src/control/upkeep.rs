@@ -199,7 +199,7 @@ impl Views {
             Need::MarkOutdated => self.0.store_notes(&build, vec![Note::NeedsRebuild]).await?,
             Need::Sample => self.0.sample(&build, entry.definition()).await?,
             Need::BulkFill => {
-                self.replace(entry, false).await?;
+                self.replace(entry, Some(build.id), false).await?;
                 self.0.update_suspension(entry);
             }
             Need::Rebuild => {
@@ -207,7 +207,7 @@ impl Views {
                     projection = entry.name,
                     "a replay would give the view different rows"
                 );
-                self.replace(entry, false).await?;
+                self.replace(entry, Some(build.id), false).await?;
             }
         }
         Ok(())

@@ -29,6 +29,7 @@ on_both_stores!(
     an_erasure_drops_rows_and_letters_and_one_rebuild_removes_the_rest,
     paused_and_unregistered_projections_are_purged_too,
     only_queries_of_a_file_compete_with_the_purge_of_the_journal,
+    a_build_that_was_just_replaced_causes_no_second_rebuild,
 );
 
 /// The owner of the accounts that are erased.
@@ -232,6 +233,22 @@ async fn an_erasure_drops_rows_and_letters_and_one_rebuild_removes_the_rest(mut 
     if world.postgres.is_none() {
         check(&world.options().path).await.unwrap();
     }
+}
+
+async fn a_build_that_was_just_replaced_causes_no_second_rebuild(world: World) {
+    let projections = world.start(&registry::<Accounts>()).await;
+    let views = projections.views();
+    all(views, "accounts", &world).await;
+    let entry = views.0.entries.get("accounts").unwrap();
+    let stale = entry.live().id;
+    views.replace(&entry, Some(stale), false).await.unwrap();
+    until("the swap", async || {
+        !entry.uses(stale) && entry.rebuild.lock().is_none()
+    })
+    .await;
+    views.replace(&entry, Some(stale), false).await.unwrap_err();
+    assert_eq!(entry.builds().len(), 1);
+    projections.stop().await;
 }
 
 async fn only_queries_of_a_file_compete_with_the_purge_of_the_journal(world: World) {
