@@ -25,10 +25,9 @@ use super::unique::Unique;
 /// `Pay {}`), and put `#[serde(deny_unknown_fields)]` on the command enum so that a misspelt field
 /// is an error.
 ///
-/// Events and states may hold any serde type that reads back as it was written: `serde_json::Value`,
-/// `flatten`, `skip_serializing_if`, tagged and untagged enums. The runtime reads each event back
-/// before it stores it, and refuses the command if the event has changed, as one with a
-/// `#[serde(skip)]` field may have.
+/// Events and states may hold any serde type that reads back as it was written: `serde_json::Value`, `flatten`,
+/// `skip_serializing_if`, tagged and untagged enums. The runtime reads each event back before it stores it, and refuses
+/// the command if the result differs, for example because of a `#[serde(skip)]` field.
 pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// The name in URLs and in the journal, in `snake_case`. Never change it after a release.
     const TYPE: &'static str;
@@ -44,8 +43,8 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// The values that at most one aggregate of this type may have, such as
     /// `&[Unique::one("email", |state, _id| state.email.clone())]`.
     ///
-    /// A command that would give one to a second aggregate is rejected with `value-taken`. A value is free again
-    /// once its holder's state has lost it, or the holder is erased.
+    /// A command that would give such a value to a second aggregate is rejected with `value-taken`. A value is freed
+    /// when its holder's state no longer has it, or the holder is erased.
     const UNIQUE: &'static [Unique<Self::State>] = &[];
 
     /// The aggregate's state. `Default` is the state before the first event.

@@ -44,7 +44,7 @@ pub struct Effects<'a, A> {
     first_sequence: u64,
     /// The index of the current event.
     event: u32,
-    /// The name of the reactor that is running, if one is.
+    /// The running reactor's name, if any.
     reactor: Option<&'static str>,
     list: Vec<StoredEffect>,
     error: Option<(u32, EffectError)>,
@@ -259,7 +259,7 @@ where
         self.reply(&command, fill, |delivery| &mut delivery.rejected)
     }
 
-    /// Sets one reply for both outcomes, with the whole outcome as JSON text in `field`.
+    /// Sets one reply for both acceptance and rejection. `field` receives the outcome as JSON text.
     #[doc(hidden)]
     pub fn either_with(self, command: &A::Command, field: &str) {
         let fill = Fill::Outcome(field.to_owned());
@@ -295,7 +295,6 @@ where
     }
 }
 
-/// The hook of a reactor.
 type Hook<A> =
     dyn Fn(&<A as Aggregate>::State, &<A as Aggregate>::Event, &mut Effects<'_, A>) + Send + Sync;
 
@@ -331,7 +330,7 @@ fn target(target_type: &'static str, id: &str) -> Result<StreamName, EffectError
     StreamName::new(target_type, id).map_err(|_| EffectError::Id { target_type })
 }
 
-/// Rounded up: a timer never fires early.
+/// Rounds up, so that a timer never fires early.
 fn due_us(at: Timestamp) -> i64 {
     at.as_microsecond() + i64::from(at.subsec_nanosecond() % 1000 > 0)
 }
@@ -352,13 +351,13 @@ where
     parse::<T>(&command).map(|_| command)
 }
 
-/// The reply, if it still parses with its field filled in.
+/// Builds the reply, checking that it parses once its field is filled in.
 fn checked<A: Aggregate>(command: JsonCommand, fill: Fill) -> Result<Reply, EffectError> {
     let reply = Reply { command, fill };
     if reply.fill != Fill::Nothing {
         let shown = |value| parse::<A>(&reply.filled(value)).map(|parsed| format!("{parsed:?}"));
         if shown("a")? == shown("b")? {
-            return Err(unreadable::<A>("it lacks the field that is to be filled"));
+            return Err(unreadable::<A>("it lacks the field for the outcome"));
         }
     }
     Ok(reply)

@@ -6,8 +6,8 @@
 //! the chain fits. Every reader of events goes through [`EventSchema::decode`]. An unknown version
 //! is an error.
 //!
-//! Edits that lose nothing need no new version: another order of variants or fields, a new variant, a new
-//! field with a default, and a new name with the old one as its alias. A node refuses to start with any other.
+//! Edits that lose nothing need no new version: another order of variants or fields, a new variant, a new field with a
+//! default, and a new name with the old one as its alias. A node refuses to start after any other edit.
 //!
 //! Invariant: stored events never change, nor do their sequence numbers and positions. The parts of
 //! a split event share both, and a dropped event keeps both.
@@ -201,9 +201,9 @@ impl<E> Upcasters<E> {
         self
     }
 
-    /// Replaces one recorded shape of the event type `name` with this build's, unchecked. The startup error gives
-    /// the `fingerprint`. Use this only if no event of that shape is stored, or this build reads them correctly,
-    /// and first stop the builds that write it. Once applied, it has no further effect.
+    /// Replaces one recorded shape of the event type `name` with this binary's, unchecked. The startup error gives the
+    /// `fingerprint`. Use this only if no event of that shape is stored, or this binary reads them correctly, and first
+    /// stop the binaries that write it. Once applied, it has no further effect.
     ///
     /// The fingerprint of a changed default replaces only that default: events without the field get the new one.
     #[must_use]
@@ -248,7 +248,6 @@ pub enum UpcasterError {
     },
 }
 
-/// One event type.
 struct EventType<E> {
     name: &'static str,
     /// The name and its aliases.
@@ -353,7 +352,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         &self.accepted
     }
 
-    /// Traces every version of every event type, and the defaults of the old ones.
+    /// Traces the shape of every event version, and the field defaults of old versions.
     pub(crate) fn declare(&self) -> Vec<DeclaredEvent> {
         let fields = |shape| Fields {
             shape: match shape {
@@ -453,7 +452,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         })
     }
 
-    /// Like [`Self::decode`], but distinguishes a newer build's event from an invalid one.
+    /// Like [`Self::decode`], but distinguishes a newer binary's event from an invalid one.
     pub(crate) fn read(&self, stored: &StoredEvent<'_>) -> Result<Upcast<E>, RuleError> {
         self.decode(stored).map_err(|error| {
             let is_too_new = match &error {
@@ -584,7 +583,7 @@ pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
 /// Marks the text of [`RuleError::TooNew`]. It is stored, and sent between nodes: never change it.
 pub(crate) const NEWER_BUILD: &str = "a newer build wrote it";
 
-/// Whether an error text says that an event needs a newer build. Stored reasons and `Failure` keep only text.
+/// Whether an error text says that an event needs a newer binary. Stored reasons and `Failure` keep only text.
 #[doc(hidden)]
 #[must_use]
 pub fn needs_newer_build(reason: &str) -> bool {

@@ -1,7 +1,7 @@
 //! Inboxes turn the CloudEvents and webhooks of other systems into commands.
 //!
-//! A mapping is a pure function, so an event that arrives again gives the same commands. They run under lasting
-//! keys, and are therefore applied once.
+//! A mapping is a pure function, so an event that arrives again gives the same commands. They run under idempotency
+//! keys that never expire, so they are applied once.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -53,15 +53,15 @@ use crate::format::variant;
 ///     .then(|commands| commands.send::<Seat>("12a", SeatCommand::Reserve {}));
 /// ```
 pub trait Inbox: Debug + Send + Sync + 'static {
-    /// The last part of its path, in `snake_case`. It is part of every key, so under another name all events
-    /// are new.
+    /// The last segment of the inbox's URL, in `snake_case`. Idempotency keys include it, so renaming resets
+    /// deduplication.
     const NAME: &'static str;
 
     /// A one-sentence description for senders.
     const DESCRIPTION: &'static str;
 
-    /// The events that it takes: an enum with named fields. A variant's serde name is the CloudEvents `type`,
-    /// and its fields are the `data`. Events of other types are acknowledged and ignored.
+    /// The accepted events: an enum with named fields. A variant's serde name is the CloudEvents `type`, and its fields
+    /// are the `data`. Events of other types are acknowledged and ignored.
     type Event: Debug + DeserializeOwned + JsonSchema;
 
     /// Maps an event to commands. It must depend only on its arguments.
@@ -78,8 +78,8 @@ pub trait JsonInbox: Debug + Send + Sync + 'static {
     /// A one-sentence description for senders.
     const DESCRIPTION: &'static str;
 
-    /// The request's body, a JSON object. One that does not fit gets 400, so let the type take every kind of
-    /// event that the provider sends.
+    /// The request's body, a JSON object. A body that fails to parse gets 400, so cover every kind of event that the
+    /// provider sends.
     type Body: DeserializeOwned;
 
     /// The id by which events are deduplicated. Without one, the sender gets 400.
@@ -134,7 +134,7 @@ pub struct Commands {
     pub(crate) mistake: Option<Mistake>,
 }
 
-/// Why an event has no commands.
+/// Why mapping an event failed.
 #[derive(Debug)]
 pub(crate) enum Mistake {
     Refused(String),
@@ -183,7 +183,8 @@ impl Commands {
         }
     }
 
-    /// Sends a transaction, which the node must have. Everything in a request with a transaction runs in order.
+    /// Sends a transaction, which must be registered on the node. All of the request's commands and transactions then
+    /// run in order.
     ///
     /// Its idempotency key includes its index among the event's transactions, so later releases may only append
     /// transactions.

@@ -13,13 +13,13 @@ pub type Boundaries = BTreeMap<String, BTreeSet<String>>;
 
 /// A shard count and boundaries. Cheap to clone.
 ///
-/// All aggregates of a boundary's types lie in one shard, whatever their ids. The boundaries take the shards in
-/// turn, in the order of their names. Other streams lie where [`StreamName::shard`] says.
+/// All aggregates of a boundary's types lie in one shard, whatever their ids. Boundaries are assigned to shards
+/// round-robin, in name order. Other streams lie where [`StreamName::shard`] says.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Layout {
     shards: u32,
-    /// `None` without boundaries, so that such a cluster looks nothing up.
+    /// `None` without boundaries, to skip the lookup.
     index: Option<Arc<Index>>,
 }
 
@@ -40,7 +40,7 @@ impl Layout {
         }
     }
 
-    /// A layout with these boundaries. No type may be hidden or in two of them, which the settings check.
+    /// A layout with these boundaries. Settings validation ensures that no type is hidden or in two boundaries.
     #[must_use]
     pub fn with_boundaries(shards: u32, boundaries: Boundaries) -> Self {
         let mut numbers = BTreeMap::new();
@@ -109,7 +109,7 @@ impl Layout {
         old.shards == 1 || (self.shards.is_multiple_of(old.shards) && self.index == old.index)
     }
 
-    /// The number whose remainder is the stream's shard.
+    /// The sharding key: the stream's shard is `key % shards`.
     #[inline]
     pub(crate) fn key_of(&self, stream: &StreamName) -> u64 {
         self.boundary_number(stream)

@@ -18,7 +18,7 @@ pub type ShardId = u32;
 /// The maximum length of an aggregate id, in bytes.
 pub const MAX_ID_BYTES: usize = 200;
 
-/// Ends the partition of an id. Format 3.
+/// Ends an id's partition prefix. Needs data format 3.
 pub(crate) const PARTITION_END: u8 = b'!';
 
 /// A stream's name in the form in which it is hashed, looked up and stored: `type NUL id`.
@@ -87,8 +87,8 @@ impl StreamName {
         split(&self.0).map_or("", |(_, id)| id)
     }
 
-    /// The text before the `!` of the id, if it has one: `acme` of `acme!a-1`. The aggregates of a partition
-    /// share a shard, whatever their types and the number of shards.
+    /// The text before the `!` of the id, if it has one: `acme` of `acme!a-1`. The aggregates of a partition share a
+    /// shard, at any shard count, unless their type is in a boundary.
     #[must_use]
     pub fn partition(&self) -> Option<&str> {
         self.0.get(partition_range(self.0.as_bytes())?)
@@ -100,8 +100,8 @@ impl StreamName {
         &self.0
     }
 
-    /// The shard that owns the stream: `xxh3_64(type, 0x00, id) % shards`, or `xxh3_64(partition) % shards` if
-    /// it has a partition. A scheduled command belongs to the shard of its target, and a call to that of its source.
+    /// The shard that owns the stream: `xxh3_64(type, 0x00, id) % shards`, or `xxh3_64(partition) % shards` if it has a
+    /// partition. A scheduled command is in its target's shard, and a call in its caller's shard.
     ///
     /// This ignores boundaries, which [`Self::shard_in`] takes into account.
     #[must_use]
@@ -124,7 +124,7 @@ impl StreamName {
     }
 }
 
-/// The type and the id. A type is so short that a plain loop is faster than `split_once`.
+/// Splits into type and id. Type names are short, so a plain loop beats `split_once`.
 #[inline]
 fn split(name: &str) -> Option<(&str, &str)> {
     let end = name.bytes().position(|byte| byte == 0)?;
@@ -151,7 +151,7 @@ fn shard_hash(name: &[u8]) -> u64 {
 
 /// Where the partition is in `type NUL id`.
 fn partition_range(name: &[u8]) -> Option<Range<usize>> {
-    // Most names have none, and `contains` is the fastest way to learn that.
+    // Fast path: most names have no partition.
     if !name.contains(&PARTITION_END) {
         return None;
     }

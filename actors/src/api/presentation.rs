@@ -33,7 +33,7 @@ pub struct Presenter<S> {
 }
 
 impl<S: 'static> Presenter<S> {
-    /// Wraps a pure function. The schema of its result types the state in OpenAPI.
+    /// Wraps a pure function. OpenAPI describes the state with the schema of `P`.
     #[must_use]
     pub fn new<P: Serialize + JsonSchema + 'static>(
         present: impl Fn(&S, &Viewer<'_>) -> P + Send + Sync + 'static,
@@ -53,7 +53,7 @@ impl<S> fmt::Debug for Presenter<S> {
     }
 }
 
-/// Who reads which aggregate.
+/// The caller and aggregate of a read.
 #[derive(Debug, Clone, Copy)]
 pub struct Viewer<'a> {
     pub(crate) id: &'a str,
@@ -79,13 +79,13 @@ impl Viewer<'_> {
         &self.identity.roles
     }
 
-    /// Whether [`Self::roles`] has this one.
+    /// Whether [`Self::roles`] contains `role`.
     #[must_use]
     pub fn has_role(&self, role: &str) -> bool {
         self.roles().iter().any(|own| own == role)
     }
 
-    /// The values of the token's claims, by name. Of a JWT, only those that the caller's roles reference as
+    /// The values of the token's claims, by name. For a JWT, includes only claims that the caller's roles reference as
     /// `{claim:NAME}`. Claims from views are left out.
     #[must_use]
     pub fn claims(&self) -> &BTreeMap<String, Vec<String>> {

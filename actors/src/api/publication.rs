@@ -76,8 +76,8 @@ pub trait Publication: Debug + Send + Sync + 'static {
     /// A one-sentence description for subscribers.
     const DESCRIPTION: &'static str;
 
-    /// Whether messages have `previoussequence`, the `sequence` of the aggregate's previous public event, by which
-    /// a receiver detects one that it has missed. Finding it may map up to 1,000 earlier events again.
+    /// Whether messages have `previoussequence`, the `sequence` of the aggregate's previous public event, so that
+    /// receivers can detect gaps. Finding it may map up to 1,000 earlier events again.
     const PREVIOUS_SEQUENCE: bool = false;
 
     /// The public events: an enum with named fields. A variant's serde name is the CloudEvents

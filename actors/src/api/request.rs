@@ -15,16 +15,16 @@ use serde_json::value::RawValue;
 use super::names::{Position, StreamName};
 use crate::runtime::admission::Charge;
 
-/// With [`FailureKind::Internal`], marks [`Failure::erased`].
+/// The `pointer` that identifies a [`FailureKind::Internal`] as [`Failure::erased`].
 const ERASED_POINTER: &str = "/erased";
-/// Marks [`Failure::with_used_key`]. Unknown to release 0.3.0.
+/// The `pointer` that identifies [`Failure::with_used_key`]. Unknown to release 0.3.0.
 const ERASED_KEY_POINTER: &str = "/erased/key";
-/// Marks [`Failure::module_failed`].
+/// The `pointer` that identifies [`Failure::module_failed`].
 const MODULE_POINTER: &str = "/module";
-/// Marks [`Failure::sealed`], also between nodes: never change it.
+/// Nodes recognize [`Failure::sealed`] by this text: never change it.
 const SEALED_DETAIL: &str =
     "this cluster is sealed for a switch to its standby; nothing was stored";
-/// Marks [`Failure::standby`], also between nodes: never change it.
+/// Nodes recognize [`Failure::standby`] by this text: never change it.
 const STANDBY_DETAIL: &str =
     "this cluster is a standby that has not been promoted; nothing was stored";
 
@@ -268,14 +268,14 @@ impl Failure {
         }
     }
 
-    /// The failure of a command that needs data format 2. A router waits a moment for that gate to open.
+    /// The failure of a command that needs data format 2. The router briefly waits for the format to be enabled.
     #[doc(hidden)]
     #[must_use]
     pub fn format_gate() -> Self {
         Self::needs_format(2, "this")
     }
 
-    /// Whether it is [`Self::format_gate`]: no other failure of its kind points at events.
+    /// Whether this is [`Self::format_gate`], the only `NotReady` failure with a `pointer`.
     #[doc(hidden)]
     #[must_use]
     pub fn is_format_gate(&self) -> bool {
@@ -331,7 +331,7 @@ impl Failure {
             )
     }
 
-    /// Turns [`Self::erased`] into the failure of a request that may have been stored before the erasure.
+    /// Adds to [`Self::erased`] that the request may have been stored before the erasure.
     pub(crate) fn with_used_key(self) -> Self {
         Self {
             detail: format!(

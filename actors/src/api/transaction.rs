@@ -1,4 +1,4 @@
-//! Transactions: one decision over several aggregates of a partition, stored whole or not at all.
+//! Transactions: one decision over several aggregates of a partition, stored atomically.
 //!
 //! In the id `acme!a-1`, `acme` is the partition. Aggregates of one partition share a shard, whatever
 //! their types. In a cluster of one shard, all aggregates count as one partition. So do those of a
@@ -79,8 +79,8 @@ pub trait Transaction: Debug + DeserializeOwned + JsonSchema + Send + Sized + 's
     /// Why the transaction's own rules refuse it: an enum, like [`Aggregate::Rejection`]. It may be empty.
     type Rejection: Error + JsonSchema + PartialEq + Send + Serialize;
 
-    /// Names every aggregate that [`Self::decide`] may read or change. They need not exist yet. The
-    /// idempotency key is stored under the first one, and a retry finds it if that one still takes part.
+    /// Names every aggregate that [`Self::decide`] may read or change. They need not exist yet. The idempotency key is
+    /// stored under the first participant, so a retry finds it only if it names that aggregate too.
     fn participants(&self, all: &mut Participants);
 
     /// Sends commands to the participants and checks their states. If it returns `Ok`, the events of all
@@ -133,8 +133,7 @@ impl Participants {
         Ok(self.streams.len() - 1)
     }
 
-    /// The aggregates in the order in which they were first named, if they share a shard under any
-    /// shard count, or the cluster has only one.
+    /// The participants, in the order first named. Fails unless the layout guarantees that they share a shard.
     pub(crate) fn finish(self, layout: &Layout) -> Result<Vec<StreamName>, InvalidTransaction> {
         if let Some(invalid) = self.invalid {
             return Err(invalid);
@@ -192,7 +191,7 @@ pub struct Tx<'a> {
     members: &'a mut dyn Members,
     /// The schemas that [`Self::send`] enforces, if any.
     schemas: Option<&'a dyn Schemas>,
-    /// The commands and conditions that have passed.
+    /// The number of commands and conditions accepted so far.
     items: usize,
     aborted: OnceCell<Box<Aborted>>,
 }
@@ -210,9 +209,9 @@ impl<'a> Tx<'a> {
     /// clients.
     ///
     /// # Errors
-    /// When the aggregate rejects the command. The client gets that rejection with the command's `index`,
-    /// unless the transaction returns one of its own instead. Also when the aggregate is no participant,
-    /// [`MAX_ITEMS`] commands were sent before, or the node validates commands and this one violates its schema.
+    /// When the aggregate rejects the command. The client gets that rejection with the command's `index`, unless the
+    /// transaction returns one of its own instead. Also when the aggregate is not a participant, [`MAX_ITEMS`] commands
+    /// were sent before, or the node validates commands and this one violates its schema.
     pub fn send<A: Aggregate>(&mut self, id: &str, command: A::Command) -> Result<(), Refused>
     where
         A::Command: Serialize,
@@ -230,7 +229,7 @@ impl<'a> Tx<'a> {
     /// A participant's state; the default if it has no events.
     ///
     /// # Errors
-    /// When the aggregate is no participant.
+    /// When the aggregate is not a participant.
     pub fn state<A: Aggregate>(&self, id: &str) -> Result<&A::State, Refused> {
         let state = self.members.state(self.find(A::TYPE, id)?);
         state.downcast_ref().ok_or_else(|| self.other_type(A::TYPE))
@@ -239,7 +238,7 @@ impl<'a> Tx<'a> {
     /// The number of a participant's events; 0 means that it does not exist.
     ///
     /// # Errors
-    /// When the aggregate is no participant.
+    /// When the aggregate is not a participant.
     pub fn sequence_number<A: Aggregate>(&self, id: &str) -> Result<u64, Refused> {
         Ok(self.members.sequence_number(self.find(A::TYPE, id)?))
     }
@@ -346,14 +345,13 @@ impl<'a> Tx<'a> {
         Err(self.refuse_item(participant, mismatch))
     }
 
-    /// Records an item that has no command.
+    /// Records an item that only checks a condition.
     pub(crate) fn observe(&mut self, participant: usize) {
         self.members.observe(participant);
         self.items += 1;
     }
 
-    /// The outcome, given what the transaction's code returned. Its own rejection replaces that of a command,
-    /// but hides no failure.
+    /// The transaction's outcome. A rejection in `returned` overrides a command's rejection, but never a failure.
     pub(crate) fn finish<R>(self, returned: Result<(), Abort<R>>) -> Result<(), Ended<R>> {
         let is_rejection = |aborted: &Aborted| matches!(aborted.answer, Answer::Rejected { .. });
         match (self.aborted.into_inner(), returned) {
@@ -411,7 +409,7 @@ fn of_command(name: &str, violation: &Failure) -> Failure {
 }
 
 /// A transaction step failed. The [`Tx`] keeps the reason; propagate this with `?`.
-// It must not implement `Error`, or the two conversions into `Abort` would overlap.
+// `Refused` must not implement `Error`, or the two conversions into `Abort` would overlap.
 #[derive(Debug)]
 pub struct Refused(());
 

@@ -29,7 +29,7 @@ enum Function<S> {
 }
 
 impl<S> Unique<S> {
-    /// A state has one such value, or none.
+    /// Declares at most one unique value per state.
     #[must_use]
     pub const fn one(name: &'static str, value: fn(&S, &str) -> Option<String>) -> Self {
         Self {
@@ -38,7 +38,7 @@ impl<S> Unique<S> {
         }
     }
 
-    /// A state has up to [`MAX_VALUES`] such values. A command that leads to more fails.
+    /// Declares up to [`MAX_VALUES`] unique values per state. A command that exceeds this fails.
     #[must_use]
     pub const fn many(name: &'static str, values: fn(&S, &str) -> Vec<String>) -> Self {
         Self {

@@ -75,7 +75,7 @@ impl Attempt {
         &self.key
     }
 
-    /// Counts from 1, and starts again under a new leader. So 1 does not prove that nothing was tried before.
+    /// The attempt number, from 1. It restarts under a new leader, so 1 may still be a retry.
     #[must_use]
     pub fn number(&self) -> u32 {
         self.number
@@ -89,7 +89,7 @@ impl Attempt {
 }
 
 /// Why an attempt has no output. `?` turns any error into a [retry](Self::retry).
-// Implementing `Error` would conflict with that conversion.
+// Must not implement `Error`: that would conflict with `From<E: Error>`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallError {
     is_rejection: bool,
@@ -98,7 +98,7 @@ pub struct CallError {
 }
 
 impl CallError {
-    /// The provider has refused permanently. The source gets its `rejected` reply with this code, such as
+    /// The provider has refused permanently. The calling aggregate gets its `rejected` reply with this code, such as
     /// `card-declined`, of 1 to 200 bytes.
     #[must_use]
     pub fn rejected(code: impl Into<String>) -> Self {
@@ -116,8 +116,8 @@ impl CallError {
         Self::retry_after(error, Duration::ZERO)
     }
 
-    /// As [`retry`](Self::retry), but the node starts no call of this name for `wait`, or an hour at most.
-    /// [`parse_retry_after`] reads it from a provider's header.
+    /// As [`retry`](Self::retry), but the node pauses all calls of this name for `wait` (at most an hour).
+    /// [`parse_retry_after`] reads `wait` from a provider's header.
     #[must_use]
     pub fn retry_after(error: impl Display, wait: Duration) -> Self {
         Self {
@@ -139,7 +139,7 @@ impl Display for CallError {
 
 impl<E: Error> From<E> for CallError {
     fn from(error: E) -> Self {
-        // HTTP clients keep the reason, such as a refused connection, in a source.
+        // HTTP clients keep the reason, such as a refused connection, in `source()`.
         let (mut text, mut source) = (error.to_string(), error.source());
         while let Some(cause) = source {
             text = format!("{text}: {cause}");
@@ -173,7 +173,7 @@ pub enum Returned {
     Rejected(String),
     /// A retryable error.
     Failed(String),
-    /// Why its outcome cannot be stored, or how a module's code has failed.
+    /// The outcome cannot be stored, or a module's code failed, for this reason.
     Unstorable(String),
     /// A retryable error, with the provider's requested backoff.
     Deferred(String, Duration),
@@ -280,8 +280,8 @@ where
         self
     }
 
-    /// As [`done`](Self::done), with the output in the command's field `field`. Its type is the output's, or an
-    /// `Option` of that.
+    /// As [`done`](Self::done), with the output in the command's field `field`. The field must be a `C::Output` or
+    /// `Option<C::Output>`.
     pub fn done_with(mut self, command: A::Command, field: &str) -> Self {
         let reply = json_command::<A>(&command).and_then(|it| output_reply::<C>(it, field));
         self.replies = self.replies.set(reply, |delivery| &mut delivery.done);

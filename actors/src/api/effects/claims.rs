@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::names::StreamName;
 
-/// The id of the claim of a value. A hash fits any value into an id, and keeps it out of logs.
+/// The id of a value's claim. Hashing makes any value a valid id, and keeps it out of logs.
 pub(crate) fn id(namespace: &str, value: &str) -> String {
     let digest = Sha256::new()
         .chain_update((namespace.len() as u64).to_le_bytes())

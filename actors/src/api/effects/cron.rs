@@ -45,8 +45,9 @@ impl<A: Aggregate> Effects<'_, A> {
     /// `expression`, such as `0 3 * * *`. It replaces a pending timer of the same name, but keeps its time if
     /// expression and zone are equal. The command's [`occurred_at`](crate::Context::occurred_at) is when it was due.
     ///
-    /// It repeats until it is [cancelled](Self::cancel) or replaced, also after a rejection. After an outage it
-    /// fires once. A local time that is skipped fires at the next valid one, and a repeated one once.
+    /// It repeats until it is [cancelled](Self::cancel) or replaced, also after a rejection. After an outage it fires
+    /// once. If a clock change skips the local time, it fires at the next valid time; if the time repeats, it fires
+    /// once.
     pub fn cron(&mut self, name: &str, expression: &str, zone: &str, command: A::Command)
     where
         A::Command: Serialize,
@@ -60,7 +61,7 @@ impl<A: Aggregate> Effects<'_, A> {
 }
 
 impl Cron<'_> {
-    /// Makes a delivery a timer with this schedule.
+    /// Turns `delivery` into a timer with this schedule.
     pub(crate) fn timer(
         self,
         name: String,
@@ -92,7 +93,7 @@ impl Cron<'_> {
                 .find_next_occurrence(&local, false)
                 .map_err(|_| InvalidCron::Never)?;
             let time = first_instant(&zone, local.0).ok_or(InvalidCron::Never)?;
-            // Otherwise `after` is in the second pass of a repeated hour.
+            // `time` may be in the past if a clock change repeats the hour of `after`.
             if time > after {
                 return Ok(time);
             }
@@ -111,8 +112,7 @@ fn first_instant(zone: &TimeZone, local: DateTime) -> Option<Timestamp> {
 }
 
 impl Delivery {
-    /// When a cron timer that has fired at `fired_us` is due again. `None` for any other delivery, and for a zone
-    /// that this build lacks.
+    /// The next due time of a cron timer that fired at `fired_us`. `None` for other deliveries and unknown time zones.
     #[doc(hidden)]
     #[must_use]
     pub fn next_due_us(&self, fired_us: i64) -> Option<i64> {
@@ -147,7 +147,7 @@ fn check_dialect(expression: &str) -> Result<(), InvalidCron> {
     }
 }
 
-/// croner searches without a zone, because it would drop a skipped time whose gap ends on the next day.
+/// A zoneless time for croner. With a zone, croner drops occurrences in a clock-change gap that ends on the next day.
 #[derive(Clone)]
 struct LocalTime(DateTime);
 

@@ -1,7 +1,7 @@
 //! Guards: checks of an effect's command against the states of other aggregates, just before its delivery.
 //!
-//! A guard is code and is not stored. Its rejection is stored at the target under the effect's key, like the
-//! target's own, so the effect has one outcome whatever later attempts find.
+//! Guards are not stored, but their rejections are: at the target, under the effect's idempotency key. So a later
+//! attempt cannot change the effect's outcome.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ impl Guard<'_> {
         is_for_t.then(|| super::parse::<T>(&self.delivery.command).ok())?
     }
 
-    /// An aggregate's current state, read from the JSON that clients see; the default if it has no events.
+    /// An aggregate's current state, parsed from its JSON; the default if it has no events.
     ///
     /// # Errors
     /// Pass every error on with `?`: the guard is run again once the state is read.

@@ -12,11 +12,11 @@ use crate::format::effects::{Delivery, JsonCommand, Timer};
 use crate::format::{finite, variant};
 
 impl<'a, A: Aggregate> Effects<'a, A> {
-    /// Sends a transaction, which the node must have. It has exactly one outcome, and is rejected with its own code
-    /// or that of one of its commands.
+    /// Sends a transaction, which must be registered on the node. It has exactly one outcome. A rejection's code comes
+    /// from the transaction or from one of its commands.
     ///
-    /// It arrives in order with this aggregate's commands for its first participant, and passes no
-    /// [guard](Aggregate::guard).
+    /// It is delivered in order with this aggregate's commands to the first participant. No [guard](Aggregate::guard)
+    /// checks it.
     pub fn transact<T: Transaction + Serialize>(&mut self, transaction: T) -> Replies<'_, 'a, A> {
         let delivery = self.transaction_delivery(&transaction);
         self.deliver(delivery)
@@ -55,7 +55,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         self.deliver(timer);
     }
 
-    /// The actor chooses the home, so the target is this aggregate for now.
+    /// The target is a placeholder. The actor later picks the aggregate that stores the idempotency key.
     fn transaction_delivery<T: Transaction + Serialize>(
         &self,
         transaction: &T,

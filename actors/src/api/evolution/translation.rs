@@ -1,4 +1,4 @@
-//! How this build reads and writes one aggregate type's events when the catalog has other tags or shapes.
+//! Reads and writes an aggregate type's events when the catalog's tags or shapes differ from this binary's.
 //!
 //! Every reader of events, users' code included, decodes through the type's one [`EventSchema`], so the
 //! translation is installed there, for the whole process.
@@ -16,27 +16,27 @@ use crate::format::codec::{self, CodecError};
 use crate::format::payload::Encoding;
 use crate::format::shape::{Shape, writer};
 
-/// The differences between a build and a catalog that has admitted it.
+/// The differences between this binary's types and a compatible catalog.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Translation {
     /// The version stored in snapshots and state hashes.
     state_version: u16,
-    /// Empty if every tag is its variant's index, and every shape is this build's.
+    /// Empty if every tag is its variant's index, and every shape is this binary's.
     sources: Vec<Source>,
     /// The current shape of each variant; `None` if it is retired.
     own: Vec<Option<(u16, Shape)>>,
 }
 
-/// How the events of one layout are read.
+/// How to read events with one stored tag and version.
 #[derive(Debug, PartialEq, Eq)]
 struct Source {
     tag: u32,
     version: u16,
-    /// The variant's index, or why this build cannot read the layout.
+    /// The variant's index, or why this binary cannot read the layout.
     variant: Result<u32, String>,
-    /// The stored shape; `None` if it equals this build's.
+    /// The stored shape; `None` if it equals this binary's.
     shape: Option<Shape>,
-    /// The names of this build's fields and variants that the layout lacks.
+    /// This binary's field and variant names that the stored shape lacks.
     added: Vec<String>,
 }
 
@@ -95,7 +95,7 @@ impl Translation {
         self.sources.is_empty()
     }
 
-    /// The index of the variant that reads a stored event, and the event's shape unless it is this build's.
+    /// A stored event's variant index, and its stored shape if that differs from this binary's.
     pub(super) fn locate(
         &self,
         tag: u32,
@@ -114,8 +114,8 @@ impl Translation {
         Ok((*variant, source.shape.as_ref()))
     }
 
-    /// Re-encodes an event from this build's layout into each recorded layout that may fit. The oldest comes first,
-    /// because most builds read it. `json` is called only for MessagePack.
+    /// Re-encodes an event in each recorded layout that may fit, oldest first because the most binaries can read that.
+    /// `json` is called only for MessagePack.
     pub(super) fn stored_forms<'a>(
         &'a self,
         encoded: &'a [u8],
@@ -135,7 +135,7 @@ impl Translation {
                 (Encoding::Bincode, Some(stored)) => {
                     writer::rewrite(own, stored, fields, &mut out).ok()?;
                 }
-                // An earlier build would ignore the field, or not know the variant.
+                // An older binary would ignore the field, or not know the variant.
                 (Encoding::MessagePack, _)
                     if !source.added.is_empty() && uses(&json()?, &source.added) =>
                 {

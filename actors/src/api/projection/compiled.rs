@@ -1,5 +1,5 @@
-//! The source types of a view that are written in Rust. Their code changes with the program, which no deployment
-//! checks, so the read side samples their events.
+//! A view's source aggregate types that are written in Rust. A new binary can change their code without a deployment
+//! check, so the read side samples their events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl CompiledSources {
         }
     }
 
-    /// Whether the record is of a source type, is not erased, and decodes in this build.
+    /// Whether the record is of a source type, is not erased, and decodes in this binary.
     #[must_use]
     pub fn can_decode(&self, record: &Record) -> bool {
         self.open(record).is_some_and(|(rules, view)| {

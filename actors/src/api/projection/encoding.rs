@@ -1,7 +1,7 @@
 //! Lists, JSON and floats as [`Value`]s, which has no variant for them.
 //!
-//! Handlers see all three as text. Lists and JSON are stored so; a float is stored as an integer
-//! that sorts like it, so that filters, indexes and cursors are exact and alike in every store.
+//! Handlers see all three as text. Lists and JSON are also stored as text. Floats are stored as order-preserving
+//! integers, so that filters, indexes and cursors are exact and agree across stores.
 
 use std::sync::Arc;
 
@@ -88,7 +88,6 @@ impl Row {
     }
 }
 
-/// Interprets a handler's value as a float.
 fn float(value: &Value) -> Option<f64> {
     match value {
         Value::Text(text) => text.parse().ok(),
@@ -132,7 +131,8 @@ pub(super) fn encode(kind: ColumnKind, value: Value) -> Result<Value, Value> {
     encoded.ok_or(value)
 }
 
-/// The text on one line, if it is the JSON of a `T`. Answers and event streams include it verbatim.
+/// Validates `text` as the JSON of a `T` and removes line breaks, because responses and event streams include it
+/// verbatim.
 fn json_line<T: DeserializeOwned>(text: &Arc<str>) -> Option<Value> {
     const BREAKS: [char; 2] = ['\n', '\r'];
     serde_json::from_str::<T>(text).ok()?;

@@ -27,7 +27,7 @@ pub(crate) trait Handler: Debug + Send + Sync {
         None
     }
 
-    /// Whether its view declares that rows may outlast an erasure.
+    /// Whether the view declares that it keeps rows of erased aggregates.
     fn keeps_erased(&self) -> bool {
         false
     }
@@ -43,7 +43,7 @@ pub(crate) trait Handler: Debug + Send + Sync {
     }
 }
 
-/// Asks for a new version of a view whose former and current code disagree on an event.
+/// Requests a view rebuild when the previous and current code disagree on an event.
 #[derive(Debug, Clone)]
 pub(crate) struct DifferenceReporter {
     pub(crate) view: &'static str,
@@ -92,7 +92,7 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// An empty principal is an unknown one.
+    /// An empty `principal` means unknown.
     pub(crate) fn new(principal: &str, occurred_at: Option<Timestamp>) -> Self {
         Self {
             principal: (!principal.is_empty()).then(|| principal.into()),
@@ -117,7 +117,7 @@ pub struct DecodedEvent {
 }
 
 impl DecodedEvent {
-    /// The event of a record with this sequence number.
+    /// Creates the event `sequence_number` of `record`.
     pub(crate) fn new(
         shard: ShardId,
         record: &Record,
@@ -185,7 +185,7 @@ impl DecodedEvent {
         self.body.as_ref().ok().and_then(|body| body.name())
     }
 
-    /// Whether it is the erasure of its aggregate.
+    /// Whether this event erases its aggregate.
     #[doc(hidden)]
     #[must_use]
     pub fn is_erasure(&self) -> bool {
@@ -200,7 +200,7 @@ impl DecodedEvent {
         self.is_erasure() || self.body::<StateEvent>().is_some()
     }
 
-    /// Why it could not be decoded, if so.
+    /// The error, if decoding failed.
     #[must_use]
     pub fn decode_error(&self) -> Option<&str> {
         let (RuleError::Failed(reason)
@@ -209,7 +209,7 @@ impl DecodedEvent {
         Some(reason)
     }
 
-    /// Whether only a newer build can decode it.
+    /// Whether decoding the event needs a newer binary.
     #[doc(hidden)]
     #[must_use]
     pub fn is_too_new(&self) -> bool {

@@ -1,8 +1,8 @@
 //! What a table declares beyond plain columns and indexes: lists, JSON, floats, searchable columns,
 //! links and the scope.
 //!
-//! Users may write [`Table`] as a struct literal, so it cannot gain fields. Each declaration is therefore an entry
-//! of `indexes` that starts with a marker, which is never a valid column name. It is thus stored with a build, in a
+//! Users may write [`Table`] as a struct literal, so it cannot gain fields. Each declaration is therefore an entry of
+//! `indexes` that starts with a marker, which is never a valid column name. It is thus stored with a view build, in a
 //! form that earlier releases can parse. Only this file knows the markers.
 //!
 //! Invariant: the names of derived columns and tables start with `_`, which no declared name does.
@@ -37,7 +37,7 @@ pub enum ColumnKind {
     List,
     /// Any JSON, stored as one line of text.
     Json,
-    /// A finite float, stored as an integer that sorts like it.
+    /// A finite float, stored as an order-preserving integer.
     Float,
 }
 
@@ -60,7 +60,7 @@ impl Table {
         self.text(name).index([LIST, name])
     }
 
-    /// Adds a column that holds any JSON. Queries show it, and cannot look into it.
+    /// Adds a column that holds any JSON. Queries return it, but cannot filter on its contents.
     #[must_use]
     pub fn json(self, name: &'static str) -> Self {
         self.text(name).index([JSON, name])
@@ -156,7 +156,6 @@ impl Table {
         table
     }
 
-    /// The float columns.
     pub(super) fn floats(&self) -> impl Iterator<Item = &str> {
         self.declared(FLOAT)
     }
@@ -170,7 +169,7 @@ impl Table {
         })
     }
 
-    /// What is wrong with the declarations, if anything. `is_view` for a projection's first table.
+    /// What is wrong with the declarations, if anything. `is_view` is true for a projection's first table.
     pub(super) fn invalid_declaration(&self, is_view: bool) -> Option<String> {
         if self.kind(&self.key) != ColumnKind::Plain {
             return Some("its key must not be a list, JSON or a float".to_owned());
@@ -214,7 +213,7 @@ impl Table {
     }
 }
 
-/// The marker of an entry of `indexes` that is a declaration.
+/// The leading marker of an `indexes` entry; `None` for a real index.
 fn marker<'a>(entry: &'a [Cow<'static, str>]) -> Option<&'a str> {
     let first: &str = entry.first()?;
     first.starts_with(MARKER_PREFIX).then_some(first)
@@ -244,7 +243,7 @@ pub fn terms_table(column: &str) -> String {
     format!("_{column}")
 }
 
-/// Appends the derived columns to each table, and the view's terms tables to the tables.
+/// Adds the derived columns and the view's terms tables.
 pub(super) fn add_derived(tables: &mut Vec<Table>) {
     for table in tables.iter_mut() {
         let text = |name: &str| Column {

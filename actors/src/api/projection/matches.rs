@@ -31,7 +31,7 @@ impl Scan {
     }
 }
 
-/// What a scan of this column compares.
+/// The row's value in `column`, which may be `Scan::OWNER`.
 pub(super) fn scanned_value(column: usize, key: &Key, values: &[Value]) -> Option<Value> {
     match (column, key) {
         (Scan::OWNER, Value::Text(key)) => Some(owner_of(key).into()),
@@ -39,11 +39,11 @@ pub(super) fn scanned_value(column: usize, key: &Key, values: &[Value]) -> Optio
     }
 }
 
-/// The rows that may have a value.
+/// The rows that may match one scanned value.
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
     pub(super) keys: BTreeSet<Key>,
-    /// Whether all stored rows with the value are among them.
+    /// Whether `keys` includes every stored row that matches.
     pub(super) is_complete: bool,
 }
 

@@ -18,7 +18,7 @@ use crate::format::record::Record;
 use crate::replay::rules::Rules;
 use crate::runtime::types::TypeRegistry;
 
-/// The store of the views that name none.
+/// The store used unless a view names another.
 pub const DEFAULT_STORE: &str = "default";
 
 /// What [`is_store_name`] accepts, for messages.
@@ -60,7 +60,8 @@ impl ProjectionDefinition {
         self.handlers.keys().copied()
     }
 
-    /// Whether it stops before an event that it cannot read. See [`in_time_order`](super::Subscriptions::in_time_order).
+    /// Whether the projection stops before an unreadable event. See
+    /// [`in_time_order`](super::Subscriptions::in_time_order).
     #[must_use]
     pub fn is_in_time_order(&self) -> bool {
         self.in_time_order
@@ -81,21 +82,21 @@ impl ProjectionDefinition {
         self.scope.is_some()
     }
 
-    /// The name of the store that it declares.
+    /// The name of the view's store.
     #[doc(hidden)]
     #[must_use]
     pub fn store(&self) -> &'static str {
         self.store
     }
 
-    /// Whether a module declares it.
+    /// Whether a module declares the view.
     #[doc(hidden)]
     #[must_use]
     pub fn is_of_module(&self) -> bool {
         self.is_of_module
     }
 
-    /// Whether its code can read the program's database of time zones.
+    /// Whether the view's code can read the binary's time zone database.
     #[doc(hidden)]
     #[must_use]
     pub fn has_zones(&self) -> bool {
@@ -109,7 +110,7 @@ impl ProjectionDefinition {
         &self.compiled_sources
     }
 
-    /// Whether it stores no rows.
+    /// Whether rows are computed on each read, not stored.
     #[doc(hidden)]
     #[must_use]
     pub fn is_on_demand(&self) -> bool {
@@ -138,14 +139,14 @@ impl ProjectionDefinition {
         self
     }
 
-    /// The last revision that changed its code and declined the rebuild.
+    /// The last revision that changed the view's code but opted out of a rebuild.
     #[doc(hidden)]
     #[must_use]
     pub fn kept_rows(&self) -> Option<u64> {
         self.kept_rows
     }
 
-    /// A module's view under the code that made an earlier version; `None` if that code is gone.
+    /// The definition of an earlier version of a module's view; `None` if its code is gone.
     #[doc(hidden)]
     #[must_use]
     pub fn former(&self, version: u32) -> Option<Arc<Self>> {
@@ -159,7 +160,6 @@ impl ProjectionDefinition {
         self.handlers.values().next()?.revision()
     }
 
-    /// Sets [`Self::kept_rows`].
     pub(crate) fn with_kept_rows(mut self, revision: Option<u64>) -> Self {
         self.kept_rows = revision;
         self
@@ -173,8 +173,8 @@ impl ProjectionDefinition {
         }
     }
 
-    /// Appends the record's subscribed events to `out`, starting at sequence number `from`. An erased
-    /// aggregate has one left: its erasure.
+    /// Appends the record's subscribed events to `out`, starting at sequence number `from`. An erased aggregate yields
+    /// only its erasure.
     pub fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
         let aggregate_type = record.stream.aggregate_type();
         let Some(handler) = self.handlers.get(aggregate_type) else {
@@ -200,7 +200,7 @@ impl ProjectionDefinition {
         }
     }
 
-    /// Whether the view keeps this type's erased rows until a purge, without declaring so.
+    /// Whether rows of this type's erased aggregates stay until a purge, although the view has not opted into that.
     #[doc(hidden)]
     #[must_use]
     pub fn ignores_erasures_of(&self, aggregate_type: &str) -> bool {
@@ -244,7 +244,7 @@ impl ProjectionDefinition {
         let schema = (subscriptions.state.as_ref()).and_then(|state| state.schema.as_ref());
         let missing = schema.and_then(|schema| missing_field(definition.tables.first()?, schema));
         let problem = if definition.handlers.len() != 1 {
-            "rows that belong to an aggregate need exactly one aggregate type".to_owned()
+            "a per-aggregate view must subscribe to exactly one aggregate type".to_owned()
         } else if !definition.on_erased.is_empty() {
             "its rows are deleted with their aggregate, so remove `on_erased`".to_owned()
         } else if subscriptions.in_time_order {
@@ -264,7 +264,6 @@ impl ProjectionDefinition {
         })
     }
 
-    /// Sets [`Self::store`].
     pub(crate) fn in_store(mut self, store: Option<&'static str>) -> Result<Self, ProjectionError> {
         self.store = store.unwrap_or(DEFAULT_STORE);
         if is_store_name(self.store) {
@@ -340,7 +339,7 @@ impl ProjectionDefinition {
     }
 }
 
-/// Indexes handlers by their aggregate types, none of which may have two.
+/// Indexes handlers by aggregate type, rejecting duplicates.
 fn by_type<H>(
     projection: &'static str,
     handlers: Vec<(&'static str, H)>,

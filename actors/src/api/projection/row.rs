@@ -237,7 +237,7 @@ impl Row {
         &mut self.built
     }
 
-    /// Takes the values if the row was read from this table and has one for each of its columns.
+    /// Takes the values if the row was read from this table and has all of its columns.
     pub(super) fn take_all(&mut self, table: &Table) -> Option<Arc<[Value]>> {
         let stored = self.stored.take_if(|row| {
             let source = row.tables.get(row.table);

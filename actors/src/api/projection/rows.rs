@@ -167,7 +167,7 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
-    /// Deletes an aggregate's rows from all tables. Terms are deleted with their rows.
+    /// Deletes an aggregate's rows from all tables. Search and list index entries are deleted with their rows.
     pub(super) fn delete_owned(&mut self, id: &str) -> Handled {
         let mut is_loaded = true;
         for (at, table) in self.tables().iter().enumerate() {

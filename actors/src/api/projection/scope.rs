@@ -13,12 +13,12 @@ use crate::format::erasure::ERASED_EVENT;
 #[derive(Debug, Clone)]
 pub(crate) struct Scope {
     pub(crate) is_on_demand: bool,
-    /// For a view of a state, its [identity](super::state_identity).
+    /// For a state view, the state's [fingerprint](super::state_identity).
     pub(crate) state: Option<String>,
 }
 
 impl Scope {
-    /// Validates the tables and records the scope in them, since stores know a build only by its tables.
+    /// Validates the tables and records the scope in them, since stores identify a view build only by its tables.
     pub(super) fn declare(
         &self,
         projection: &'static str,
@@ -28,9 +28,9 @@ impl Scope {
         for (at, table) in declared.enumerate() {
             let key = table.find(&table.key);
             let reason = if key.is_none_or(|key| key.column_type != ColumnType::Text) {
-                "its key must be a text, which starts with an aggregate's id"
+                "its key must be a text column, since keys start with an aggregate's id"
             } else if at > 0 && self.state.is_some() {
-                "a view of a state has only one table"
+                "a view of a state may have only one table"
             } else {
                 continue;
             };

@@ -25,7 +25,7 @@ use crate::format::record::{Record, RecordView};
 use crate::replay::fold::{LoadError, Replayed, guarded};
 use crate::replay::rules::{DynState, Rules};
 
-/// Two underscores, since terms tables start with one.
+/// Two underscores avoid a clash with terms tables, which are named `_COLUMN`.
 pub(super) const STATE_TABLE: &str = "__state";
 
 const TIME_FORMS: &str = "the state's field must be an RFC 3339 time with `Z` or an offset, as in \
@@ -65,7 +65,7 @@ pub(crate) fn state_identity(version: u16, schema: &Json) -> String {
     format!("{version} {hash:016x}")
 }
 
-/// A column for which a state of this JSON Schema has no field, if the schema lists all fields.
+/// Finds a column with no matching field in the state's JSON Schema. `None` if the schema may omit fields.
 pub(crate) fn missing_field(table: &Table, schema: &Json) -> Option<String> {
     let fields = schema.get("properties")?.as_object()?;
     let is_open = ["oneOf", "anyOf", "allOf"].map(|union| schema.get(union).is_some());
@@ -90,7 +90,7 @@ pub(crate) struct StateHandler {
     row: Option<Arc<dyn RowOfState>>,
     /// Whether JSON columns keep the state's key order instead of sorting.
     pub(crate) keeps_key_order: bool,
-    /// Former code that must give the same state and row.
+    /// The view's previous code, which must produce the same state and row.
     pub(crate) cross_check: Option<Arc<(Self, DifferenceReporter)>>,
 }
 
@@ -207,7 +207,7 @@ struct Derived {
     row: Result<Option<Row>, HandlerError>,
 }
 
-/// What a cross-check compares. It omits the reasons of refusals, which name lines of the source.
+/// The result compared between previous and current code. Omits error texts, which contain source line numbers.
 #[derive(PartialEq)]
 enum Outcome {
     FoldRefused,
@@ -234,7 +234,7 @@ impl StateEvent {
         })
     }
 
-    /// Fails if the code could not be run.
+    /// Converts `derived` for comparison. Fails if the code could not run.
     fn outcome(
         &self,
         derived: &Result<Derived, HandlerError>,
@@ -281,7 +281,7 @@ impl StateEvent {
             let result = rules.fold(&mut folded.state, records, u64::MAX);
             result.map_err(|error| match error {
                 LoadError::Journal(error) => HandlerError::unavailable(error.to_string()),
-                // Not masked: it may be an event of a newer build.
+                // Bypasses `mask_newer_build`: the event may really need a newer binary.
                 LoadError::Fold { .. } => Stop::Refused(error.to_string()).into(),
             })?;
         }
@@ -343,8 +343,8 @@ fn keyed(mut row: Row, table: &Table, id: &str) -> Result<Row, HandlerError> {
     Ok(row)
 }
 
-/// A field's JSON as a handler would write it. A time is RFC 3339, as Rust writes it, or epoch milliseconds.
-/// Numbers do not pass through `serde_json`, which may round their last digit.
+/// Converts a state field's JSON to a column value. Times are RFC 3339 or epoch milliseconds. Numbers bypass
+/// `serde_json`, which may round their last digit.
 fn value_of(table: &Table, column: &Column, field: &str, keeps_key_order: bool) -> Option<Value> {
     let text = || serde_json::from_str::<String>(field).ok();
     match (table.kind(&column.name), column.column_type) {
@@ -364,7 +364,7 @@ fn value_of(table: &Table, column: &Column, field: &str, keeps_key_order: bool) 
     }
 }
 
-/// The JSON with sorted keys, because their order is no part of a state.
+/// Sorts object keys recursively, because key order is not part of a state.
 pub(super) fn sorted(json: &str) -> serde_json::Result<String> {
     let raw = |part: &RawValue| RawValue::from_string(sorted(part.get())?);
     match json.as_bytes().first() {

@@ -42,7 +42,7 @@ pub struct Subscriptions {
 #[derive(Debug)]
 pub(super) struct StateSource {
     pub(super) identity: String,
-    /// Its JSON Schema, if columns take its fields.
+    /// The state's JSON Schema, if its fields are copied to columns.
     pub(super) schema: Option<serde_json::Value>,
 }
 
@@ -105,16 +105,16 @@ impl Subscriptions {
     /// Calls `handler` when an aggregate of this type is erased, to delete its rows at once. Otherwise they stay
     /// until the purge rebuilds the view.
     ///
-    /// The handler may have seen all, some or none of the aggregate's events: they are hidden from the erasure
-    /// on, also in a rebuild. So it must not expect a row. `meta` describes the erasure, and has no principal.
+    /// The handler may have seen all, some or none of the aggregate's events: once erased, they are hidden even from a
+    /// rebuild. So it must not expect a row. `meta` describes the erasure, and has no principal.
     #[must_use]
     pub fn on_erased<A: Aggregate>(mut self, handler: ErasedFn) -> Self {
         self.on_erased.push((A::TYPE, handler));
         self
     }
 
-    /// Gives a single-type projection the time ordering of multi-type ones: it waits for briefly lagging replicas,
-    /// and stops before an event that only a newer build can read, which otherwise becomes a dead letter.
+    /// Gives a single-type projection the time ordering of multi-type ones: it waits for briefly lagging replicas, and
+    /// stops before an event that only a newer binary can read, instead of making it a dead letter.
     #[must_use]
     pub fn in_time_order(mut self) -> Self {
         self.in_time_order = true;

@@ -195,7 +195,7 @@ impl Table {
         Ok(values.into())
     }
 
-    /// A handler's value as the column stores it, if the column can hold it.
+    /// Converts a handler's value to stored form, checking that it fits the column.
     fn checked(&self, column: &Column, value: Value) -> Result<Value, HandlerError> {
         let value = self.encoded(&column.name, value)?;
         if !column.fits(&value) {
@@ -243,7 +243,6 @@ impl Table {
         decoded.collect()
     }
 
-    /// The index of the column of this name.
     pub(super) fn column_at(&self, name: &str) -> Option<usize> {
         self.columns.iter().position(|column| column.name == name)
     }

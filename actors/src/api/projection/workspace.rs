@@ -64,7 +64,7 @@ pub struct Change<'a> {
 #[derive(Debug)]
 struct Slot {
     row: RowState,
-    /// The generation in which it was last used.
+    /// The cache generation of the row's last use.
     used: u64,
 }
 
@@ -197,7 +197,6 @@ impl Workspace {
         self
     }
 
-    /// Converts a value to its stored form.
     pub(super) fn as_stored(&self, value: Value) -> Value {
         match self.stored_form {
             Some(form) => (form.of)(value),
@@ -205,7 +204,6 @@ impl Workspace {
         }
     }
 
-    /// Converts a row's values to their stored form.
     pub(super) fn row_as_stored(&self, mut values: Arc<[Value]>) -> Arc<[Value]> {
         if let Some(form) = self.stored_form {
             for value in Arc::make_mut(&mut values) {
@@ -309,7 +307,7 @@ impl Workspace {
                 return Some(keys);
             }
         }
-        // Each changed row may be a stored one that no longer has the value.
+        // Load extra rows: each unsaved change may invalidate one stored match.
         let limit = max_rows + 1 + self.changed.len();
         self.scans.push(Scan {
             table,

@@ -27,7 +27,7 @@ pub(crate) trait Members {
     /// A value of the aggregate's `State` type, with the events of earlier commands.
     fn state(&self, participant: usize) -> &dyn Any;
 
-    /// The state as clients read it. Only modules need this, and the test kit runs none.
+    /// The state as JSON. Only modules need this, and the test kit runs none.
     fn state_json(&self, _participant: usize) -> Result<Box<RawValue>, Failure> {
         Err(internal("these participants have no states in JSON"))
     }
@@ -55,7 +55,7 @@ pub(crate) trait Schemas {
     fn check(&self, participant: usize, name: &str, body: &[u8]) -> Result<(), Failure>;
 }
 
-/// Why a decision stores nothing.
+/// Why a transaction was aborted.
 #[derive(Debug)]
 pub(crate) struct Aborted {
     /// The index and aggregate of the failed command or condition, if any.

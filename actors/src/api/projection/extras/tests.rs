@@ -100,7 +100,7 @@ fn handle(event: &DeskEvent, rows: &mut Rows<'_>) -> Handled {
     }
 }
 
-/// The notes, with the declarations of this number.
+/// A projection whose table declarations depend on `CASE`.
 #[derive(Debug)]
 struct Notes<const CASE: usize>;
 
@@ -235,7 +235,7 @@ fn invalid_declarations_are_refused_with_their_cause() {
         checked.unwrap_err().to_string()
     }
     for (problem, cause) in [
-        // Its declarations pass.
+        // Valid declarations; only the later subscription check fails.
         (problem::<1>(), "subscribes to `*` of `desk`"),
         (problem::<2>(), "`tags` cannot be searchable"),
         (problem::<3>(), "`meta`, which is a list or JSON"),

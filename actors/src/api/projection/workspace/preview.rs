@@ -15,7 +15,7 @@ use crate::api::projection::{ColumnKind, DecodedEvent, Key, ProjectionDefinition
 use crate::api::request::{Failure, FailureKind};
 use crate::format::record::Record;
 
-/// The memory of an entry in a map, with its key.
+/// The estimated size of a map entry, including its key.
 const ENTRY_BYTES: usize = 128;
 
 /// The rows that a view derives from some records, ignoring recorded retries and skips.
@@ -44,7 +44,7 @@ impl Preview {
         }
     }
 
-    /// Handles the next records, blocking. A refused event becomes a dead letter, as in a build.
+    /// Handles the next records, blocking. A refused event becomes a dead letter, as in a real view.
     ///
     /// # Errors
     /// [`FailureKind::NotReady`] if the view's code cannot be run now. The preview must then be discarded.
@@ -87,8 +87,8 @@ impl Preview {
         self.digest.0
     }
 
-    /// Two digests of the private states of a type in Rust. The second ignores the order of their bytes, so it is
-    /// stable for a state with a `HashMap` too.
+    /// Two digests of a Rust state view's stored states. The second ignores byte order, so it is stable even if a state
+    /// has a `HashMap`.
     #[must_use]
     pub fn state_digests(&self) -> [u64; 2] {
         let table = self
@@ -110,7 +110,7 @@ impl Preview {
         [exact.0, unordered.0]
     }
 
-    /// An estimate of its memory. Constant time.
+    /// Estimated memory use. Constant time.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.row_bytes + ENTRY_BYTES * (self.workspace.known() + self.letters.len())

@@ -4,8 +4,8 @@
 //! discover the other missing rows, and all of them again once those are loaded. This is sound because handlers are
 //! pure, and it turns single lookups into a few large batches.
 //!
-//! Lookahead spends credit that applied events earn, so its cost stays linear even if each row's key depends on the
-//! previous row.
+//! Each applied event earns a fixed lookahead budget (`credit`), so the cost stays linear even if each row's key
+//! depends on the previous row.
 //!
 //! Invariant: the changes of an aborted or failed event are rolled back before the next event starts.
 
@@ -17,7 +17,7 @@ use crate::api::projection::state_rows::StateEvent;
 use crate::api::projection::{Handled, HandlerError, Stop};
 use crate::replay::fold::guarded;
 
-/// Half of the credit is spent at once, so this looks 1,024 events ahead.
+/// Caps the lookahead budget. One lookahead may use half: 1,024 events.
 pub(super) const MAX_CREDIT: usize = 2048;
 const CREDIT_PER_EVENT: usize = 8;
 /// Events in one call of a [`Batcher`].
@@ -173,7 +173,7 @@ impl Workspace {
         self.is_looking_ahead = false;
     }
 
-    /// Deducts speculative runs from the credit.
+    /// Deducts speculative runs from the lookahead budget.
     pub(crate) fn spend(&mut self, events: usize) {
         self.credit = self.credit.saturating_sub(events);
     }
