@@ -1,8 +1,7 @@
 //! The stored form of a call: a [`Delivery`] to a hidden aggregate that keeps its outcome. Format 3.
 //!
-//! The delivery's command has the call's name, and its input as the body. In the `done` reply, [`Fill::Outcome`]
-//! stands for the output. The hidden aggregate is in the source's shard, so one purge removes both the source and
-//! the outputs.
+//! The delivery's command has the call's name, and its input as the body. In the `done` reply, [`Fill::Outcome`] stands
+//! for the output. The hidden aggregate is in the caller's shard, so one purge removes both caller and outputs.
 
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
@@ -19,7 +18,7 @@ use crate::api::names::{InvalidId, StreamName, hash_name};
 /// The hidden type that stores the outcomes of calls.
 pub const CALL_TYPE: &str = "_call";
 
-/// The target of one source's calls with this name, which therefore share a lane.
+/// The hidden stream for `source`'s calls of this name. Sharing it keeps them in order.
 ///
 /// Its id is `name.<the source's shard hash>-<the hash of the source's name>`. If the source is in a boundary, the
 /// boundary's number replaces the shard hash before the call is stored.
@@ -31,8 +30,8 @@ pub fn target(name: &str, source: &StreamName) -> Result<StreamName, InvalidId> 
     StreamName::new(CALL_TYPE, &format!("{name}.{place:016x}-{hash:016x}"))
 }
 
-/// Renames the target of a call, so that `layout` puts it into the shard of `source`. The name keeps its length.
-/// Returns whether it changed. Other kinds of stream never do.
+/// Renames a call's target, preserving its length, so that `layout` puts it in `source`'s shard. Returns whether it
+/// changed. Ignores other streams.
 fn place_target(target: &mut StreamName, source: &StreamName, layout: &Layout) -> bool {
     let placed = || {
         let (old, new) = (
@@ -50,7 +49,7 @@ fn place_target(target: &mut StreamName, source: &StreamName, layout: &Layout) -
     true
 }
 
-/// Puts the calls among the effects of `source` into its shard. Returns whether one has changed.
+/// Moves the targets of calls to `source`'s shard. Returns whether any changed.
 pub(crate) fn place(effects: &mut [StoredEffect], source: &StreamName, layout: &Layout) -> bool {
     let mut is_changed = false;
     for effect in effects {
@@ -61,8 +60,8 @@ pub(crate) fn place(effects: &mut [StoredEffect], source: &StreamName, layout: &
     is_changed
 }
 
-/// A record that makes a call or holds its outcome, with the target that the call has in `layout`. `None` if the
-/// record needs no change. The keys of a call do not depend on its target.
+/// Rewrites a record's call targets for `layout`; `None` if nothing changes. A call's idempotency keys do not depend on
+/// its target.
 ///
 /// # Errors
 /// When the record is damaged.
@@ -84,8 +83,8 @@ pub fn relocated(record: &Record, layout: &Layout) -> Result<Option<Record>, Cod
     if !is_changed {
         return Ok(None);
     }
-    // No length changes, so both parts are overwritten in place. The name precedes the events, and the section
-    // follows them, so neither search can end inside an event.
+    // Name and section keep their lengths, so they are overwritten in place. The name precedes the events, and the
+    // section follows them, so neither search can match inside an event.
     let old_name = record.stream.as_str().as_bytes();
     let old_section = codec::to_bytes(&effects::section(record)?)?;
     let new_section = codec::to_bytes(&section)?;
@@ -114,7 +113,7 @@ pub(crate) fn source_hash(name: &[u8]) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// The aggregate that made a call, given the cause of its outcome; `None` unless `target` is that of a call.
+/// The aggregate that made a call, from its outcome's `cause`; `None` unless `target` is a call stream.
 pub(super) fn source(target: &StreamName, cause: &Cause) -> Option<StreamName> {
     if target.aggregate_type() != CALL_TYPE {
         return None;
@@ -124,10 +123,10 @@ pub(super) fn source(target: &StreamName, cause: &Cause) -> Option<StreamName> {
     StreamName::new(aggregate_type, id).ok()
 }
 
-/// The key that a call's handler gets, in the form of a UUID. Providers store it: never change it.
+/// The idempotency key (a UUID) passed to a call's handler. Providers store it: never change it.
 ///
-/// It leaves out position, time and correlation id, which differ when a restored cluster takes the same step
-/// again. The input keeps calls apart where another timeline reuses a sequence number.
+/// It omits position, time and correlation id, which differ when a restored cluster repeats the call. It includes the
+/// input, because a restored cluster may reuse the sequence number for another call.
 #[must_use]
 pub fn provider_key(effect: &PendingEffect) -> String {
     let JsonCommand { name, body } = &effect.delivery.command;
@@ -148,7 +147,7 @@ pub fn provider_key(effect: &PendingEffect) -> String {
     key
 }
 
-/// Whether a record makes a call, or holds the output of one.
+/// Whether a record declares a call or stores a call's output.
 pub(crate) fn is_in(record: &Record) -> bool {
     record.stream.aggregate_type() == CALL_TYPE
         || effects::section(record).is_ok_and(|section| has_call(&section.effects))
@@ -162,7 +161,7 @@ pub(crate) fn has_call(effects: &[StoredEffect]) -> bool {
 }
 
 impl Delivery {
-    /// The name of the call, if it is one.
+    /// The call's name; `None` for other deliveries.
     #[must_use]
     pub fn call_name(&self) -> Option<&str> {
         (self.target.aggregate_type() == CALL_TYPE).then_some(self.command.name.as_str())
@@ -174,7 +173,7 @@ impl Delivery {
         self.call_name().is_some() && matches!(reply.fill, Fill::Outcome(_))
     }
 
-    /// Its replies as they might be sent, to check that they parse. Without `output`, the placeholder stays.
+    /// Example reply commands, to check that they parse. Without `output`, they keep their declared placeholder.
     #[must_use]
     pub fn sample_replies(&self, output: Option<&RawValue>) -> Vec<JsonCommand> {
         let sample = |reply: &Reply| match (self.fills_output(reply), output) {

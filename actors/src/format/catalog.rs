@@ -1,10 +1,10 @@
 //! The catalog: every shape in which a cluster's events and states may be stored.
 //!
-//! A stored event starts with a *tag*. The tag and the event's version name one *layout*. At first the tags
-//! are the variants' indexes. A variant whose index is taken, and a changed shape of the same version, get
-//! an unused tag, which earlier builds refuse.
+//! A stored event starts with a *tag*. The tag and the event's version name one *layout*. At first the tags are the
+//! variants' indexes. An unused tag, which older binaries refuse, is assigned if the index is taken or a shape changes
+//! within a version.
 //!
-//! Invariant: a tag and a version never come to mean anything else, unless a build
+//! Invariant: a tag and version never change their meaning, unless the code
 //! [accepts](crate::evolution::Upcasters::accept) that.
 //!
 //! The catalog is stored as JSON: never rename a field.
@@ -61,14 +61,14 @@ pub(crate) struct Layout {
     event: String,
     pub(crate) version: u16,
     pub(crate) tag: u32,
-    /// Counts the builds that added layouts, from 1.
+    /// The catalog update that added this layout, from 1.
     revision: u32,
-    /// A build has stated that no such event is stored.
+    /// `Upcasters::accept` declared that no such event is stored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unused: bool,
     #[serde(flatten)]
     pub(crate) fields: Fields,
-    /// Defaults for fields that its events lack, by path.
+    /// Defaults for fields that stored events lack, by path.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     defaults: BTreeMap<String, DefaultValue>,
 }
@@ -84,7 +84,7 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// The names of the fields and variants that `declared` adds to these.
+    /// Checks that `declared` can read these fields. Returns the field and variant names that it adds.
     fn read_by(&self, declared: &Self) -> Result<Vec<String>, Mismatch> {
         let mut added = compare::check(&self.shape, &declared.shape)?;
         if let (Some(stored), Some(declared)) = (&self.outline, &declared.outline) {
@@ -93,14 +93,14 @@ impl Fields {
         Ok(added)
     }
 
-    /// Whether they hold the same values, in whatever order.
+    /// Whether each can read the other, ignoring order.
     fn is_equivalent(&self, other: &Self) -> bool {
         self.read_by(other).is_ok() && other.read_by(self).is_ok()
     }
 }
 
-/// One shape of the state. Snapshots and state hashes carry `stored_version`, so those of another shape are
-/// dropped like those of another `STATE_SCHEMA_VERSION`.
+/// One shape of the state. Snapshots and state hashes carry `stored_version`, so a shape change invalidates them, like
+/// raising `STATE_SCHEMA_VERSION`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct StateLayout {
     version: u16,
@@ -108,7 +108,7 @@ struct StateLayout {
     stored_version: u16,
 }
 
-/// An aggregate type as this build declares it.
+/// An aggregate type as this binary declares it.
 #[derive(Debug)]
 pub(crate) struct Declared {
     pub(crate) aggregate_type: &'static str,
@@ -129,7 +129,7 @@ pub(crate) struct DeclaredEvent {
     pub(crate) versions: Vec<Fields>,
     /// Indexed like `versions`.
     pub(crate) defaults: Vec<Vec<FieldDefault>>,
-    /// The version in which it is written; `None` if it is retired.
+    /// The version of new events; `None` for a retired variant.
     pub(crate) current: Option<u16>,
 }
 
@@ -156,11 +156,11 @@ impl Declared {
     }
 }
 
-/// Why a build cannot read a layout.
+/// Why a binary cannot read a layout.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Problem {
     #[error(
-        "this build has no such variant (a renamed one needs `#[serde(alias)]`, a dropped one `Retired`)"
+        "this build has no such variant (if renamed, add `#[serde(alias)]`; if dropped, keep it as `Retired`)"
     )]
     NoVariant,
     #[error("this build has no upcaster for that version")]
@@ -176,7 +176,7 @@ pub(crate) enum Problem {
     },
 }
 
-/// Events that may be stored, and that this build would misread.
+/// A recorded event shape that this binary would misread.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
     aggregate_type: &'static str,
@@ -231,7 +231,7 @@ impl Layout {
         Ok((index, stored.read_by(fields)?))
     }
 
-    /// Records the defaults that its events need, and returns those that the build has changed.
+    /// Records defaults for fields that stored events may lack. Reports defaults that this binary changed.
     fn add_defaults(&mut self, declared: &Declared) -> Vec<Problem> {
         let fields = declared
             .owner(self)
@@ -290,10 +290,11 @@ fn hash(version: u16, fields: &impl Serialize) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(&(version, fields)).unwrap_or_default())
 }
 
-/// Whether a build may be older than the catalog.
+/// Whether the binary may be older than the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rollback {
-    /// A previously recorded build need not read later builds' layouts. It refuses those events individually.
+    /// A previously recorded binary may start without understanding newer layouts. It refuses those events
+    /// individually.
     Allowed,
     Refused,
 }
@@ -322,10 +323,10 @@ impl TypeShapes {
         self.events.iter().map(bare).collect()
     }
 
-    /// Adds the shapes of a build.
+    /// Adds this binary's shapes.
     ///
     /// # Errors
-    /// The layouts that it cannot read.
+    /// The layouts that this binary cannot read.
     pub(crate) fn admit(
         mut self,
         declared: &Declared,
@@ -357,7 +358,7 @@ impl TypeShapes {
         Ok(format!("{{\"events\": [\n{}\n]}}\n", lines.join(",\n")))
     }
 
-    /// The version that snapshots and state hashes of an admitted build carry.
+    /// The version for snapshots and state hashes; `None` if the state's shape is unrecorded.
     pub(crate) fn state_version(&self, declared: &Declared) -> Option<u16> {
         let fingerprint = format!("{:016x}", hash(declared.state_version, &declared.state));
         let found = self.states.iter().find(|s| s.fingerprint == fingerprint);
@@ -378,7 +379,7 @@ impl TypeShapes {
         }
     }
 
-    /// Returns the newest revision that the build needs.
+    /// Adds missing layouts. Returns the highest `revision` that `declared` uses.
     fn add_events(&mut self, declared: &Declared) -> u32 {
         let next = self.events.iter().map(|l| l.revision).max().unwrap_or(0) + 1;
         let mut needed = 0;
@@ -407,7 +408,7 @@ impl TypeShapes {
         needed
     }
 
-    /// The event type's first tag, or its index if it is new. If that is taken, one that no variant has.
+    /// Prefers the event type's first tag, or a new type's variant index. If that is taken, picks an unused tag.
     fn choose_tag(
         &self,
         declared: &Declared,
@@ -436,7 +437,7 @@ impl TypeShapes {
             declared.state_version,
             hash(declared.state_version, &declared.state),
         );
-        // Derived from the shape, so that it differs between shapes even if this is never recorded.
+        // Derive the version from the hash, so that shapes differ even if the catalog is never saved.
         let [low, high, ..] = hash.to_le_bytes();
         let derived = (0..0x8000).map(|n| 0x8000 | u16::from_le_bytes([low, high]).wrapping_add(n));
         let is_free = |wanted: &u16| self.states.iter().all(|s| s.stored_version != *wanted);

@@ -55,7 +55,7 @@ pub enum ValueType {
     Question = 64,
     /// The response to a [`ValueType::Question`].
     Said = 65,
-    /// A node's view of the cluster, or an administrative request.
+    /// A node's knowledge of the cluster, or an administrative request.
     Housekeeping = 66,
     /// Committed records for another node.
     Records = 67,
@@ -109,7 +109,7 @@ pub enum CodecError {
     },
     /// An event is of a type that this code does not know.
     #[error(
-        "it is of event type number {tag}, and this build knows the {known} types from number 0 on: \
+        "it is of event type number {tag}, and this build knows the {known} types numbered from 0: \
          a newer build wrote it"
     )]
     EventType {
@@ -311,7 +311,7 @@ pub(crate) fn append_sized<T>(
     Ok(written)
 }
 
-/// Reads what [`append_sized_behind`] wrote; gives the value's bytes and the rest.
+/// Reads what [`append_sized_behind`] wrote; returns the value's bytes and the remainder.
 ///
 /// # Errors
 /// When the bytes are cut short.
@@ -322,7 +322,7 @@ pub fn take_sized(bytes: &[u8]) -> Result<(&[u8], &[u8]), CodecError> {
     rest.split_at_checked(length).ok_or_else(short)
 }
 
-/// Reads one value that borrows from the front of a payload; gives the rest.
+/// Decodes a borrowing value from the start of `bytes`, and also returns the remainder.
 ///
 /// # Errors
 /// When the bytes are of another shape.
@@ -357,13 +357,13 @@ pub fn open(expected: ValueType, bytes: &[u8]) -> Result<(u16, &[u8]), CodecErro
     Ok((u16::from_le_bytes([v0, v1]), payload))
 }
 
-/// The schema version in an envelope, which is not checked.
+/// Reads the schema version without validating the envelope.
 pub(super) fn stated_version(bytes: &[u8]) -> Option<u16> {
     let &[_, _, _, v0, v1] = bytes.first_chunk::<5>()?;
     Some(u16::from_le_bytes([v0, v1]))
 }
 
-/// The checksum in an envelope, which is not checked.
+/// Reads the checksum without validating the envelope.
 pub(super) fn stated_checksum(bytes: &[u8]) -> Option<u32> {
     let &[.., c0, c1, c2, c3] = bytes.first_chunk::<HEADER_LEN>()?;
     Some(u32::from_le_bytes([c0, c1, c2, c3]))
@@ -386,7 +386,7 @@ pub fn unseal<T: DeserializeOwned>(expected: ValueType, bytes: &[u8]) -> Result<
     from_bytes(payload)
 }
 
-/// Over everything but the checksum's own four bytes.
+/// Covers everything except the checksum field.
 fn checksum(bytes: &[u8]) -> u32 {
     let head = bytes.get(..9).unwrap_or_default();
     let payload = bytes.get(HEADER_LEN..).unwrap_or_default();

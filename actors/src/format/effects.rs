@@ -24,8 +24,8 @@ use super::record::{
 use crate::api::names::{Position, StreamName};
 use crate::api::request::Precondition;
 
-/// The hidden type of receipts, of the headers of [groups](super::group), and of records that update pending
-/// effects. Such a stream is never loaded, and lies in the shard that wrote it, wherever its name hashes.
+/// The hidden aggregate type of receipts, [transaction](super::group) headers and updates to pending effects. Its
+/// streams are never loaded, and stay in the shard that wrote them regardless of their names' hashes.
 pub const BOOKKEEPING_TYPE: &str = "_effects";
 
 /// A record's effects section.
@@ -39,7 +39,7 @@ pub struct Section {
     pub receipt: Option<Receipt>,
     /// Bookkeeping records only: updates to this shard's pending effects.
     pub updates: Vec<Update>,
-    /// Where the outcomes of the settled effects are stored, or the claims that the events have taken over.
+    /// Positions that a restore must include with this record, such as effect outcomes and unique-value takeovers.
     pub outcomes: Vec<Position>,
 }
 
@@ -207,9 +207,9 @@ impl FromStr for EffectId {
 pub enum Update {
     /// The effect has its outcome, or was discarded.
     Settle(EffectId),
-    /// The effect awaits an operator, for this reason, or [repeats](cron::repeat).
+    /// Suspends the effect for an operator, with a reason. Also encodes a cron [repeat](cron::repeat).
     Park(EffectId, String),
-    /// The effect is retried, starting a new chain.
+    /// Retries the effect, resetting its chain depth.
     Unpark(EffectId),
     /// Pauses or resumes all of the shard's effects.
     Pause(bool),
@@ -226,15 +226,15 @@ pub struct PendingEffect {
     pub time_us: i64,
     /// What to deliver.
     pub delivery: Delivery,
-    /// The correlation id of the chain's first command.
+    /// The correlation id of the command that started this chain of effects.
     pub correlation_id: String,
-    /// That command's principal, or empty.
+    /// The originating command's principal, or empty.
     pub principal: String,
-    /// That command's `traceparent`, or empty.
+    /// The originating command's `traceparent`, or empty.
     pub traceparent: String,
     /// Its depth in the chain, from 1.
     pub depth: u32,
-    /// Why it waits for an operator, if it does.
+    /// If parked, why the effect awaits an operator.
     pub parked: Option<String>,
 }
 
@@ -251,14 +251,14 @@ pub fn reply_key(delivery_key: &str) -> String {
     format!("{delivery_key} reply")
 }
 
-/// Identifies the outcome of one step of a saga, also when a restored cluster takes that step again, at
-/// another time and perhaps at another sequence number of the target. Format 3.
+/// Identifies a saga step's outcome. Unchanged if a restored cluster repeats the step at another time or target
+/// sequence number. Format 3.
 pub type StepId = [u8; 16];
 
 /// The [`StepId`] of the command with this [`delivery_key`] or [`reply_key`].
 ///
-/// The key without its time is unique within a timeline. The rest keeps steps apart where another timeline
-/// reuses the source's sequence number for something else, or decides the command differently.
+/// The key without its timestamp is unique until a restore. The other inputs distinguish steps if a restored cluster
+/// reuses the source's sequence number, or decides the command differently.
 pub(crate) fn step_id<'a>(
     key: &str,
     cause: &Cause,
@@ -281,7 +281,7 @@ pub(crate) fn step_id<'a>(
 /// One change to a shard's pending effects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A new effect. A timer replaces the pending one of the same name, unless it continues that cron timer.
+    /// A new effect. A timer replaces the pending one of the same name, unless it renews the same cron schedule.
     Add(Box<PendingEffect>),
     /// An aggregate's timer of this name is cancelled.
     Cancel(StreamName, String),
@@ -334,8 +334,8 @@ pub fn changes(record: &Record) -> Result<Vec<Change>, CodecError> {
     Ok(changes)
 }
 
-/// Whether a timer set at `now_us` starts a new chain, which keeps periodic timers below the depth limit. True if
-/// it is due later, or advances a series that is catching up after an outage.
+/// Whether a timer set at `now_us` resets the effect chain's depth, which keeps periodic timers below the depth limit.
+/// True if it is due later, or advances a series that is catching up after an outage.
 pub(crate) fn starts_chain(due_us: i64, now_us: i64, fired_due_us: Option<i64>) -> bool {
     due_us > now_us || fired_due_us.is_some_and(|fired_us| fired_us < due_us && due_us < now_us)
 }
@@ -359,7 +359,7 @@ pub fn section(record: &Record) -> Result<Section, CodecError> {
     RecordView::open(&record.bytes)?.effects()
 }
 
-/// The positions that a history must include if it includes this record.
+/// The positions that a restore must include if it includes this record.
 ///
 /// # Errors
 /// When the record is damaged.
@@ -374,8 +374,8 @@ pub fn dependencies(record: &Record) -> Result<Vec<Position>, CodecError> {
         .collect())
 }
 
-/// The stream that a record's idempotency key, and its shard, belong to: its own, but the target's for a
-/// receipt, and the first participant's for the header of a group.
+/// The stream that determines a record's shard and scopes its idempotency key: a receipt's target, a transaction
+/// header's first participant, or else the record's own stream.
 ///
 /// # Errors
 /// When the record is damaged.

@@ -33,7 +33,7 @@ pub const ERASED_EVENT: &str = "Erased";
 pub const ERASED_CODE: &str = "aggregate-erased";
 /// The rejection of an erasure that the aggregate refuses.
 pub const REFUSED_CODE: &str = "erasure-refused";
-/// The reason with which a type that has no `erase` function refuses.
+/// The refusal reason for types without an `erase` function.
 pub const NOT_ERASABLE: &str = "aggregates of this type cannot be erased";
 /// The rejection of an effect that would erase an aggregate without events.
 pub const NOT_FOUND_CODE: &str = "aggregate-not-found";
@@ -71,7 +71,7 @@ pub fn is_stub(record: &Record) -> bool {
     matches!(version(record), STUB | TOMBSTONE_STUB)
 }
 
-/// Whether the record erases its stream. It counts one position and one sequence number.
+/// Whether the record erases its stream. A tombstone occupies one position and one sequence number.
 #[must_use]
 pub fn is_tombstone(record: &Record) -> bool {
     matches!(version(record), TOMBSTONE | TOMBSTONE_STUB)
@@ -108,7 +108,8 @@ pub fn original_checksum(record: &Record) -> u32 {
 
 /// The record without its events, command, principal, trace, effects, fingerprints and state hash.
 ///
-/// It keeps its cause, so a restore still orders it. It has no effects, so none is delivered without its body.
+/// The cause stays, so a restore can still order the record. Effects are removed entirely, so none is delivered without
+/// its body.
 ///
 /// # Errors
 /// When the record is damaged.
@@ -119,7 +120,7 @@ pub fn stub(record: &Record) -> Result<Record, CodecError> {
     let view = RecordView::open(&record.bytes)?;
     // Validate the event count, since it sizes an allocation below.
     view.events().try_for_each(|event| event.map(drop))?;
-    // The id of the message that announces the erasure depends on the tombstone's step id.
+    // Keep a tombstone's step id: the published erasure message's id derives from it.
     let (version, step_id) = match is_tombstone(record) {
         true => (TOMBSTONE_STUB, view.step_id()?),
         false => (STUB, None),
@@ -137,7 +138,7 @@ pub fn stub(record: &Record) -> Result<Record, CodecError> {
     rewrite(record, &view, &events, &content)
 }
 
-/// The effects that are delivered at once.
+/// Lists commands and calls, omitting timers and cancellations.
 fn commands(effects: Vec<StoredEffect>) -> Vec<LostEffect> {
     let is_command = |effect: &StoredEffect| match &effect.action {
         Action::Deliver(delivery) => delivery.timer.is_none(),
@@ -194,7 +195,7 @@ pub fn redact(
     must_stub.then(|| stub(record)).transpose()
 }
 
-/// Whether the stream is erased, or stores the outcome of a call that an erased one has made.
+/// Whether the stream is erased, or stores an erased aggregate's call outcomes.
 fn belongs_to_erased(
     stream: &StreamName,
     section: &Section,
@@ -244,8 +245,8 @@ fn redact_bookkeeping(
     rewrite(record, &view, &events, &content).map(Some)
 }
 
-/// The record with these events and this effects section, without its request, and padded to its length. The
-/// original checksum takes the place of the fingerprint.
+/// Rebuilds the record with these events and effects section, drops its request, and pads it to its original length.
+/// The fingerprint field receives the original checksum.
 fn rewrite(
     record: &Record,
     view: &RecordView<'_>,
@@ -307,8 +308,8 @@ pub fn tombstone(
     Draft::build(&head, &events, trailer, None, Some((&section, None)))
 }
 
-/// A purge record, as event `sequence` of a stream of [`BOOKKEEPING_TYPE`]. A history that includes it must
-/// include `outcomes`. The list follows the effects section and an absent step id.
+/// A purge record, as event `sequence` of a stream of [`BOOKKEEPING_TYPE`]. A restore that includes it must include
+/// `outcomes`. `streams` is encoded after the effects section and an absent step id.
 ///
 /// # Errors
 /// When it lists more than [`MAX_PURGE_STREAMS`].

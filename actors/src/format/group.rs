@@ -2,10 +2,10 @@
 //!
 //! Invariant: a group lies in one log entry, and no view commit or restore ends inside one.
 //!
-//! The header is a bookkeeping record with a receipt for the first participant, so it is hidden, placed and
-//! indexed like one, but its key expires. Its content follows the effects section and an absent step id: the
-//! number of members, the participants and the items. It names no position, and nothing depends on its own
-//! stream, because a restore changes both. This is format 3.
+//! The header is a bookkeeping record with a receipt for the first participant, so it is hidden, sharded and indexed
+//! like any receipt, but its idempotency key expires. Its content follows the effects section and an absent step id:
+//! the number of members, the participants and the items. It names no position, and nothing depends on its own stream,
+//! because a restore changes both. This is format 3.
 //!
 //! Under a [lasting key](super::effects::transactions), the header's key is not indexed. The group then ends with a
 //! receipt, which has a header's content and no members. A restore that splits the group drops only the header.
@@ -21,15 +21,16 @@ use super::record::{
 };
 use crate::api::names::StreamName;
 
-/// Among bookkeeping records, a receipt also has a lasting key, and an update lacks [`FLAG_CREATED`].
+/// Identifies a header among bookkeeping records: receipts also have `FLAG_LASTING_KEY`, and updates lack
+/// [`FLAG_CREATED`].
 const HEADER_FLAGS: u8 = FLAG_CREATED | FLAG_EFFECTS;
 
-/// What a header holds besides its request.
+/// A transaction header's content, apart from the request.
 #[derive(Debug)]
 pub(crate) struct Header {
-    /// Every aggregate that the transaction named. The first owns the key.
+    /// Every aggregate that the transaction named. The first owns the idempotency key.
     pub(crate) participants: Vec<StreamName>,
-    /// The first participant's sequence number before the group.
+    /// The first participant's sequence number before the transaction.
     pub(crate) home_sequence: u64,
     /// The number of records that follow.
     pub(crate) members: u32,
@@ -77,22 +78,20 @@ impl Header {
     }
 }
 
-/// A header's member count, and the bytes after it.
+/// A transaction header's record count, and the remaining bytes.
 fn content<'a>(view: &RecordView<'a>) -> Result<(u32, &'a [u8]), CodecError> {
     let (_, tail) = view.section()?;
     let ((_, members), rest) = codec::take_borrowed::<(Option<StepId>, u32)>(tail)?;
     Ok((members, rest))
 }
 
-/// The participants and the items of a header.
 pub(crate) fn items(header: &RecordView<'_>) -> Result<(Vec<StreamName>, Vec<Item>), CodecError> {
     let (_, rest) = content(header)?;
     // Later releases may append fields.
     Ok(codec::take_borrowed(rest)?.0)
 }
 
-/// Every aggregate that the transaction of a header named, also those that it only read; empty for any other
-/// record.
+/// All participants in a transaction header, including read-only ones; empty for other records.
 ///
 /// # Errors
 /// When the header is damaged.
@@ -124,8 +123,7 @@ fn is_header(record: &Record) -> bool {
         && record.stream.aggregate_type() == BOOKKEEPING_TYPE
 }
 
-/// How many of the records after this one belong to its group; 0 unless it is a header. Other records are
-/// not decoded.
+/// How many records follow this transaction header; 0 for other records, which are not decoded.
 #[must_use]
 pub fn members(record: &Record) -> u32 {
     if !is_header(record) {
@@ -135,7 +133,7 @@ pub fn members(record: &Record) -> u32 {
     read.map_or(0, |(members, _)| members)
 }
 
-/// The length of the longest prefix that splits no group. `records` must start at a group boundary.
+/// The length of the longest prefix that splits no transaction. `records` must start at a transaction boundary.
 #[must_use]
 pub fn whole(records: &[Record]) -> usize {
     let mut tracker = Tracker::default();
@@ -149,14 +147,14 @@ pub fn whole(records: &[Record]) -> usize {
     length
 }
 
-/// Follows the records of a shard, and tells whether they end inside a group.
+/// Tracks whether a shard's records so far end inside a transaction.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Tracker {
     missing: u32,
 }
 
 impl Tracker {
-    /// Takes the next record.
+    /// Advances past the next record.
     pub fn push(&mut self, record: &Record) {
         self.missing = match members(record) {
             0 => self.missing.saturating_sub(1),
@@ -164,7 +162,7 @@ impl Tracker {
         };
     }
 
-    /// Whether members of the last group are still to come.
+    /// Whether the last transaction has more records to come.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.missing > 0

@@ -2,7 +2,7 @@
 //!
 //! Keys and the fingerprint in a record's head are stored exactly as the client sent them;
 //! equivalent spellings are recognised on lookup. So a byte-identical retry gets its stored reply
-//! whichever release stored it and whichever leads during an upgrade.
+//! even across releases during an upgrade.
 
 use super::variant::json_text;
 
@@ -16,13 +16,13 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// For a record that never has to tell a retry from a reused key.
+    /// A placeholder for records whose fingerprint is never compared.
     pub(crate) const NONE: Self = Self {
         exact: [0; 16],
         canonical: None,
     };
 
-    /// For a command that can only be retried with the same bytes.
+    /// Matches only byte-identical retries.
     pub(crate) fn of_bytes(command: &str, body: &[u8]) -> Self {
         Self {
             exact: hash(command, body),
@@ -30,7 +30,7 @@ impl Fingerprint {
         }
     }
 
-    /// For a command whose client may serialise it again. The body must have been parsed.
+    /// Also matches retries that serialize the same JSON differently. The body must be valid JSON.
     pub(crate) fn of_value(command: &str, body: &[u8]) -> Self {
         let canonical = json_text::canonical(&json_text::utf8(body));
         let canonical = canonical.filter(|canonical| canonical != body);

@@ -1,8 +1,8 @@
 //! Lasting idempotency keys: they never expire, and every outcome under them is stored.
 //!
-//! An ordinary key remembers only commands that stored events, so a rejected command is decided
-//! again on a retry. Under a lasting key a late duplicate must not do that, so an outcome without
-//! events is stored as a *receipt*. A rejection that the command names as *retryable* is no outcome.
+//! An ordinary key remembers only commands that stored events, so a rejected command is decided again on a retry. Under
+//! a lasting key, a duplicate must never be decided again, so an outcome without events is stored as a *receipt*. A
+//! rejection that the command names as *retryable* is not stored.
 //!
 //! The released functions and the wire take a lasting key inside `CommandRequest::idempotency_key`; within
 //! a node it is a field of the `CommandEnvelope`. A receipt travels inside an `Accepted`, and the request to
@@ -36,7 +36,7 @@ pub struct Cause {
     pub position: Position,
 }
 
-/// The released form of a lasting key, with its command's cause and timer.
+/// A non-expiring idempotency key with its command's cause and timer, as released APIs encode it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastingKey {
     /// The key as it is stored.
@@ -47,7 +47,7 @@ pub struct LastingKey {
     pub timer: Option<(String, EffectId)>,
 }
 
-/// A [`LastingKey`], and what protocol 9 adds to it.
+/// A [`LastingKey`] plus the fields added in protocol 9.
 #[derive(Serialize, Deserialize)]
 struct EncodedKey<K> {
     #[serde(flatten)]
@@ -74,7 +74,7 @@ impl LastingKey {
         format!("{MARKER}{json}")
     }
 
-    /// Whether the key of a request is a lasting one.
+    /// Whether an idempotency key is an encoded `LastingKey`.
     #[must_use]
     pub fn is_encoded(key: &str) -> bool {
         key.starts_with(MARKER)
@@ -91,7 +91,7 @@ impl LastingKey {
 pub struct Receipt {
     /// The aggregate that decided the command.
     pub target: StreamName,
-    /// Its sequence number then; 0 if it had no usable state.
+    /// The target's sequence number at the decision; 0 without a usable state.
     pub sequence_number: u64,
     /// `None` for a command that was accepted and needed no event.
     pub refusal: Option<Refusal>,
@@ -124,7 +124,7 @@ impl Refusal {
         }
     }
 
-    /// The code passed in the reply to the source.
+    /// The code reported to the effect's sender.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -133,8 +133,8 @@ impl Refusal {
         }
     }
 
-    /// A command that stores this refusal as its lasting key's outcome, unless one exists. Any aggregate accepts
-    /// it, even if quarantined or of a type unknown to its leader.
+    /// A command that stores this refusal under its idempotency key, unless that already has an outcome. Any aggregate
+    /// accepts it, even if quarantined or of a type unknown to its leader.
     #[must_use]
     pub fn command(&self) -> JsonCommand {
         JsonCommand {
@@ -179,7 +179,7 @@ impl Receipt {
         }
     }
 
-    /// The receipt of an answer; `None` for an answer that is no outcome.
+    /// The receipt for an acceptance, rejection or sequence mismatch; otherwise `None`.
     pub(crate) fn of(target: &StreamName, sequence_number: u64, answer: &Answer) -> Option<Self> {
         let refusal = match answer {
             Answer::Accepted(_) => None,
@@ -223,7 +223,7 @@ impl Receipt {
     }
 }
 
-/// The permanent outcome of a command under a lasting key.
+/// The permanent outcome of a command whose idempotency key never expires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     /// The aggregate that decided it.
@@ -241,7 +241,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Reads the reply to a command under a lasting key.
+    /// Reads the reply to a command whose idempotency key never expires.
     ///
     /// # Errors
     /// When a receipt was too large to be sent from its shard's leader.
@@ -300,7 +300,7 @@ fn is_receipt(reply: &Accepted) -> bool {
     matches!(&*reply.events, [only] if only.sequence_number == 0)
 }
 
-/// Turns a receipt into the answer that it stands for, and leaves any other reply alone.
+/// Converts a receipt to its stored answer. Other replies pass through.
 #[must_use]
 pub fn open_receipt(reply: Accepted) -> Answer {
     if !is_receipt(&reply) {

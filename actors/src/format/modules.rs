@@ -30,7 +30,7 @@ pub const MODULES_TYPE: &str = "_modules";
 
 const EVENT_TAG: u8 = 0xFE;
 const HEAD_ID: &str = "code.head";
-/// The name prefix of the head and text streams. Only this prefix is hashed to find their shard.
+/// The name prefix of `code.*` streams. Only this prefix is hashed to find their shard.
 const CODE_PREFIX: &[u8] = b"_modules\0code.";
 
 /// The stream that names the newest revision.
@@ -45,7 +45,7 @@ pub fn check_stream() -> StreamName {
     StreamName::new(MODULES_TYPE, "code.check").expect("a valid id")
 }
 
-/// The stream of a text with this SHA-256.
+/// The stream of the source, manifest or index with this SHA-256.
 ///
 /// # Errors
 /// When the hash is not valid in an id.
@@ -53,7 +53,7 @@ pub fn text_stream(sha256: &str) -> Result<StreamName, InvalidId> {
     StreamName::new(MODULES_TYPE, &format!("code.{sha256}"))
 }
 
-/// The stream of a shard's marker.
+/// The stream that records a shard's minimum module revision.
 ///
 /// # Errors
 /// When there is no such shard.
@@ -67,7 +67,7 @@ pub fn is_code(record: &Record) -> bool {
     record.stream.as_str().as_bytes().starts_with(CODE_PREFIX)
 }
 
-/// Whether it is the stream of a text.
+/// Whether this is a `code.*` stream other than `code.head`.
 pub(crate) fn is_text(stream: &StreamName) -> bool {
     stream.as_str().as_bytes().starts_with(CODE_PREFIX) && stream.id() != HEAD_ID
 }
@@ -97,7 +97,7 @@ impl<'a> ModuleEvent<'a> {
     pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, CodecError> {
         let Some((&EVENT_TAG, rest)) = bytes.split_first() else {
             return Err(CodecError::decoding(
-                "a type in Rust wrote it, not a module",
+                "the event was written by a Rust type, not a module",
             ));
         };
         let ((revision, name), data) = codec::take_borrowed(rest)?;
@@ -110,7 +110,7 @@ impl<'a> ModuleEvent<'a> {
     }
 }
 
-/// The revision of a record of a module's aggregate. A stub and a tombstone have none.
+/// The module revision that wrote a record; `None` for Rust types, stubs and tombstones.
 #[must_use]
 pub fn revision_of(record: &Record) -> Option<u64> {
     if erasure::is_erased(record) {
@@ -151,12 +151,12 @@ pub fn content_of(record: &Record) -> Option<Content> {
     Some(Content { revision, text })
 }
 
-/// Whether a record holds a manifest or an index with keys that the releases of format 3 would ignore.
+/// Whether a record holds a manifest or an index with fields that format 3 releases would ignore.
 pub(super) fn needs_format_4(record: &Record) -> bool {
     content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":4,"#))
 }
 
-/// Like [`needs_format_4`], for keys that the releases of format 4 would ignore.
+/// Like [`needs_format_4`], for fields that format 4 releases would ignore.
 pub(super) fn needs_format_5(record: &Record) -> bool {
     content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":5,"#))
 }
@@ -185,16 +185,16 @@ pub fn first_record(
     Draft::new(&head, 1, &[ModuleLogEvent::Stored { revision, text }])
 }
 
-/// The hidden type of these streams.
+/// The hidden aggregate type `_modules`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ModuleLog;
 
-/// What one of them holds.
+/// The state of a `_modules` stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Content {
-    /// Of the head or a marker. 0 for a text.
+    /// The module revision; 0 for a source, manifest or index.
     pub revision: u64,
     /// The text, or the hash of the revision's index.
     pub text: String,

@@ -93,8 +93,8 @@ impl Encoding {
     }
 }
 
-/// Human-readable, because serde reads `flatten` and tagged enums as if every format were: a type with
-/// two representations, such as `IpAddr`, would otherwise be written in one and read in the other.
+/// Uses human-readable mode, which serde assumes when reading `flatten` and tagged enums. Otherwise a type with two
+/// representations, such as `IpAddr`, would be written in one and read in the other.
 fn append_message_pack<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
     let writer = rmp_serde::Serializer::new(out);
     let mut writer = writer.with_struct_map().with_human_readable();
@@ -132,7 +132,7 @@ pub(crate) struct StoredFields<'a> {
 }
 
 impl StoredFields<'_> {
-    /// Decodes them as a struct.
+    /// Decodes the fields as a struct.
     pub(crate) fn decode<T: DeserializeOwned>(self) -> Result<T, CodecError> {
         match (self.encoding, self.shape) {
             (Encoding::Bincode, Some(shape)) => {
@@ -142,7 +142,7 @@ impl StoredFields<'_> {
         }
     }
 
-    /// Decodes them as the variant that has this index in `T`.
+    /// Decodes the fields as variant `index` of `T`.
     pub(crate) fn decode_variant<T: DeserializeOwned>(self, index: u32) -> Result<T, CodecError> {
         let mut whole = Vec::with_capacity(self.bytes.len() + 8);
         match (self.encoding, self.shape) {
@@ -174,7 +174,7 @@ pub(crate) struct Unstorable {
 }
 
 impl Unstorable {
-    /// The error for an event that round-trips in this build's shape, but in no recorded one.
+    /// The error for an event that round-trips in this binary's shape, but in no recorded one.
     pub(crate) fn in_recorded_shapes<T>() -> Self {
         let reason = "it fits no recorded shape";
         Self {
@@ -239,9 +239,8 @@ pub(crate) fn append_checked<T: Debug>(
     })
 }
 
-/// Whether two values have the same `Debug` output, in any order of its items, since two equal hash maps
-/// list their entries differently. For values without `PartialEq`; unlike a comparison of encodings, it
-/// sees fields that serde skips.
+/// Compares `Debug` output, ignoring item order because equal hash maps iterate differently. For values without
+/// `PartialEq`; unlike comparing encodings, it sees fields that serde skips.
 pub(crate) fn debug_eq<T: Debug>(a: &T, b: &T) -> bool {
     DebugDigest::of(a) == DebugDigest::of(b)
 }

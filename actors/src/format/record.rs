@@ -1,7 +1,7 @@
 //! The stored record of one command: its events and their metadata.
 //!
-//! The aggregate's actor seals a record once; the log, the replicas and every replay see the same
-//! bytes. The sequencer, which assigns positions in order, patches in its position.
+//! The aggregate's actor encodes a record once; the log, the replicas and every replay see the same bytes. The
+//! sequencer, which assigns positions in order, patches in its position.
 //!
 //! ```text
 //! | envelope (13) | first position u64 LE | head (bincode) | length, event | ...
@@ -15,12 +15,11 @@
 //! is set, the request id if [`FLAG_REQUEST_ID`] is, the effects section if [`FLAG_EFFECTS`] is, and
 //! the hash of the resulting state if [`FLAG_STATE_HASH`] is. Each is placed so that a reader unaware of it can still parse the rest.
 //!
-//! An event is `variant index, fields` in bincode, or
-//! `0xFF, variant index (bincode), fields (MessagePack)`, or that of a [module](super::modules). The command metadata may be followed,
-//! within its length, by the fingerprint of the command's canonical body (a bincode
-//! `Option<[u8; 16]>`), and the effects section by an `Option<`[`StepId`]`>`, which in the header of a
-//! [group](super::group) is followed by its content. The schema versions just below [`MIXED`] mark the records of
-//! [erasure](super::erasure); a redacted one ends in zeros.
+//! An event is `variant index, fields` in bincode, or `0xFF, variant index (bincode), fields (MessagePack)`, or in the
+//! [module](super::modules) encoding. The command metadata may be followed, within its length, by the fingerprint of
+//! the command's canonical body (a bincode `Option<[u8; 16]>`), and the effects section by an `Option<`[`StepId`]`>`. A
+//! [transaction](super::group) header's content comes after that. The schema versions just below [`MIXED`] mark the
+//! records of [erasure](super::erasure); a redacted one ends in zeros.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -129,7 +128,7 @@ pub(crate) fn flag_if(is_set: bool, flag: u8) -> u8 {
     if is_set { flag } else { 0 }
 }
 
-/// A sealed record together with what the index needs of it. Cheap to clone.
+/// An encoded record with its indexed fields. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// The events' stream.
@@ -146,7 +145,7 @@ pub struct Record {
     pub key_hash: u128,
     /// `FLAG_*` bits.
     pub flags: u8,
-    /// The sealed bytes.
+    /// The encoded, checksummed record.
     pub bytes: Bytes,
 }
 
@@ -188,7 +187,7 @@ pub fn hash_key(key: &str) -> u128 {
     xxhash_rust::xxh3::xxh3_128(key.as_bytes())
 }
 
-/// The events of one command, encoded and known to read back.
+/// The events of one command, encoded and known to round-trip.
 #[derive(Debug)]
 pub(crate) struct EncodedEvents {
     /// Their common schema version, or [`MIXED`].
@@ -363,7 +362,7 @@ impl Draft {
         }
     }
 
-    /// The same record of events, with these [dependencies](super::effects::dependencies).
+    /// Rebuilds the record with these additional [dependencies](super::effects::dependencies).
     pub(crate) fn depending_on(self, positions: Vec<Position>) -> Result<Self, CodecError> {
         let sealed = self.finish(0);
         let view = RecordView::open(&sealed)?;
@@ -402,7 +401,7 @@ impl Draft {
         Ok(self)
     }
 
-    /// Fills in the position and seals.
+    /// Fills in the position and checksum.
     #[must_use]
     pub fn finish(mut self, first_position: u64) -> Bytes {
         if let Some(slot) = self.bytes.get_mut(HEADER_LEN..HEADER_LEN + 8) {
@@ -435,7 +434,7 @@ pub struct RecordView<'a> {
 }
 
 impl<'a> RecordView<'a> {
-    /// Checks and reads a sealed record.
+    /// Validates and parses an encoded record.
     ///
     /// # Errors
     /// When the bytes are damaged or of an unknown shape.

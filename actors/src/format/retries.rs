@@ -1,8 +1,8 @@
 //! Records that replicate the retry or skip of a dead letter to the whole cluster. Format 4.
 //!
-//! Each is an event of a hidden stream whose id is the aggregate's shard hash or boundary number, so it follows that
-//! aggregate's events in their shard, at every shard count. Every build of the view reads it there, and repeats the action if
-//! it has that dead letter.
+//! Each is an event of a hidden stream whose id is the aggregate's shard hash or boundary number, so it shares that
+//! aggregate's shard at any shard count. Every view build that has the dead letter repeats the action on reading the
+//! event.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,18 +13,18 @@ use crate::api::layout::Layout;
 use crate::api::names::StreamName;
 use crate::replay::fold;
 
-/// The hidden type of these records.
+/// The hidden type of retry records.
 pub const RETRIES_TYPE: &str = "_retries";
 
 /// The command and the event of [`RetryLog`]. Stored: never reorder its variants or fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub enum RetryEvent {
-    /// A dead letter has made progress.
+    /// A dead letter was retried or skipped.
     Retried(Retry),
 }
 
-/// An attempt of a dead letter.
+/// A retry or skip of a dead letter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Retry {
@@ -35,12 +35,12 @@ pub struct Retry {
     pub stream: StreamName,
     /// The sequence number of its event.
     pub sequence: u64,
-    /// Whether that event is left out.
+    /// Whether the event is skipped.
     pub is_skip: bool,
 }
 
 impl Retry {
-    /// Creates one.
+    /// Creates a retry or skip.
     #[must_use]
     pub fn new(view: String, stream: StreamName, sequence: u64, is_skip: bool) -> Self {
         Self {
@@ -63,7 +63,7 @@ impl Retry {
         Some(retry)
     }
 
-    /// The stream that records it.
+    /// The stream that records this retry.
     #[must_use]
     pub fn log_stream(&self, layout: &Layout) -> StreamName {
         let id = format!("{:016x}", layout.key_of(&self.stream));
@@ -71,7 +71,7 @@ impl Retry {
     }
 }
 
-/// The hash in the name of such a stream; `None` for any other name.
+/// The shard hash in a `_retries` stream's name; `None` for other names.
 pub(crate) fn target_hash(name: &[u8]) -> Option<u64> {
     let id = name.strip_prefix(RETRIES_TYPE.as_bytes())?;
     u64::from_str_radix(str::from_utf8(id.strip_prefix(b"\0")?).ok()?, 16).ok()
@@ -86,7 +86,7 @@ pub enum RetryRejection {
     NoView {},
 }
 
-/// The hidden type of these streams.
+/// The hidden aggregate type `_retries`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct RetryLog;

@@ -7,8 +7,8 @@
 //! For a target with a partition, the id is `<the partition's hash>-<the hash of the target's name>.<rest>`. The
 //! first hash selects the shard, and the second separates the partition's aggregates.
 //!
-//! A boundary moves a target, but not its schedules: clients hold their ids, and the keys of their commands contain
-//! them. The schedules of one target still share a shard, which keeps them in order.
+//! A boundary changes a target's shard, but its schedules stay, because their ids cannot change: clients and
+//! idempotency keys refer to them. One target's schedules still share a shard, which keeps them in order.
 
 use crate::api::layout::Layout;
 use crate::api::names::{ShardId, StreamName, hash_name};
@@ -33,7 +33,7 @@ pub fn beside(target: &StreamName, rest: &str) -> String {
     }
 }
 
-/// The shard of the schedules of `target`, if a boundary has put the target into another one.
+/// The shard of `target`'s schedules, if a boundary puts `target` itself elsewhere.
 #[must_use]
 pub fn separate_shard(target: &StreamName, layout: &Layout) -> Option<ShardId> {
     let own = layout.shard_of_type(target.aggregate_type())?;
@@ -50,7 +50,7 @@ pub fn group(stream: &StreamName) -> Option<&str> {
     with_partition.or_else(|| name.get(..GROUP_BYTES))
 }
 
-/// The hash in the name of a schedule.
+/// The shard hash in a schedule's name.
 pub(crate) fn target_hash(name: &[u8]) -> Option<u64> {
     let id = name.strip_prefix(SCHEDULE_TYPE.as_bytes())?;
     let (digits, rest) = id.strip_prefix(b"\0")?.split_at_checked(HASH_DIGITS)?;

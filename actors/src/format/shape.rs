@@ -49,7 +49,7 @@ pub(crate) enum Shape {
     /// Needs a self-describing format, so always stored as MessagePack: `flatten`, untagged and internally tagged
     /// enums, `serde_json::Value`.
     Any,
-    /// It could not be traced.
+    /// The type could not be traced.
     Unknown,
     Option(Box<Shape>),
     List(Box<Shape>),
@@ -70,13 +70,13 @@ pub(crate) struct Member {
     /// Its name and aliases. serde does not say which is which.
     pub(crate) names: Vec<String>,
     pub(crate) shape: Shape,
-    /// Whether this build reads a struct without this field. It says nothing about stored bytes.
+    /// Whether this binary can deserialize the struct without this field. Says nothing about stored bytes.
     #[serde(skip)]
     pub(crate) has_default: bool,
-    /// The catalog cannot record this build's default, so the field must never be omitted.
+    /// The catalog cannot record this binary's default, so the field must never be omitted.
     #[serde(skip)]
     pub(crate) must_be_stored: bool,
-    /// This build's Rust type of a field that [hides its own fields](Shape::is_opaque).
+    /// The field's Rust type, if its shape is [opaque](Shape::is_opaque).
     #[serde(skip)]
     pub(crate) opaque_type: Option<&'static str>,
 }
@@ -115,7 +115,7 @@ impl Shape {
             }
     }
 
-    /// Whether some part of it hides its fields.
+    /// Whether any part is `Any` or `Unknown`.
     pub(crate) fn is_opaque(&self) -> bool {
         self.contains(|shape| matches!(shape, Self::Any | Self::Unknown))
     }

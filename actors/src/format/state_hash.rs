@@ -1,6 +1,6 @@
-//! An eight-byte hash of an aggregate's state, as computed by the build that stored an event.
+//! An eight-byte hash of an aggregate's state, as computed by the binary that stored an event.
 //!
-//! Most records carry the hash of their resulting state. A later build replays the same events and
+//! Most records carry the hash of their resulting state. A later binary replays the same events and
 //! compares hashes to find the first event that it interprets differently; see `verify`. Hashing
 //! costs a bounded number of encoded bytes per command, so records of large states carry a hash
 //! only occasionally. It never fails a command.

@@ -1,7 +1,7 @@
 //! The hidden streams that keep values unique: one *claim* for each type, function and value. Format 5.
 //!
-//! Invariant: a claim lists every aggregate whose state has its value. It may list others too, because nothing
-//! releases a claim. Its sequence number is its *generation*, and it changes only by compare-and-set.
+//! Invariant: a claim lists every aggregate whose state has the value. It may list others too, because claims are never
+//! released. A claim changes only by compare-and-set on its sequence number, its *generation*.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,9 +13,9 @@ use crate::api::effects::claims;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::replay::fold;
 
-/// The hidden type of claims.
+/// The hidden type of unique-value claims.
 pub const UNIQUE_TYPE: &str = "_unique";
-/// The hidden type that records how far existing states have their claims.
+/// The hidden type that tracks the backfill of claims for existing aggregates.
 pub const PASSES_TYPE: &str = "_unique_passes";
 
 /// The claim of a value. Its id is a hash, so no stream holds the value itself.
@@ -31,7 +31,7 @@ pub enum ClaimChange {
     Listed {
         /// The ids of the aggregates that may have the value.
         holders: Vec<String>,
-        /// For each aggregate that leaves the list, the position of a record after which it lacked the value.
+        /// For each removed holder, the position of a record after which it lacked the value.
         lost_at: Vec<(ShardId, u64)>,
     },
 }
@@ -44,7 +44,7 @@ pub enum ClaimRejection {
     NoHolder {},
 }
 
-/// The type of claims. Its state is the list of ids.
+/// A unique value's claim. Its state lists the possible holders' ids.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct UniqueClaim;
@@ -75,7 +75,7 @@ impl Aggregate for UniqueClaim {
     }
 }
 
-/// The records that a takeover depends on; none for any other record.
+/// The positions at which a claim's previous holders lost the value; empty for other records.
 pub(super) fn dependencies(record: &Record) -> Result<Vec<Position>, CodecError> {
     if record.stream.aggregate_type() != UNIQUE_TYPE {
         return Ok(Vec::new());

@@ -33,7 +33,7 @@ pub(crate) fn identify<T: Serialize + ?Sized>(value: &T) -> Option<(u32, &'stati
     }
 }
 
-/// Whether serde writes the value as a unit, as it does `Value::Null` and not `None`.
+/// Whether the value serializes as a unit: true for `Value::Null`, false for `None`.
 fn is_unit<T: Serialize + ?Sized>(value: &T) -> bool {
     value.serialize(NameFinder).is_ok()
 }
@@ -71,8 +71,8 @@ impl<'de> serde::Deserializer<'de> for NamesFinder<'_> {
     }
 }
 
-/// A variant's fields as a JSON object. Optional fields that are absent are left out, so that an event
-/// which does not use a new one looks as it did before.
+/// A variant's fields as a JSON object. Omits `None` fields, so that adding an optional field leaves existing events'
+/// JSON unchanged.
 ///
 /// # Errors
 /// When the fields cannot be written as JSON.
@@ -91,7 +91,7 @@ pub fn variant_fields<T: Serialize>(
     without_absent(inner.to_owned(), value)
 }
 
-/// `json`, the fields of `value`, without the optional ones that are absent.
+/// Removes `None` fields from `json`, the serialized fields of `value`.
 pub(crate) fn without_absent<T: Serialize>(
     json: String,
     value: &T,
@@ -183,7 +183,7 @@ pub fn as_utf8(body: &[u8]) -> std::borrow::Cow<'_, [u8]> {
     json_text::utf8(body)
 }
 
-/// Parses a body whatever its byte order mark, and with `100.0` where an integer is wanted.
+/// Parses a body, accepting byte order marks and integers written like `100.0`.
 fn leniently<T>(body: &[u8], parse: impl Fn(&[u8]) -> Result<T, Mismatch>) -> Result<T, Mismatch> {
     let text = json_text::utf8(body);
     parse(&text).or_else(|mismatch| match json_text::with_integers(&text) {
@@ -271,7 +271,6 @@ pub(crate) fn brief(text: String) -> String {
     )
 }
 
-/// Converts a path to a JSON pointer.
 fn pointer(path: &serde_path_to_error::Path) -> String {
     use serde_path_to_error::Segment;
     let mut out = String::new();
@@ -394,7 +393,7 @@ impl ser::Error for Found {
     }
 }
 
-/// Succeeds for a unit only.
+/// Reports a variant through its error, `Found`. Only a unit returns `Ok`.
 struct NameFinder;
 
 macro_rules! not_an_enum {

@@ -9,8 +9,8 @@ use crate::api::names::PARTITION_END;
 /// The hidden type that holds the shapes of a cluster's events.
 pub const SHAPES_TYPE: &str = "_shapes";
 
-/// The stock node's type and command whose event release 0.2.0 cannot read. Sample domains ship with the node, so
-/// users cannot delay this change during an upgrade.
+/// A sample domain's aggregate type and command whose event release 0.2.0 cannot read. Sample domains ship with the
+/// node, so users cannot delay this change during an upgrade.
 pub(crate) const NEW_SAMPLE_COMMAND: (&str, &str) = ("standing_order", "FailPayment");
 
 /// The oldest data format whose releases handle this record correctly.

@@ -27,13 +27,13 @@ pub(crate) fn from_bytes_bounded<T: DeserializeOwned>(bytes: &[u8]) -> Result<T,
     whole(bytes, (value, bytes.len() - decoder.reader().rest.len()))
 }
 
-/// bincode has no limit on nesting, but every level reads, so the reader can watch the stack.
+/// Limits nesting, which bincode does not, by checking stack usage on every read.
 struct StackLimitedReader<'a> {
     rest: &'a [u8],
     stack_start: usize,
 }
 
-/// Roughly where the calling thread's stack ends now.
+/// Approximates the current stack pointer.
 fn stack_address() -> usize {
     let local = 0_u8;
     (&raw const local).addr()

@@ -1,17 +1,17 @@
 //! The stored form of a cron timer. Format 4.
 //!
-//! One pending effect covers all occurrences. The released effect types cannot gain fields, so the schedule is
-//! stored in the `done` reply, which timers do not use, and a reserved park reason sets the next due time. That
-//! time is stored, not derived, so replicas agree regardless of their tz database.
+//! One pending effect covers all occurrences. The released effect types cannot gain fields, so the schedule is stored
+//! in the `done` reply, which timers do not use, and an `Update::Park` with a reserved reason sets the next due time.
+//! That time is stored, not derived, so replicas agree regardless of their tz database.
 //!
-//! From format 5 on, a marker in that reply makes the timer continue a pending one with the same schedule. Unmarked
+//! From format 5 on, a marker in that reply keeps the due time of a pending timer with the same schedule. Unmarked
 //! timers replace it, as in earlier releases.
 
 use crate::format::effects::{
     self, Action, Delivery, EffectId, Fill, JsonCommand, PendingEffect, Reply, StoredEffect, Update,
 };
 
-/// The park reason's prefix, before the time. Stored: never change it.
+/// Prefixes the next due time in an `Update::Park` reason. Stored: never change it.
 const REPEATS_AT: &str = "\0repeats at ";
 
 /// When a timer repeats.
@@ -49,7 +49,7 @@ impl Delivery {
         })
     }
 
-    /// Whether this cron timer only renews the command of `pending`, the timer of the same name.
+    /// Whether this cron timer keeps the due time of `pending`, the timer of the same name.
     #[doc(hidden)]
     #[must_use]
     pub fn continues(&self, pending: &Self) -> bool {
@@ -64,7 +64,7 @@ impl Delivery {
                 .is_some_and(|it| it.fill != Fill::Nothing)
     }
 
-    /// The business time of its command. That of a cron timer is when the occurrence was due.
+    /// The command's business time: for a cron timer, the occurrence's due time.
     #[doc(hidden)]
     #[must_use]
     pub fn business_time_us(&self) -> Option<i64> {
@@ -72,13 +72,13 @@ impl Delivery {
         timer.map(|it| it.due_us).or(self.occurred_at_us)
     }
 
-    /// The replies that its source declared.
+    /// The replies that the sender declared.
     #[doc(hidden)]
     pub fn replies(&self) -> impl Iterator<Item = &Reply> {
         self.reply(true).into_iter().chain(self.reply(false))
     }
 
-    /// The reply to one outcome.
+    /// The reply for acceptance or rejection. Timers have none.
     #[doc(hidden)]
     #[must_use]
     pub fn reply(&self, is_accepted: bool) -> Option<&Reply> {
@@ -111,7 +111,7 @@ pub fn repeat(id: EffectId, due_us: i64) -> Update {
     Update::Park(id, format!("{REPEATS_AT}{due_us}"))
 }
 
-/// The time of a [`repeat`], given the reason of any [`Update::Park`].
+/// Parses a [`repeat`]'s due time from an [`Update::Park`] reason.
 #[must_use]
 pub fn repeats_at(reason: &str) -> Option<i64> {
     reason.strip_prefix(REPEATS_AT)?.parse().ok()

@@ -1,10 +1,10 @@
 //! The stored form of a transaction that an effect, a timer or an inbox sends. Format 5.
 //!
-//! It is the command `transaction:NAME` for its *home*, the aggregate that keeps its lasting key. The home is chosen
-//! once, so every attempt finds the key whichever participants the code names by then.
+//! It is stored as the command `transaction:NAME` to its *home*: the aggregate that stores its idempotency key. The
+//! home is chosen once, so retries find the key even if new code names other participants.
 //!
-//! Its outcome is a receipt at the home. A purge of another participant skips that receipt, so it holds nothing
-//! of the body, and only the code of a rejection.
+//! The outcome is a receipt at the home. Purging another participant does not redact that receipt, so it stores nothing
+//! from the body, and only a rejection's code.
 
 use super::{Action, JsonCommand, StoredEffect};
 use crate::api::names::StreamName;
@@ -12,13 +12,13 @@ use crate::format::idempotency::Fingerprint;
 
 const PREFIX: &str = "transaction:";
 
-/// Stands for a transaction where commands are listed by their target's type. It has no streams.
+/// The placeholder target type of transactions in command lists. It has no streams.
 pub const TRANSACTION_TYPE: &str = "_transaction";
 
-/// The rejection of a transaction whose participants have left the partition of its home.
+/// The rejection code when the participants no longer share a partition with the idempotency key's aggregate.
 pub const CROSS_PARTITION_CODE: &str = "cross-partition";
 
-/// The transaction that a command of this name stands for, if any.
+/// The `NAME` of a `transaction:NAME` command.
 #[must_use]
 pub fn name_in(command: &str) -> Option<&str> {
     command.strip_prefix(PREFIX)
@@ -31,7 +31,7 @@ pub fn command_name(transaction: &str) -> String {
 }
 
 impl JsonCommand {
-    /// The name of the transaction, if it is one.
+    /// The transaction's name; `None` for an ordinary command.
     #[doc(hidden)]
     #[must_use]
     pub fn transaction(&self) -> Option<&str> {
@@ -39,7 +39,7 @@ impl JsonCommand {
     }
 }
 
-/// The target of an inbox's transaction until its home is known, as in `crates/engine/runtime/inboxes.js`.
+/// An inbox transaction's placeholder target, until the real one is chosen. Matches `crates/engine/runtime/inboxes.js`.
 pub(crate) fn unknown_home() -> StreamName {
     StreamName::new(TRANSACTION_TYPE, "inbox").expect("a valid id")
 }

@@ -25,10 +25,10 @@ enum OutboxEvent {
     },
 }
 
-/// Raw values in a sorted map, so that unknown fields stay and every build writes the same bytes.
+/// Raw values in a sorted map, so that unknown fields stay and every binary writes the same bytes.
 type Letter = BTreeMap<String, Box<RawValue>>;
 
-/// A record of [`OUTBOX_TYPE`] without the reasons of erased aggregates; `None` if it has none.
+/// Clears erased aggregates' dead letter reasons in an [`OUTBOX_TYPE`] record; `None` if nothing changes.
 pub(super) fn redact(
     record: &Record,
     is_erased: &dyn Fn(&StreamName) -> bool,

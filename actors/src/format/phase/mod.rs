@@ -1,5 +1,5 @@
-//! A shard's phase, which decides what its leader accepts, and the marks that end a standby's copied batches.
-//! Each shard has one hidden stream of each. Format 5.
+//! A shard's phase, which decides what its leader accepts, and *marks*: progress records that end a standby's copied
+//! batches. Each has one hidden stream per shard. Format 5.
 //!
 //! These types are stored as JSON and sent in bincode: never rename or reorder their fields or variants.
 
@@ -10,7 +10,7 @@ use crate::api::names::{ShardId, StreamName};
 use crate::format::codec::{self, CodecError};
 use crate::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead, RecordView};
 
-/// The hidden type of phase changes and marks.
+/// The hidden type of phase changes and standby progress records.
 pub const PHASE_TYPE: &str = "_phase";
 
 /// How the name of every [`phase_stream`] begins.
@@ -19,13 +19,13 @@ const PHASE_STREAM_PREFIX: &str = "_phase\0phase.";
 /// What a shard's leader accepts. A log without a phase record has the default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// A standby's empty log. It is never stored.
+    /// A standby whose log is still empty. Never stored.
     Unfounded,
     /// The shard copies another cluster's records.
     Standby(Origin),
-    /// The shard takes commands.
+    /// The shard accepts commands.
     Serving {
-        /// The highest seal that is void.
+        /// Seals up to this number are cancelled.
         seal: u64,
         /// Set if the cluster began as a standby.
         promotion: Option<Promotion>,
@@ -49,14 +49,14 @@ impl Default for Phase {
 }
 
 impl Phase {
-    /// Whether the shard takes commands.
+    /// Whether the shard accepts commands.
     #[must_use]
     #[inline]
     pub fn is_serving(&self) -> bool {
         matches!(self, Self::Serving { .. })
     }
 
-    /// Whether the shard belongs to a standby, founded or not.
+    /// Whether the shard belongs to a standby, even with an empty log.
     #[must_use]
     pub fn is_standby(&self) -> bool {
         matches!(self, Self::Unfounded | Self::Standby(_))
@@ -88,7 +88,7 @@ impl Phase {
             (Self::Sealed { seal: last, .. }, &PhaseChange::Unseal(seal)) => {
                 (*last <= seal).then_some(Self::Serving { seal, promotion })
             }
-            // The seal may still be on its way, and must then be void.
+            // The unseal may have overtaken its seal; record the number to ignore that seal.
             (Self::Serving { seal: last, .. }, &PhaseChange::Unseal(seal)) => {
                 (*last < seal).then_some(Self::Serving { seal, promotion })
             }
@@ -108,7 +108,7 @@ pub struct Origin {
     pub instance: u64,
 }
 
-/// A sealed cluster whose whole history this one holds.
+/// A sealed cluster whose entire history was copied here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
     /// Its timeline.
@@ -124,11 +124,11 @@ pub struct Promotion {
     pub origin: Origin,
     /// When the promotion began, in microseconds since the Unix epoch.
     pub time_us: i64,
-    /// Oldest first, with the source last. Empty exactly if the source was lost.
+    /// Earlier clusters, oldest first, ending with the source. Empty exactly if the source was lost.
     pub predecessors: Vec<Predecessor>,
-    /// The position of each shard's final mark.
+    /// The position of each shard's final `Mark`.
     pub ends: Vec<u64>,
-    /// What the copy lacks, as sentences for the operator.
+    /// Descriptions of uncopied data, for the operator.
     pub left_out: Vec<String>,
 }
 
@@ -142,15 +142,15 @@ pub enum PhaseChange {
         /// The cluster to copy.
         origin: Origin,
     },
-    /// Lets a standby take commands.
+    /// Lets a standby accept commands.
     Promote(Promotion),
     /// Stops commands under this seal number.
     Seal(u64),
-    /// Voids all seals up to this number.
+    /// Cancels all seals up to this number.
     Unseal(u64),
 }
 
-/// The last record of a copied batch.
+/// The progress record that ends a standby's copied batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// Its sequence number.
@@ -209,7 +209,7 @@ pub fn phase_of(record: &Record) -> Result<Option<Phase>, CodecError> {
 
 pub(crate) fn mark_of(record: &Record) -> Result<Mark, CodecError> {
     let PhaseEvent::Marked { content } = event_of(record)? else {
-        return Err(CodecError::decoding("the record is not a mark"));
+        return Err(CodecError::decoding("not a standby progress record"));
     };
     Ok(Mark {
         number: record.first_sequence,
@@ -218,8 +218,8 @@ pub(crate) fn mark_of(record: &Record) -> Result<Mark, CodecError> {
     })
 }
 
-/// How far a standby's shard has copied at this record: the sum of the source's positions in a mark, or 0 at the
-/// founding. It is the same in all shards once a round is complete. `None` for any other record, or a damaged one.
+/// A standby's progress: the sum of a `Mark`'s source positions, or 0 for the standby's first record. Equal in all
+/// shards after a complete copy round. `None` for other or damaged records.
 #[must_use]
 pub fn copy_progress(record: &Record) -> Option<u64> {
     if record.stream.aggregate_type() != PHASE_TYPE {
@@ -240,7 +240,7 @@ fn event_of(record: &Record) -> Result<PhaseEvent, CodecError> {
     codec::from_bytes(event.bytes)
 }
 
-/// A shard's phase change number `sequence`, at position 0.
+/// The record of phase change number `sequence`, at position 0.
 ///
 /// # Errors
 /// When there is no such shard.

@@ -1,7 +1,7 @@
 //! Decides whether a type correctly reads values stored in another shape.
 //!
-//! Fields and variants are matched by name, so their order is free. A type may add variants, and fields
-//! with a default. Everything else would lose or change a value.
+//! Fields and variants are matched by name, in any order. A type may add variants, and fields with a default.
+//! Everything else would lose or change a value.
 
 use super::{Member, Shape};
 
@@ -17,7 +17,7 @@ pub(crate) enum Mismatch {
         stored: String,
         declared: String,
     },
-    #[error("`{0}` is stored, but this build lacks it (a renamed one needs `#[serde(alias)]`)")]
+    #[error("`{0}` is stored, but this build lacks it (if renamed, add `#[serde(alias)]`)")]
     Missing(String),
     #[error("`{0}` is not stored, and has no `#[serde(default)]`")]
     Required(String),
@@ -109,7 +109,7 @@ fn compare(
     }
 }
 
-/// The name of a restricted shape, and the samples that it refuses.
+/// A restricted shape's type name and bit mask of rejected sample values.
 fn limits(shape: &Shape) -> (Option<&str>, u16) {
     match shape {
         Shape::Restricted(restriction) => (restriction.name.as_deref(), restriction.refused),

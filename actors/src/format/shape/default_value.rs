@@ -1,4 +1,4 @@
-//! A field's recorded default, and whether a build has changed it.
+//! A field's recorded default, and whether new code has changed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,21 +11,21 @@ use serde_json::Value;
 
 use super::Shape;
 
-/// A time this close to the present is taken to come from a clock, as in "a year from today".
+/// A default this close to the present is assumed to be clock-derived, like "a year from today".
 const CLOCK_RANGE_S: f64 = 400.0 * 86_400.0;
-/// `serde_json` may parse a float to a neighbour of the one that it wrote.
+/// A float may change slightly in a `serde_json` round trip.
 const FLOAT_TOLERANCE: f64 = 1e-13;
 
-/// This build's default of one field.
+/// A field's default in this binary.
 #[derive(Debug, Clone)]
 pub(crate) struct FieldDefault {
     /// The path of its struct, in every spelling that aliases allow.
     pub(super) parents: Vec<String>,
-    /// The field's path, likewise.
+    /// The field's path, in every alias spelling.
     pub(crate) paths: Vec<String>,
     pub(crate) shape: Shape,
     pub(crate) value: DefaultValue,
-    /// This build writes events without the field.
+    /// Whether serialization omits the field at its default.
     pub(super) is_omitted: bool,
 }
 
@@ -45,9 +45,9 @@ pub(super) type Described = BTreeMap<String, FieldDefault>;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DefaultValue {
     Value(Value),
-    /// `skip_serializing_if` omits it, and no sample has revealed it.
+    /// `skip_serializing_if` omits the default, so its value is unknown.
     Hidden,
-    /// It differs from call to call.
+    /// The default differs between calls.
     Unstable,
     /// The field is required.
     Missing,
@@ -65,7 +65,7 @@ impl fmt::Display for DefaultValue {
 }
 
 impl DefaultValue {
-    /// This default, if the same build reproduces it after a restart.
+    /// This default, if the same binary reproduces it after a restart.
     pub(crate) fn stable(&self) -> Option<Self> {
         match self {
             Self::Value(value) if is_recent_time(value) => None,
@@ -74,7 +74,7 @@ impl DefaultValue {
         }
     }
 
-    /// Merges this recorded default with a build's `declared` one; `None` if they conflict.
+    /// Merges this recorded default with this binary's `declared` one; `None` if they conflict.
     pub(crate) fn merged(&self, declared: &Self, shape: &Shape) -> Option<Self> {
         match (self, declared) {
             (Self::Unstable | Self::Missing, _) => declared.stable().or(Some(Self::Unstable)),
@@ -108,7 +108,7 @@ fn merge(recorded: &mut Value, declared: &Value, shape: &Shape) -> bool {
     let item = |index: usize| match shape {
         Shape::List(inner) | Shape::Map(_, inner) => &**inner,
         Shape::Tuple(elements) => elements.get(index).unwrap_or(&Shape::Any),
-        // For the aliases of its tag.
+        // Keep the enum's shape, to resolve its tag's aliases.
         Shape::Tagged(_) => shape,
         _ => &Shape::Any,
     };
@@ -141,7 +141,8 @@ fn merge(recorded: &mut Value, declared: &Value, shape: &Shape) -> bool {
     }
 }
 
-/// Whether the value holds a date or Unix time near the present. Repeated evaluation would miss a coarse clock.
+/// Whether the value holds a date or Unix time near the present. Detects clock-derived defaults that change too slowly
+/// for repeated evaluation to notice.
 fn is_recent_time(value: &Value) -> bool {
     let seconds = |time: Timestamp| time.as_duration().as_secs_f64();
     let is_recent = |time_s: f64| (time_s - seconds(Timestamp::now())).abs() < CLOCK_RANGE_S;

@@ -19,10 +19,9 @@ use super::probe::{self, Step};
 use super::{Member, Shape};
 use crate::replay::fold::guarded;
 
-/// How many equal evaluations make a default stable. It may be a random `bool`.
+/// A default is stable after this many equal evaluations, enough to catch a random `bool`.
 const EVALUATIONS: usize = 24;
 
-/// What a sample is read from.
 pub(crate) struct Input<'a>(Source<'a>);
 
 enum Source<'a> {
@@ -48,7 +47,7 @@ pub(crate) fn sample<T: DeserializeOwned + Serialize>(
     guarded(|| Ok(read())).ok()?
 }
 
-/// The schema of what `E` writes; several if its defaults are unstable.
+/// The serialization schema of `E`; several if its defaults vary between calls.
 pub(crate) fn schemas<E: JsonSchema>() -> Vec<Value> {
     let generator = || SchemaSettings::default().for_serialize().into_generator();
     let schema = |_| generator().into_root_schema_for::<E>().to_value();
@@ -128,7 +127,7 @@ fn find(
     found
 }
 
-/// A place in a shape, as the catalog, a probe and JSON address it.
+/// A location in a shape, as catalog paths, probe steps and JSON keys.
 #[derive(Clone)]
 struct Place {
     paths: Vec<String>,
@@ -203,7 +202,7 @@ impl Place {
                 for (index, Member { names, shape, .. }) in (0..).zip(variants) {
                     let mut place = self.child(Step::Variant(index), names);
                     if is_tagged {
-                        // A schema's paths name the field that holds the content.
+                        // Schema paths also include the enum's content field.
                         let variant = place.paths.clone();
                         let is_within =
                             |it: &&FieldDefault| it.parents.iter().any(|p| variant.contains(p));
@@ -227,7 +226,7 @@ impl Place {
         found?.as_object_mut()
     }
 
-    /// The default of a field of the struct here, and whether it is omitted when written.
+    /// A field's default, and whether serialization omits it.
     fn sample_default(
         &self,
         field: &Member,
@@ -261,7 +260,7 @@ impl Place {
     }
 }
 
-/// The empty values, a shape's variants, and the numbers and texts in a sample's `Debug` output.
+/// Guesses for an omitted default: empty values, enum variants, and literals from the `Debug` output.
 fn candidates(shape: &Shape, debug: &str) -> impl Iterator<Item = Value> {
     let mut values = vec![
         json!(null),

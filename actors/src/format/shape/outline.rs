@@ -1,4 +1,4 @@
-//! The names and types within the parts of an event that hide their shape, taken from its JSON Schema.
+//! Field names and types, from the JSON Schema, for the parts of an event that cannot be traced.
 //!
 //! Those parts are stored with their field names, so order does not matter. But serde ignores a stored field
 //! that a type no longer has, and a renamed `Option` would silently become `None`.
@@ -51,7 +51,7 @@ impl Outline {
         self.0.keys().cloned()
     }
 
-    /// Only the fields that `other` has too.
+    /// Keeps only the fields that `other` also has.
     pub(crate) fn shared_with(&self, other: &Self) -> Self {
         let field = |path: &str| path.split(['.', '[']).next().unwrap_or_default().to_owned();
         let mut shared = self.clone();
@@ -91,8 +91,8 @@ impl Outline {
     }
 }
 
-/// The schemas of the current events' opaque fields, by Rust type. An upcaster's struct has no schema, and a type
-/// that it shares with a current event is edited with that event.
+/// The schemas of the current events' opaque fields, by Rust type. They reveal edits to types shared with an upcaster's
+/// struct, which has no schema itself.
 #[derive(Debug, Default)]
 pub(crate) struct OpaqueTypes {
     schemas: BTreeMap<&'static str, Value>,
@@ -186,7 +186,7 @@ impl<'a> Walk<'a> {
             self.visit(field, &join(path, name));
             self.note_default(schema, path, name);
         }
-        // Recorded outlines lack the values of maps with numbers as keys.
+        // Visit numeric-key maps only for defaults, since recorded outlines omit their values.
         let patterns = self
             .defaults
             .as_ref()
@@ -202,8 +202,8 @@ impl<'a> Walk<'a> {
                 self.visit(&schema[key], &format!("{path}[]"));
             }
         }
-        // An untagged enum reads a value as the first variant that fits, so their order matters. An `Option` is
-        // such a list too, of its content and null.
+        // An untagged enum reads a value as the first variant that fits, so their order matters. An `Option` is also an
+        // `anyOf`, of its content and null.
         let is_untagged = |it: &&Value| tag(it).is_none() && it["type"] != "null";
         let untagged: Vec<_> = items(&schema["anyOf"]).filter(is_untagged).collect();
         for alternative in ["oneOf", "anyOf", "allOf"]
@@ -259,7 +259,7 @@ impl<'a> Walk<'a> {
         let kinds = items(&schema["type"]).chain([&schema["type"]]);
         for kind in kinds.filter_map(Value::as_str) {
             place.types.insert(match schema["format"].as_str() {
-                // These two come from attributes that only describe a string.
+                // `email` and `uri` only annotate a string; its type is unchanged.
                 Some(format) if kind != "null" && !matches!(format, "email" | "uri") => {
                     format.to_owned()
                 }

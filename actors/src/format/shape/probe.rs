@@ -17,9 +17,9 @@ use serde::de::{
 use super::Shape;
 use crate::replay::fold::guarded;
 
-/// Samples of text, for the types that commonly parse it. Their count bounds the tries for any type.
+/// Sample strings for common parsed types. Their count limits the attempts for any type.
 ///
-/// Shapes record by index which samples a type refuses: never change these, or those of numbers and bytes.
+/// Shapes record by index which samples a type refuses: never change these, or the number and byte samples.
 const TEXTS: [&str; 14] = [
     "1",
     "a",
@@ -60,7 +60,7 @@ pub(super) enum Step {
     Element(usize),
     Field(&'static str),
     Variant(u32),
-    /// The second field of a struct, after this variant in its first.
+    /// Into an adjacently tagged enum's content: its two field names, and the variant.
     Content([&'static str; 2], u32),
 }
 
@@ -85,28 +85,28 @@ pub(super) enum Query {
     Identify(&'static str),
     /// Is a struct with only these fields complete?
     Complete(Vec<&'static str>),
-    /// Does the type of a primitive take this sample?
+    /// Does the type accept the sample with this index?
     Accept(usize),
     /// Build the whole value, giving the struct only these fields, and samples elsewhere along the path.
     Build(Vec<String>),
 }
 
-/// What one pass has found.
+/// The results of one probe.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) request: Option<Request>,
-    /// The Rust types at that place: its newtypes and what they wrap.
+    /// The Rust types at the path's end: newtypes and what they wrap.
     pub(super) types: Vec<&'static str>,
-    /// The Rust type of the field, element or variant's content at that place.
+    /// The Rust type of the field, element or variant's content at the path's end.
     pub(super) declared_type: Option<&'static str>,
     pub(super) is_accepted: bool,
-    /// Equal for the names of one field or variant.
+    /// Identifies a field or variant; equal for all its aliases.
     pub(super) identity: Option<u64>,
     /// `Err` names the first field that is missing; `None` if a sample was refused.
     pub(super) completeness: Option<Result<(), &'static str>>,
 }
 
-/// The state of the passes over one type.
+/// State shared by all probes of one type.
 #[derive(Debug, Default)]
 pub(super) struct Prober {
     query: Query,
@@ -161,7 +161,7 @@ pub(super) fn build<T: DeserializeOwned>(path: &[Step], fields: &[String]) -> Op
     }
 }
 
-/// Ends a pass. Only a missing field matters afterwards.
+/// Aborts a probe. Holds the missing field's name, if any.
 #[derive(Debug, thiserror::Error)]
 #[error("the probe has stopped")]
 pub(super) struct Stop(Option<&'static str>);
@@ -185,7 +185,7 @@ enum Mode<'a> {
         choice: usize,
         depth: usize,
     },
-    /// This variant of an enum without fields.
+    /// Supplies the unit variant with this index.
     Tag(u32),
 }
 
@@ -250,7 +250,7 @@ impl<'a> Probe<'a> {
         Some(prober.query.clone())
     }
 
-    /// The candidate to give for a primitive.
+    /// The index of the sample for a primitive.
     fn leaf(self, shape: Shape) -> Result<usize, Stop> {
         match (self.arrive(Request::Leaf(shape)), self.mode) {
             (Some(Query::Accept(choice)), _) | (_, Mode::Sample { choice, .. }) => Ok(choice),
@@ -271,7 +271,7 @@ impl<'a> Probe<'a> {
         TEXTS.get(self.leaf(shape)?).copied().ok_or(STOP)
     }
 
-    /// Deserializes one part. If its sample is refused, the next pass tries another one.
+    /// Deserializes one part. If its sample is refused, the next probe tries another one.
     fn element<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Stop> {
         let name = type_name::<S::Value>();
         let result = self.note_result(seed.deserialize(self.choose(name)));
@@ -286,7 +286,7 @@ impl<'a> Probe<'a> {
         self.with(Mode::Sample { choice, depth })
     }
 
-    /// The innermost type that has candidates left moves on to its next one.
+    /// After a rejected sample, advances the innermost type that has untried candidates.
     fn refused(self, name: &'static str) {
         let prober = &mut *self.prober.borrow_mut();
         if matches!(self.mode, Mode::Sample { .. }) && !prober.has_new_choice {
@@ -553,7 +553,7 @@ enum Key<'a> {
     Probed(Mode<'a>),
 }
 
-/// The entries of a map or a struct; as a sequence, only their values.
+/// Map or struct entries. `SeqAccess` yields only the values.
 struct Items<'a> {
     probe: Probe<'a>,
     items: VecDeque<(Key<'a>, Mode<'a>)>,

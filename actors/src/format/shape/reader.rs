@@ -56,7 +56,7 @@ pub(super) fn take<'de, T: Deserialize<'de>>(rest: &mut &'de [u8]) -> Result<T, 
 pub(super) fn take_length(rest: &mut &[u8]) -> Result<usize, Error> {
     let length: usize = take(rest)?;
     if length > rest.len() + MAX_EMPTY_ELEMENTS {
-        return Err(Error::custom("a list is longer than its bytes"));
+        return Err(Error::custom("a list's length exceeds the remaining bytes"));
     }
     Ok(length)
 }
@@ -70,7 +70,7 @@ pub(super) fn take_variant<'a>(
     variant.ok_or_else(|| Error::custom("a variant is not in the recorded shape"))
 }
 
-/// A type that reads a shape has all of its names, so any will do.
+/// Any alias works: a compatible type accepts all recorded names.
 fn name(member: &Member) -> StrDeserializer<'_, Error> {
     StrDeserializer::new(member.names.first().map_or("", String::as_str))
 }

@@ -8,7 +8,7 @@ use super::Shape;
 /// The name of every kind of set.
 const SET: &str = "Set";
 
-/// A primitive that refuses some values, or a list that drops their order and duplicates.
+/// A primitive that rejects some values, or a list that is read as a set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Restriction {
     pub(crate) shape: Shape,

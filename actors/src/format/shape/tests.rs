@@ -26,7 +26,7 @@ impl TryFrom<String> for Email {
     }
 }
 
-/// No sample fits it.
+/// Rejects every sample value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 struct Iban(String);
@@ -88,7 +88,7 @@ fn everything() -> Everything {
     }
 }
 
-/// Reads a value of one type as another, which must be admitted.
+/// Reads an `Old` as a `New`, which must be compatible.
 fn read_as<Old, New>(old: &Old) -> New
 where
     Old: DeserializeOwned + Serialize,

@@ -10,7 +10,8 @@ use super::{Member, Shape};
 
 /// Deeper shapes are `Unknown`, which keeps a shape's JSON within `serde_json`'s nesting limit.
 const MAX_DEPTH: usize = 36;
-/// Further shapes are `Unknown`. Mutually recursive types can expand into very many.
+/// Tracing yields `Unknown` after this many shapes, since mutually recursive types can expand
+/// enormously.
 const MAX_PLACES: usize = 50_000;
 /// A name that no field or variant has.
 const NO_NAME: &str = "\0";
@@ -148,7 +149,8 @@ impl Tracer {
         variants.iter().any(is_typed).then_some(variants)
     }
 
-    /// Offers the struct one more of its missing fields each time, until it is complete.
+    /// Finds the fields with defaults, by supplying missing fields one by one until the struct
+    /// deserializes.
     fn find_defaults(&self, fields: &mut [Member]) {
         let mut required = Vec::new();
         let is_complete = loop {

@@ -1,4 +1,4 @@
-//! Rewrites a value's bincode in an earlier shape of its type, so that earlier builds can read it.
+//! Rewrites a value's bincode in an earlier shape of its type, so that older binaries can read it.
 
 use serde::de::Error as _;
 use serde::de::value::Error;

@@ -98,7 +98,7 @@ fn draft(parts: u8, outcomes: Vec<Position>) -> Draft {
     let flags = trailer.flags()
         | flag_if(canonical.is_some(), FLAG_METADATA)
         | flag_if(has_section, FLAG_EFFECTS);
-    // Each event is its own version, so that the versions may be mixed.
+    // Each event's value doubles as its version, to allow mixed versions.
     let mut events = [3, 3 + u16::from(has(6))];
     let events =
         EncodedEvents::of(&mut events, |it| *it, |it, out| codec::append(out, &*it)).unwrap();

@@ -24,7 +24,7 @@ pub(crate) fn names_by_variant<T: DeserializeOwned>() -> Vec<&'static [&'static 
     }
 }
 
-/// A number that is equal for the names and the index of one variant; `None` for an unknown one.
+/// Maps a variant's name, alias or index to the same number; `None` if unknown.
 fn identify<T: DeserializeOwned, K: IntoDeserializer<'static, Error>>(key: K) -> Option<u64> {
     let mut found = None;
     // Fails deliberately before reading the variant's fields.

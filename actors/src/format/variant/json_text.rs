@@ -29,8 +29,8 @@ pub(crate) fn utf8(body: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// The text with whole numbers such as `100.0` and `1e2` written as integers, which JSON Schema says
-/// they are; `None` when it has no such number.
+/// Rewrites numbers such as `100.0` and `1e2`, which JSON Schema counts as integers, to `100`; `None` if there are
+/// none.
 pub(crate) fn with_integers(text: &[u8]) -> Option<Vec<u8>> {
     let mut scanner = Scanner(text);
     let mut out = Vec::with_capacity(text.len());
@@ -67,7 +67,7 @@ pub(crate) fn canonical(text: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// The rest of a JSON text.
+/// The unread part of a JSON text.
 struct Scanner<'a>(&'a [u8]);
 
 impl<'a> Scanner<'a> {

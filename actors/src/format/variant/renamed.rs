@@ -7,8 +7,8 @@ use serde::de::{
 
 use super::Members;
 
-/// A top-level field of `body` that the variant lacks, if the variant also has a field that `body` lacks. A field
-/// that was only removed is not reported.
+/// Finds a probably renamed top-level field: `body` has an unknown field and also lacks a declared one. Mere removals
+/// are not reported.
 pub(crate) fn renamed_field<T: DeserializeOwned>(name: &str, body: &[u8]) -> Option<String> {
     let mut declared = None;
     // Fails deliberately after capturing the names.
