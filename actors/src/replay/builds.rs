@@ -1,19 +1,19 @@
-//! Which build made a snapshot, and so whether this build may start from it.
+//! Tracks which build (compiled binary) wrote a snapshot, and so whether to trust it.
 //!
 //! A build with a faulty `evolve` writes wrong snapshots, which must not outlive it. So a saved snapshot ends in
 //! its build's id. That build trusts it. A later build uses it at most until it has replayed the stream (see
 //! `snapshots`), and snapshots of a rolled-back build are never used.
 //!
-//! Invariant: a snapshot is signed only by the code that has folded all of its events.
+//! Invariant: a snapshot carries a build's id only if that build folded all of its events.
 
 use crate::format::codec;
 
-/// Stands for every build that signs nothing, such as release 0.2.0.
+/// The id for binaries that write no id into snapshots, such as release 0.2.0.
 const UNSIGNED: u64 = 0;
-/// How many earlier builds are remembered. Snapshots of older ones are not used.
+/// How many earlier binaries are remembered. Snapshots of older ones are not used.
 const MAX_EARLIER: usize = 1_000;
 
-/// The running build, and those that led up to it on one journal.
+/// The ids of the running binary and its predecessors on one journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Builds {
     running: u64,
@@ -21,7 +21,7 @@ pub struct Builds {
     earlier: Vec<u64>,
 }
 
-/// Who made a snapshot, from the most trusted to the least.
+/// Which code wrote a snapshot, from most to least trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Maker {
     Running,
@@ -30,13 +30,13 @@ pub(crate) enum Maker {
 }
 
 impl Builds {
-    /// For a journal that does not distinguish builds.
+    /// For a journal that does not distinguish binaries.
     pub const ONE: Self = Self {
         running: UNSIGNED,
         earlier: Vec::new(),
     };
 
-    /// Appends `running` to a stored [`Self::history`]. If it is already listed, the later builds were rolled back.
+    /// Appends `running` to a stored [`Self::history`]. If it is already listed, the later binaries were rolled back.
     #[must_use]
     pub fn after(history: &[u64], running: u64) -> Self {
         let earlier = history.split(|build| *build == running).next();
@@ -48,7 +48,7 @@ impl Builds {
         }
     }
 
-    /// What to store for the next start.
+    /// The ids to persist for the next start.
     #[must_use]
     pub fn history(&self) -> Vec<u64> {
         [&self.earlier[..], &[self.running]].concat()
@@ -80,7 +80,7 @@ impl Builds {
     }
 }
 
-/// A snapshot's envelope, and the id of its build.
+/// Splits a snapshot into its envelope and its binary's id.
 pub(super) fn split(snapshot: &[u8]) -> (&[u8], u64) {
     match snapshot.split_last_chunk() {
         Some((envelope, build)) if codec::has_stated_length(envelope) => {

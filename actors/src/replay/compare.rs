@@ -274,7 +274,7 @@ async fn walk(
 /// A sequence number and its upcast events.
 type NumberedEvent = (u64, Upcast<DynEvent>);
 
-/// A record's unfolded events, with their sequence numbers. The record may be partly folded.
+/// The events of `record` that `folded` does not include yet, with their sequence numbers.
 fn unfolded_events(
     rules: &dyn Rules,
     record: &Record,

@@ -45,7 +45,7 @@ pub enum LoadError {
     },
 }
 
-/// Inside [`JournalError::Io`]: the code of a module could not be run now. The stream is not at fault.
+/// A module's code is temporarily unavailable; the stream is not at fault. Wrapped in [`JournalError::Io`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Postponed(pub(crate) String);
@@ -71,7 +71,7 @@ impl LoadError {
         matches!(self, Self::Fold { reason, .. } if reason == ERASED)
     }
 
-    /// Whether the code of a module could not be run now.
+    /// Whether a module's code was temporarily unavailable.
     #[doc(hidden)]
     #[must_use]
     pub fn is_postponed(&self) -> bool {
@@ -116,12 +116,12 @@ pub(crate) fn check_not_erased(record: &Record) -> Result<(), LoadError> {
 pub(crate) struct Replayed<S = DynState> {
     /// Number of events folded.
     pub(crate) sequence: u64,
-    /// Position number of the last one; 0 before the first.
+    /// Position number of the last event; 0 before the first.
     pub(crate) position: u64,
-    /// When the last one was decided, in microseconds since the Unix epoch.
+    /// When the last event was decided, in microseconds since the Unix epoch.
     pub(crate) last_time_us: i64,
     pub(crate) state: S,
-    /// The state derives from another build's snapshot, so a replay may differ. It must not be saved.
+    /// The state derives from another code version's snapshot, so a replay may differ. It must not be saved.
     #[serde(skip)]
     pub(crate) is_unverified: bool,
 }
@@ -223,7 +223,7 @@ pub struct Bound {
 }
 
 impl Bound {
-    /// Everything.
+    /// No limit.
     pub const NEWEST: Self = Self {
         sequence: u64::MAX,
         time_us: i64::MAX,

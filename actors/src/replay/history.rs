@@ -33,7 +33,7 @@ pub struct RecordedEvent {
     pub position: Position,
     /// When it was decided.
     pub time: Timestamp,
-    /// The schema version of this form.
+    /// The schema version of `data`.
     pub schema_version: u16,
     /// Its fields as JSON.
     pub data: Box<RawValue>,

@@ -29,7 +29,7 @@ pub struct ForeignEvent<'a> {
     pub time_us: i64,
     /// The command that caused it.
     pub command: &'a str,
-    /// That command's key. It is shown, but not used for deduplication.
+    /// The command's idempotency key. Shown, but not used for deduplication.
     pub causation_id: &'a str,
     /// That command's W3C `traceparent`.
     pub traceparent: &'a str,
@@ -168,7 +168,7 @@ impl Importing {
     }
 }
 
-/// Only a cause can hold a correlation id. No record in this log caused the event, so the position is 0.
+/// Wraps a correlation id in a `Cause`, the only place to store one. No record caused the event, so the position is 0.
 fn correlated(foreign: &ForeignEvent<'_>, correlation_id: &str) -> Section {
     let cause = Cause {
         event_id: foreign.causation_id.to_owned(),

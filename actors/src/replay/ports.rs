@@ -140,8 +140,8 @@ pub trait Journal: Debug + Send + Sync + 'static {
         Box::pin(async move { self.find_key(shard, stream, key_hash, now) })
     }
 
-    /// The first `limit` key hashes from `least` on, in order, that [`Journal::find_key`] may find. Includes
-    /// expired keys, because clocks can go back. `None` if they cannot be listed: each key is then looked up.
+    /// Lists up to `limit` of the stream's idempotency key hashes for [`Journal::find_key`], ascending from `least`.
+    /// Includes expired keys, because clocks can go back. `None` if they cannot be listed: each key is then looked up.
     #[doc(hidden)]
     fn fetch_key_hashes<'a>(
         &'a self,
@@ -163,8 +163,8 @@ pub trait Journal: Debug + Send + Sync + 'static {
         Box::pin(async move { self.current_timer(shard, stream, name) })
     }
 
-    /// Whether the index shows a schedule for the stream, or an outcome under one of its lasting keys other than
-    /// that of an erasure. Either may exist without any event.
+    /// Whether the index has a scheduled command for the stream, or a non-erasure outcome under a non-expiring
+    /// idempotency key. Either may exist without any event.
     #[doc(hidden)]
     fn has_stored_requests<'a>(
         &'a self,
@@ -181,7 +181,8 @@ pub trait Journal: Debug + Send + Sync + 'static {
         None
     }
 
-    /// Whether every member can read format 2: effects, lasting keys and the hidden types that came with them.
+    /// Whether every member can read format 2: effects, non-expiring idempotency keys and the hidden types that came
+    /// with them.
     fn accepts_format_2(&self) -> bool {
         true
     }
@@ -202,12 +203,12 @@ pub trait Journal: Debug + Send + Sync + 'static {
         true
     }
 
-    /// Whether the journal is already at format 3, so using its optional features excludes no further release.
+    /// Whether the journal is already at format 3, so using its optional features does not further restrict downgrades.
     fn is_at_format_3(&self) -> bool {
         false
     }
 
-    /// The builds that have run on this journal. They decide which of its snapshots are used.
+    /// The binaries that have run on this journal, which determine the usable snapshots.
     fn builds(&self) -> &Builds {
         static ONE: Builds = Builds::ONE;
         &ONE
@@ -216,8 +217,8 @@ pub trait Journal: Debug + Send + Sync + 'static {
     /// Saves a snapshot asynchronously. It is a cache: losing it costs a replay.
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>);
 
-    /// The last past snapshot of a stream up to sequence number `until`, with its own sequence number. A
-    /// damaged one is empty. A journal need not keep any.
+    /// The newest historical snapshot at or before sequence number `until`, with its sequence number. A damaged
+    /// snapshot is returned empty. A journal need not keep any.
     ///
     /// # Errors
     /// See [`JournalError`].
@@ -332,9 +333,9 @@ pub struct FeedCursor {
 pub struct Selection {
     /// The last position that the selection covers.
     pub through: u64,
-    /// The index of the entry that the first bit stands for.
+    /// The log index of the first bit in `bitmap`.
     pub first_index: u64,
-    /// `None` where all entries are read.
+    /// One bit per entry; `None` selects all.
     pub bitmap: Option<Vec<u64>>,
 }
 
@@ -400,8 +401,8 @@ pub trait Feed: Debug + Send + Sync + 'static {
     /// [`Feed::unreadable_shards`] lists the shard.
     fn committed_position(&self, shard: ShardId) -> u64;
 
-    /// [`Feed::committed_position`], or the end of this node's log if that is further. What lies between
-    /// may be committed and not applied yet, as after a crash, or may never be committed.
+    /// [`Feed::committed_position`], or the end of this node's log if that is further. Events in between may be
+    /// committed and not applied yet, as after a crash, or may never be committed.
     fn logged_position(&self, shard: ShardId) -> u64 {
         self.committed_position(shard)
     }
@@ -442,8 +443,8 @@ pub trait Feed: Debug + Send + Sync + 'static {
     /// Waits until records after position `beyond` are readable. Waiting costs nothing.
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()>;
 
-    /// Whether the records that are read from now on hide every aggregate that was erased up to `position`. A
-    /// replica hides only what it has applied. A feed over other nodes' replicas stops using those that are behind.
+    /// Whether future reads hide every aggregate erased up to `position`. A replica hides only erasures that it has
+    /// applied. A remote feed stops using replicas that lag behind `position`.
     fn hides_through(&self, shard: ShardId, position: u64) -> bool {
         self.committed_position(shard) >= position
     }
@@ -459,7 +460,7 @@ pub trait Feed: Debug + Send + Sync + 'static {
         self.look_around()
     }
 
-    /// Whether it reads a shard from this node's own disk.
+    /// Whether the feed reads a shard from this node's own disk.
     #[doc(hidden)]
     fn has_replica(&self, _shard: ShardId) -> bool {
         true

@@ -18,12 +18,12 @@ use crate::api::names::{ShardId, StreamName};
 use crate::format::modules::revision_of;
 use crate::format::record::Record;
 
-/// Up to this many events, new code replays a stream and uses no snapshot of earlier code.
+/// Streams up to this length are replayed instead of using an older code version's snapshot.
 #[doc(hidden)]
 pub const SHORT_STREAM_EVENTS: u64 = 1024;
-/// Snapshot intervals between two past snapshots of a small state.
+/// The spacing of a small state's historical snapshots, in snapshot intervals.
 const PAST_INTERVALS: u64 = 4;
-/// The most bytes of past snapshots for each event. Those of large states are further apart.
+/// The storage budget for historical snapshots, per event. Large states are saved less often.
 const PAST_BYTES_PER_EVENT: u64 = 32;
 
 /// Counts an aggregate that new code folds to another state, although its state version is the same.
@@ -39,7 +39,7 @@ pub enum RefreshError {
     /// The journal cannot be read, or an event cannot be folded.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// This build folds the events differently from the one that stored them. The snapshots now hold this build's
+    /// This binary folds the events differently from the one that stored them. The snapshots now hold this binary's
     /// states.
     #[error(
         "the state after event {sequence} is not the recorded one; run `phalanx verify`, and raise \
@@ -74,7 +74,6 @@ pub trait SnapshotRefresh: Debug + Send {
     fn step(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError>;
 }
 
-/// What is to be refreshed.
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) shard: ShardId,
@@ -86,13 +85,13 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Events from a past snapshot of this size to the next.
+    /// The number of events between historical snapshots of this size.
     fn spacing(&self, bytes: usize) -> u64 {
         let by_size = bytes as u64 / PAST_BYTES_PER_EVENT;
         by_size.max(self.interval.saturating_mul(PAST_INTERVALS))
     }
 
-    /// Where the past snapshot after this one is due: at a multiple of the interval, whose record has a hash.
+    /// The next historical snapshot's sequence number: a multiple of the interval, where records have a state hash.
     fn next_past(&self, sequence: u64, bytes: usize) -> u64 {
         let interval = self.interval.max(1);
         let intervals = sequence / interval + self.spacing(bytes).div_ceil(interval);
@@ -189,8 +188,8 @@ impl Refresh {
         self.skip_to_newest(journal)
     }
 
-    /// Starts from the newest snapshot, unless that would leave a hole among the past ones. On a leader,
-    /// whose actors keep it fresh, this usually leaves nothing to fold.
+    /// Starts from the newest snapshot, unless that would leave a gap in the historical snapshots. On a leader, whose
+    /// actors keep it fresh, this usually leaves nothing to fold.
     fn skip_to_newest(&mut self, journal: &dyn Journal) -> Result<(), RefreshError> {
         let Some(bytes) = journal.read_snapshot(self.target.shard, &self.target.stream)? else {
             return Ok(());
@@ -216,7 +215,7 @@ impl Refresh {
         Ok(())
     }
 
-    /// A snapshot and its maker, if it belongs to the stream.
+    /// Decodes a snapshot and identifies the code that wrote it; `None` unless it matches the stream.
     fn read(
         &self,
         journal: &dyn Journal,
@@ -259,7 +258,7 @@ impl Refresh {
         Ok(self.folded.sequence < self.target.sequence && !ports::reached_end(&records, limit))
     }
 
-    /// Detects a build that folds differently from the leader, if the record has a comparable hash. Deployments
+    /// Detects a binary that folds differently from the leader, if the record has a comparable hash. Deployments
     /// compare module versions separately.
     fn check_hash(&mut self, record: &Record) -> Result<(), RefreshError> {
         let is_compared = self.compares_hashes

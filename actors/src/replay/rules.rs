@@ -29,7 +29,7 @@ pub enum RuleError {
     /// The code or the event is at fault.
     #[error("{0}")]
     Failed(String),
-    /// Only a newer build can read the event.
+    /// Only a newer binary can read the event.
     #[error("{0}")]
     TooNew(String),
     /// A module's code is temporarily unavailable. Never store this or treat it as permanent.
@@ -38,7 +38,7 @@ pub enum RuleError {
 }
 
 impl RuleError {
-    /// Creates a [`Self::Failed`], masking text that may quote a client.
+    /// Creates a [`Self::Failed`]. Masks `NEWER_BUILD`, since the text may quote a client.
     pub(crate) fn new(cause: impl ToString) -> Self {
         Self::Failed(mask_newer_build(&cause.to_string()))
     }
@@ -70,7 +70,7 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     fn initial(&self) -> DynState;
 
     /// Which code version wrote this state's snapshot, for code that changes independently of the
-    /// [build](super::builds).
+    /// [binary](super::builds).
     fn maker_of(&self, _state: &DynState) -> Maker {
         Maker::Running
     }
@@ -97,7 +97,7 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
         events: &[DynEvent],
     ) -> Result<(), RuleError>;
 
-    /// The state as clients read it. It does not panic.
+    /// The state as JSON. It does not panic.
     fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError>;
 
     /// Like [`Self::state_json`], as a `Value`.
@@ -114,7 +114,7 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
 
     fn read_snapshot(&self, content: &[u8]) -> Result<Replayed, CodecError>;
 
-    /// The names of all event types, also of those that the type's description hides.
+    /// The names of all event types, including hidden ones.
     fn event_names(&self) -> &[&'static str];
 
     /// The version in which events of this type are stored now.

@@ -1,7 +1,7 @@
 //! Finds the snapshot from which a fold can start.
 //!
-//! A stream has its *newest* snapshot, which is overwritten, and *past* ones that stay (see `refresh`).
-//! Invariant: past snapshots are looked for only if there is a newest one, so short streams pay nothing.
+//! A stream has its *newest* snapshot, which is overwritten, and *past* ones that stay (see `refresh`). Invariant: past
+//! snapshots are searched only if there is a newest one, so short streams pay nothing.
 //!
 //! A snapshot of earlier code may differ from this code's result. Short streams are replayed instead. Long ones
 //! start from it, as *unverified*, until `refresh` replaces it.
@@ -16,7 +16,7 @@ use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
 use crate::format::state_hash::StateHash;
 
-/// The last usable snapshot within a bound. It has yet to be [matched](ends_in) with its stream.
+/// The newest usable snapshot within `bound`. The caller must [check](ends_in) it against the stream.
 pub(crate) async fn nearest(
     rules: &dyn Rules,
     journal: &dyn Journal,
@@ -63,7 +63,7 @@ async fn nearest_past(
     Ok(best)
 }
 
-/// Reads a snapshot, if it lies within the bound and this build may use it.
+/// Reads a snapshot, if it lies within the bound and this binary may use it.
 async fn usable(
     rules: &dyn Rules,
     journal: &dyn Journal,
@@ -87,7 +87,7 @@ async fn usable(
         Maker::Earlier if start.sequence > SHORT_STREAM_EVENTS => start.is_unverified = true,
         Maker::Earlier | Maker::RolledBack => return Ok(None),
     }
-    // All members run the same modules, but this one may have run a build that the leader did not.
+    // Only another binary's snapshot needs the hash check: members share modules, but may have run different binaries.
     if maker == Maker::Running {
         return Ok(Some(start));
     }

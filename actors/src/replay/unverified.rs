@@ -1,6 +1,6 @@
 //! The long streams that are served from a snapshot of earlier code, and wait for their replay.
 //!
-//! An actor lists its stream when it loads from such a snapshot, and loads again once the stream is off the list.
+//! An actor adds its stream when it loads such a snapshot, and reloads once the stream is removed.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const GAUGE: &str = "phalanx_unverified_aggregates";
 /// One node's unverified streams.
 #[derive(Debug)]
 pub struct Unverified {
-    /// Each with a sequence number that it has reached.
+    /// Maps each stream to a sequence number it has reached.
     streams: Mutex<BTreeMap<StreamName, u64>>,
     added: Notify,
     gauge: Gauge,

@@ -1,4 +1,4 @@
-//! Checks that this build replays a stored stream to the same states as the build that wrote it.
+//! Checks that this binary replays a stored stream to the same states as the binary that wrote it.
 //!
 //! Folds one stream from its first event and compares the results with the state hashes in its
 //! records and with its snapshot. It runs and counts every upcaster that the stream needs, and
@@ -20,10 +20,10 @@ use crate::format::state_hash::StateHash;
 
 /// Records per read.
 const CHUNK: usize = 256;
-/// Fields of a difference that are shown.
+/// The most differing fields to report.
 const MAX_FIELDS: usize = 50;
-/// How many decoded copies must hash alike before a mismatch counts. A two-entry hash map keeps its order in about
-/// half of them.
+/// A hash mismatch counts only if this many decoded copies of the state hash alike. Even a two-entry hash map changes
+/// order in about half of them.
 const ORDER_PROBES: usize = 64;
 
 /// Upcast counts for one event type and version.
@@ -63,20 +63,20 @@ pub struct FieldDifference {
     pub replayed: Option<Value>,
 }
 
-/// Where this build diverges from the recorded states.
+/// Where this binary diverges from the recorded states.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Divergence {
     /// The first event after which the recorded state differs.
     pub sequence_number: u64,
     /// The last earlier event at which the states agree, or 0.
     pub agrees_up_to: u64,
-    /// The current names of the events in between.
+    /// The current names of the events from `agrees_up_to + 1` through `sequence_number`.
     pub event_types: Vec<String>,
     /// Their fields after upcasting.
     pub events: Vec<Value>,
-    /// This build's state after the last event up to which recorded states agree.
+    /// The replayed state at `agrees_up_to`.
     pub state_before: Value,
-    /// This build's state after the differing event.
+    /// The replayed state at `sequence_number`.
     pub state_after: Value,
     /// The sequence number of the compared snapshot, if one exists at or after the event.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,8 +103,8 @@ pub struct StreamCheck {
     pub failure: Option<String>,
 }
 
-/// Checks one stream. Fold failures are reported in the result. An erased stream has no events. `should_stop`
-/// gets the number of checked records after each one, and can limit the result to that prefix.
+/// Checks one stream. Fold failures are reported in the result. An erased stream has no events. After each record,
+/// `should_stop` gets the count so far, and can end the check early.
 ///
 /// # Errors
 /// When the journal cannot be read.
@@ -149,7 +149,7 @@ struct Checker<'a> {
     found: StreamCheck,
     /// The last sequence number at which a recorded state agreed, and the state there.
     agreed: (u64, DynState),
-    /// Records since then, for the report.
+    /// Records since `agreed`, for the report.
     since: Vec<Record>,
 }
 
@@ -281,8 +281,8 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Whether a state has the recorded hash; `None` when the hash is of another schema version, or when equal
-/// states have different hashes, as those with a `HashMap` do.
+/// Whether a state has the recorded hash; `None` if the schema version differs or the state's hash is unstable, as with
+/// a `HashMap`.
 pub(super) fn has_hash(rules: &dyn Rules, folded: &Replayed, recorded: StateHash) -> Option<bool> {
     if recorded.state_version != rules.state_version() {
         return None;

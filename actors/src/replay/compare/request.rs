@@ -135,8 +135,8 @@ fn unknown_field<E: DeserializeOwned + PartialEq + Serialize>(
         // The event itself parsed, so the unreadable value is in an unknown field.
         return Some(String::new());
     };
-    // With `skip_serializing_if` or `alias`, a known field may not be serialized. Garbage in such a field changes
-    // the event or fails to parse.
+    // With `skip_serializing_if` or `alias`, a known field may not be serialized. So a field is unknown only if filling
+    // it with garbage changes nothing.
     let is_ignored = |pointer: &String| {
         let mut probe = given.clone();
         if let Some(field) = probe.pointer_mut(pointer) {

@@ -16,9 +16,9 @@ pub struct Folded<A: Aggregate> {
     pub state: A::State,
     /// Number of events folded.
     pub sequence: u64,
-    /// Position number of the last one; 0 before the first.
+    /// Position number of the last event; 0 before the first.
     pub position: u64,
-    /// When the last one was decided, in microseconds since the Unix epoch.
+    /// When the last event was decided, in microseconds since the Unix epoch.
     pub last_time_us: i64,
 }
 

@@ -1,4 +1,4 @@
-//! The [`Rules`] of an [`Aggregate`], which is compiled into the program.
+//! The [`Rules`] of an [`Aggregate`], which is compiled into the binary.
 
 use std::fmt;
 use std::sync::Arc;
