@@ -63,7 +63,7 @@ pub(crate) struct AggregateState {
     pub(crate) metrics: Arc<CommandMetrics>,
     pub(crate) occupancy: Arc<Occupancy>,
     pub(crate) phase: Phase,
-    /// For the first activation only.
+    /// A state from the cache, consumed by the first activation.
     cached: Option<CachedState>,
 }
 
@@ -95,10 +95,10 @@ pub(crate) enum Phase {
     Cold,
     /// Serving.
     Live(Box<Live>),
-    /// The code or stream failed. Holds the reason, the keys (earlier replies stay valid), and the ticket of the
-    /// failed state's newest record.
+    /// The code or stream failed. Holds the reason, the idempotency keys (earlier replies stay valid), and the ticket
+    /// of the failed state's newest record.
     Quarantined(String, Keys, u64),
-    /// Its tombstone is appended.
+    /// The aggregate's tombstone has been appended.
     Erased(Box<Erased>),
 }
 
@@ -179,7 +179,7 @@ impl Actor for AggregateActor {
 }
 
 impl AggregateState {
-    /// If the aggregate must be loaded again for this message, the ticket that must be committed first.
+    /// If this message requires a reload, returns the sequencer ticket that must commit first.
     fn reloads_after(&self, message: &AggregateMessage) -> Option<u64> {
         let is_newer = |current: Arc<dyn Decider>| current.revision() != self.rules.revision();
         let is_outdated = (self.rules.is_module() || self.is_stand_in())
@@ -209,7 +209,7 @@ impl AggregateState {
         self.phase = Phase::Cold;
     }
 
-    /// The code that the stream's type has now, if this node has the type.
+    /// The current code of the stream's type, if registered.
     fn current_rules(&self) -> Option<Arc<dyn Decider>> {
         let types = self.shard_term.services().types()?;
         Some(Arc::clone(
@@ -250,8 +250,8 @@ impl AggregateState {
         Ok(())
     }
 
-    /// Serves the keys of a stream whose type this node does not have, without loading it. Only refusals are
-    /// sent to such an actor.
+    /// For an unregistered type, serves idempotency key lookups without loading the stream. Such an actor receives only
+    /// requests to store a refusal.
     async fn stand_in(&mut self) -> Result<(), Failure> {
         let term = &self.shard_term;
         let released = term.sequencer().released_position();
@@ -303,7 +303,7 @@ impl AggregateState {
                         refusal::store_or_fail(stream, term, (reason, keys, ticket), *command);
                     }
                 } else if let Some(reply) = message.into_reply() {
-                    // Pass the read gate: a newer leader may have a usable state.
+                    // Confirm leadership first: a newer leader may have a usable state.
                     (term.sequencer()).answer_after(*ticket, quarantined(reason), reply);
                 }
                 return;
@@ -351,7 +351,7 @@ impl AggregateState {
         self.conclude(result);
     }
 
-    /// [`Self::handle`] for a type that may wait for an engine or for claims, without holding a thread.
+    /// Async [`Self::handle`], for types that may wait for a JavaScript engine or unique-value claims.
     async fn handle_with_waits(&mut self, message: AggregateMessage, stored: &Stored) {
         let (term, is_module) = (Arc::clone(&self.shard_term), self.rules.is_module());
         // A batch takes one command per aggregate, so batching would slow a hot aggregate.
@@ -394,7 +394,7 @@ impl AggregateState {
         }
     }
 
-    /// Keeps only the recent keys of an aggregate whose tombstone has been appended.
+    /// Drops an erased aggregate's state, keeping its recent idempotency keys.
     fn drop_state(&mut self, tombstone: Tombstone) {
         if let Phase::Live(live) = std::mem::replace(&mut self.phase, Phase::Cold) {
             self.phase = Phase::Erased(Box::new(Erased {
@@ -418,13 +418,14 @@ impl AggregateState {
                 lend.decline(0, failure);
                 break;
             }
-            // The key is known to be unused.
+            // The first attempt already found the idempotency key unused.
             again = self.lend(lend, Stored::default()).await?;
         }
         Ok(())
     }
 
-    /// Lends the state. If a deployment replaced its code meanwhile, returns a new request and the state's ticket.
+    /// Lends the state to a transaction. If a deployment replaced the code meanwhile, returns the request to retry and
+    /// the ticket to await first.
     async fn lend(
         &mut self,
         mut lend: Lend,
@@ -441,7 +442,7 @@ impl AggregateState {
         }
         let keys = keys.filter(|_| !matches!(self.phase, Phase::Erased(_)));
         if keys.is_some_and(|keys| lend.must_not_run(keys, &stored)) {
-            let reason = "the transaction has its outcome, or its timer is not due";
+            let reason = "the transaction already has an outcome, or its timer is not due";
             lend.decline(0, Failure::new(FailureKind::NotReady, reason));
             return Ok(None);
         }
@@ -516,7 +517,7 @@ impl AggregateState {
             // The new code replays the stream anyway.
             Phase::Live(_) if is_replaced => None,
             Phase::Live(live) => live.passivate(&self.stream, &self.shard_term),
-            // Its only requests may have been refused before they reached the mailbox.
+            // Never activated, for example because its requests were refused before the mailbox.
             Phase::Cold => self.cached.take(),
             Phase::Quarantined(..) | Phase::Erased(_) => None,
         };

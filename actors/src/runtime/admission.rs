@@ -14,7 +14,7 @@ use crate::api::names::StreamName;
 use crate::api::request::StateView;
 use crate::replay::rules::DynState;
 
-/// States up to this size are bounded well enough by the number of requests.
+/// State replies up to this size are not charged: the request limit already bounds their memory.
 const SMALL_STATE_BYTES: usize = 16 * 1024;
 
 /// How much may be in flight.
@@ -170,15 +170,15 @@ pub struct Permit {
     node: Arc<Admission>,
     shard: Arc<Gauge>,
     aggregate: Option<Arc<Occupancy>>,
-    /// The further aggregates of a transaction.
+    /// A transaction's other aggregates.
     participants: Vec<Arc<Occupancy>>,
     elsewhere: Option<StreamName>,
     bytes: usize,
 }
 
 impl Permit {
-    /// Adds the aggregate's share. Call it while the registry entry is locked, so that passivation
-    /// cannot miss it. A transaction calls it for each participant.
+    /// Counts the request against the aggregate's limit. Call with the registry entry locked, so passivation sees the
+    /// request. A transaction calls it for each participant.
     ///
     /// # Errors
     /// When the aggregate has too much in flight already.
@@ -194,8 +194,8 @@ impl Permit {
         Ok(())
     }
 
-    /// Applies the per-aggregate limit to a remote or leaderless aggregate, so a hot one cannot take all of its
-    /// shard's permits during a failover. Counting starts once the shard's load exceeds that limit, so an aggregate
+    /// Applies the per-aggregate limit to a remote or leaderless aggregate, so a hot one cannot take all of its shard's
+    /// permits during a failover. Counting starts once the shard's in-flight count exceeds that limit, so an aggregate
     /// gets at most twice the limit.
     ///
     /// # Errors
@@ -244,21 +244,21 @@ pub struct Occupancy {
     ignores_uses: AtomicBool,
     /// Incremented at the start and end of each decision: odd while deciding.
     decisions: AtomicU64,
-    /// The encoded size of its state if that is large, plus its filter of keys. Only its actor writes it.
+    /// The size of the encoded state (if large) plus the idempotency key filter. Only the actor writes this.
     pub(crate) large_bytes: AtomicUsize,
     /// Whether `large_bytes` includes a state, not just the key filter.
     pub(crate) has_large_state: AtomicBool,
-    /// The revision that activated the module whose code its actor holds; 0 for a type in Rust.
+    /// The module revision of the actor's code; 0 for Rust types.
     pub(crate) revision: AtomicU64,
     /// The answer to the last read, if that state is committed and no command has come since.
     rendered: Mutex<Option<Box<Rendered>>>,
 }
 
-/// A committed state, kept for reads. It is the real one, never a caller's form.
+/// A committed state cached for reads, before `present` is applied.
 #[derive(Debug, Clone)]
 pub(crate) struct Rendered {
     pub(crate) view: StateView,
-    /// Set exactly if the type has `present`, which needs it.
+    /// The input for `present`; `None` if the type has none.
     pub(crate) state: Option<Arc<DynState>>,
 }
 
@@ -309,13 +309,13 @@ impl Occupancy {
         Deciding(self)
     }
 
-    /// Keeps a committed state for later reads, until the next command is decided.
+    /// Caches a committed state for later reads, until the next command is decided.
     pub(crate) fn keep_rendered(&self, view: &StateView, state: Option<Arc<DynState>>) {
         let view = view.clone();
         *self.rendered.lock() = Some(Box::new(Rendered { view, state }));
     }
 
-    /// The kept state, unless a request is in flight, which a read must not overtake.
+    /// The cached state, unless a request is in flight, which a read must not overtake.
     pub(crate) fn rendered(&self) -> Option<Rendered> {
         let rendered = self.is_idle().then(|| self.rendered.lock())?;
         rendered.as_deref().cloned()

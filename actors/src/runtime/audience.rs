@@ -1,7 +1,7 @@
-//! Decides which form of a state a client's read gets.
+//! Applies `present` to a state that a client reads.
 //!
-//! The leader presents, so a state and its form come from one version of the code. Invariant: a client gets the
-//! real state only if neither the leader's code nor that of the node it asked has `present`.
+//! The leader runs `present`, so one code version computes and presents the state. Invariant: a client gets the real
+//! state only if neither the leader nor the receiving node has `present`.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl Audience {
         }
     }
 
-    /// Replaces the real state in `view`, which is the JSON of `state`, if the type has `present`.
+    /// Replaces `view`'s JSON with the output of `present`, if the type has one.
     pub(crate) fn show(
         &self,
         rules: &dyn Decider,
@@ -46,7 +46,7 @@ impl Audience {
         };
         match rules.present(state, &viewer)? {
             Some(presented) => {
-                // Free the real state's share first.
+                // Release the real state's memory charge first.
                 drop(view.charge.take());
                 let charge = services.admission.charge(presented.get().len());
                 view.charge = charge.map_err(|exhausted| overloaded(services, exhausted))?;

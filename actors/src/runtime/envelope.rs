@@ -1,7 +1,7 @@
 //! A command's representation inside a node.
 //!
-//! [`CommandRequest`] is released and cannot gain fields, so whatever else a command carries is a field of
-//! its envelope. Only the released functions and the wire convert between the two.
+//! [`CommandRequest`] is public API and cannot gain fields, so whatever else a command carries is a field of its
+//! envelope. Only public functions and the wire protocol convert between the two.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -19,22 +19,22 @@ use crate::format::lasting::{Cause, LastingKey};
 pub struct CommandEnvelope {
     /// The request, with its idempotency key in stored form.
     pub request: CommandRequest,
-    /// Set only if the request has a key.
+    /// Set if the request's idempotency key never expires.
     pub(crate) lasting: Option<Arc<Lasting>>,
-    /// Whether the application itself sends a command that has no schema, which HTTP clients cannot.
+    /// Whether the application itself sent the command, which may then be hidden from HTTP clients.
     pub is_internal: bool,
     /// Replaces the body in the idempotency fingerprint.
     pub request_digest: Option<[u8; 16]>,
 }
 
-/// What a command under a [lasting key](crate::format::lasting) carries besides the key.
+/// Metadata of a command with a [non-expiring idempotency key](crate::format::lasting).
 #[derive(Debug, Clone)]
 pub(crate) struct Lasting {
     /// `None` for a client's command.
     pub(crate) cause: Option<Cause>,
     /// The command is dropped unless the aggregate's named timer is still this effect.
     pub(crate) timer: Option<(String, EffectId)>,
-    /// The codes of the rejections that get no receipt.
+    /// Rejection codes that are not stored, so retries are decided again.
     retryable: Vec<String>,
 }
 
@@ -70,8 +70,7 @@ impl CommandEnvelope {
         }
     }
 
-    /// Makes the command's key a lasting one, if it has a key. An effect names its `cause`, and a timer
-    /// also its name and id.
+    /// Makes the idempotency key, if any, never expire. Effects pass `cause`; timers also pass their name and id.
     #[must_use]
     pub fn lasting(mut self, cause: Option<Cause>, timer: Option<(String, EffectId)>) -> Self {
         let has_key = self.request.idempotency_key.is_some();
@@ -85,7 +84,7 @@ impl CommandEnvelope {
         self
     }
 
-    /// Sets the rejections that are not stored under the lasting key, so a retry is decided again.
+    /// Sets the rejections that are not stored under the idempotency key, so a retry is decided again.
     #[doc(hidden)]
     #[must_use]
     pub fn with_retryable(mut self, codes: Vec<String>) -> Self {
@@ -102,19 +101,19 @@ impl CommandEnvelope {
         (self.lasting.as_ref()).is_some_and(|it| !it.retryable.is_empty())
     }
 
-    /// Whether its key never expires.
+    /// Whether the idempotency key never expires.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         self.lasting.is_some()
     }
 
-    /// Whether it carries something that only the in-process client can ask for.
+    /// Whether the command uses options reserved for the in-process client.
     #[must_use]
     pub fn is_trusted(&self) -> bool {
         self.is_internal || self.request_digest.is_some()
     }
 
-    /// Reads a request in the released form, whose key may be an encoded [`LastingKey`].
+    /// Converts a public API request, whose idempotency key may be an encoded [`LastingKey`].
     #[must_use]
     pub fn from_released(mut request: CommandRequest) -> Self {
         let encoded = request.idempotency_key.as_deref();
@@ -129,7 +128,7 @@ impl CommandEnvelope {
             .with_retryable(retryable)
     }
 
-    /// The idempotency key in the released form.
+    /// The idempotency key as the public API encodes it.
     #[must_use]
     pub fn released_key(&self) -> Option<Cow<'_, str>> {
         let key = self.request.idempotency_key.as_deref()?;

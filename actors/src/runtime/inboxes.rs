@@ -1,4 +1,4 @@
-//! The registry of inboxes. It runs their mappings, and gives each command its lasting key.
+//! The registry of inboxes. It runs their mappings, and gives each command a non-expiring idempotency key.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::format::variant::{self, Mismatch};
 use crate::modules::InboxCode;
 use crate::replay::fold::guarded;
 
-/// The namespace of the claims of signatures.
+/// The claim namespace for signed request bodies.
 const SIGNATURES: &str = "_inbox_signature";
-/// The namespace of the claims that record the homes of transactions.
+/// The claim namespace that records which aggregate stores a transaction's idempotency key.
 const HOMES: &str = "_inbox_home";
 
 /// Why an inbox was not accepted.
@@ -37,7 +37,7 @@ pub enum InboxError {
     NotAnEnum(&'static str),
 }
 
-/// Why an event gives no commands.
+/// Why mapping an event failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MappingError {
@@ -70,7 +70,7 @@ impl From<EffectError> for MappingError {
     }
 }
 
-/// A command of an event.
+/// A command mapped from an incoming event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct InboxCommand {
@@ -80,21 +80,23 @@ pub struct InboxCommand {
     pub command: JsonCommand,
     /// Its idempotency key.
     pub key: String,
-    /// The codes of the rejections that are not stored under the key.
+    /// Rejection codes that are not stored, so retries are decided again.
     pub retryable: Vec<String>,
 }
 
-/// An inbox stores no request, and a deployment may change a transaction's participants between two attempts. So the
-/// first attempt records the [home](crate::format::effects::transactions) as the owner of a claim of the key.
+/// Retries must find a transaction's idempotency key at the same aggregate, its
+/// [home](crate::format::effects::transactions). An inbox stores no request, and a deployment may change the
+/// participants, so the first attempt records the home in a claim.
 impl InboxCommand {
-    /// That claim.
+    /// The claim that records which aggregate stores the idempotency key.
     #[doc(hidden)]
     #[must_use]
     pub fn home_claim(&self) -> StreamName {
         StreamName::new(Claim::TYPE, &claims::id(HOMES, &self.key)).expect("a valid id")
     }
 
-    /// The command that takes it. The owner's prefix keeps it from being released with an erased home's own claims.
+    /// The command that records `home` in the claim. The `_inbox/` prefix prevents the claim's release when `home` is
+    /// erased.
     #[doc(hidden)]
     #[must_use]
     pub fn claim_for(home: &StreamName) -> ClaimCommand {
@@ -102,7 +104,7 @@ impl InboxCommand {
         ClaimCommand::Claim { owner }
     }
 
-    /// The home, given the JSON of its state.
+    /// Parses the recorded aggregate from the claim's JSON state.
     #[doc(hidden)]
     #[must_use]
     pub fn home_in(state: &str) -> Option<StreamName> {
@@ -123,7 +125,7 @@ pub struct InboxDefinition {
     pub description: &'static str,
     /// Its events with their JSON Schemas.
     pub events: Vec<VariantDescription>,
-    /// Whether it takes a provider's own JSON instead of CloudEvents.
+    /// Whether the inbox accepts a provider's own JSON instead of CloudEvents.
     pub is_plain: bool,
     pub(crate) mapping: Mapping,
 }
@@ -187,7 +189,7 @@ impl InboxDefinition {
         matches!(self.mapping, Mapping::Typed { .. })
     }
 
-    /// Whether a deployment can change it.
+    /// Whether a module declares the inbox.
     #[must_use]
     pub fn is_of_module(&self) -> bool {
         matches!(self.mapping, Mapping::Module(_))
@@ -202,7 +204,7 @@ impl InboxDefinition {
         }
     }
 
-    /// The commands of an event whose type it [takes](Self::takes). `data` is JSON.
+    /// Maps an event of an [accepted](Self::takes) type to commands. `data` is JSON.
     ///
     /// # Errors
     /// See [`MappingError`].
@@ -238,8 +240,8 @@ impl InboxDefinition {
             Mapping::Typed { .. } => return Err(refused("the inbox takes only CloudEvents")),
         };
         let id = id.filter(|it| !it.trim().is_empty());
-        let id = id.ok_or_else(|| refused("the inbox found no event id in it"))?;
-        // No CloudEvent has an empty source.
+        let id = id.ok_or_else(|| refused("the inbox found no event id in the request"))?;
+        // The empty source avoids collisions with CloudEvents, which always have one.
         let commands = self.keyed(&digest(b"", id.as_bytes()), commands)?;
         Ok((id, commands))
     }
@@ -259,7 +261,7 @@ impl InboxDefinition {
             true => public.commands.iter().any(|it| it.name == *name),
             false => erased.rules.has_command(name),
         });
-        // A transaction that no longer exists may still have an outcome.
+        // Allow unknown transactions: a removed one may still have a stored outcome.
         if is_taken || sent.command.transaction().is_some() {
             return Ok(());
         }
@@ -270,7 +272,7 @@ impl InboxDefinition {
         })
     }
 
-    /// `event` is the digest of what identifies the event.
+    /// Assigns idempotency keys. `event` is the digest of the event's source and id.
     fn keyed(&self, event: &str, commands: Commands) -> Result<Vec<InboxCommand>, MappingError> {
         match commands.mistake {
             Some(Mistake::Refused(reason)) => {

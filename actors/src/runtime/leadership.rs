@@ -1,5 +1,4 @@
-//! What background work on a shard's leader needs: the term, its end, a read barrier, and a way to record purges
-//! and effect updates.
+//! The interface for background work on a shard's leader: term, read barrier, purges and effect updates.
 
 mod phases;
 
@@ -57,7 +56,7 @@ impl Leadership {
         self.term.sequencer().closed().await;
     }
 
-    /// Sets the revision from the shard's marker. Until then, the term serves no module's aggregate.
+    /// Sets the shard's minimum module revision. Until then, the term serves no module aggregates.
     pub fn require_revision(&self, revision: u64) {
         self.term.marked_revision.get_or_init(|| revision);
         self.term.services().revisions.has(revision);
@@ -70,7 +69,7 @@ impl Leadership {
         ShardValues(Arc::clone(&self.term))
     }
 
-    /// Frees the idle actors that hold the texts of modules. Each member reads a text once.
+    /// Passivates idle actors that hold module source texts, which each member reads only once.
     pub fn passivate_texts(&self) {
         let residents = self.term.registry.iter().filter(|it| is_text(it.key()));
         let texts: Vec<_> = residents.map(|it| it.key().clone()).collect();
@@ -129,8 +128,8 @@ impl Leadership {
         self.indexed_after(receiver).await
     }
 
-    /// Waits until the index shows every released record and every update of effects, also one whose caller
-    /// has stopped waiting for it.
+    /// Waits until all acknowledged records and all effect updates are indexed, including updates whose caller stopped
+    /// waiting.
     ///
     /// # Errors
     /// When the term has ended or the node is overloaded.
@@ -141,8 +140,8 @@ impl Leadership {
         self.released_indexed().await
     }
 
-    /// Stores updates of this shard's pending effects, and waits until the index shows them.
-    /// `outcomes` are the positions at which the settled effects had their outcomes.
+    /// Stores updates of this shard's pending effects, and waits until the index shows them. `outcomes` locates the
+    /// completed effects' stored outcomes.
     ///
     /// # Errors
     /// When the term has ended, the shard takes no commands, the node is overloaded or the disk is full.

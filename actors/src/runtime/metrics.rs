@@ -52,7 +52,7 @@ const KEY_LOOKUPS_SAVED_TOTAL: &str = "phalanx_key_lookups_saved_total";
 /// rejects one, also count in `phalanx_commands_total`. Labels: `outcome`.
 const TRANSACTIONS_TOTAL: &str = "phalanx_transactions_total";
 
-/// Handles of the transactions that this node has answered as a leader.
+/// Counters of transactions answered as leader.
 #[derive(Debug)]
 pub(crate) struct TransactionMetrics {
     pub(crate) accepted: Counter,
@@ -72,7 +72,7 @@ impl Default for TransactionMetrics {
     }
 }
 
-/// Handles of the state cache, the filters of keys, and the size of resident states.
+/// Metrics of the state cache, idempotency key filters and resident state sizes.
 #[derive(Debug)]
 pub(crate) struct MemoryMetrics {
     pub(crate) cache_bytes: Gauge,
@@ -111,7 +111,7 @@ impl Default for MemoryMetrics {
     }
 }
 
-/// Handles of the sequencers of one node.
+/// One node's sequencer metrics.
 #[derive(Debug)]
 pub struct SequencerMetrics {
     /// See [`BATCH_COMMANDS`].
@@ -146,7 +146,7 @@ impl Default for SequencerMetrics {
     }
 }
 
-/// Handles of one node's residency metrics.
+/// One node's metrics of aggregates in memory.
 #[derive(Debug)]
 pub struct ResidencyMetrics {
     /// See [`AGGREGATES_RESIDENT`].
@@ -178,7 +178,7 @@ impl Default for ResidencyMetrics {
     }
 }
 
-/// Handles for the loading of aggregates.
+/// Metrics of aggregate loading.
 #[derive(Debug)]
 pub struct ActivationMetrics {
     /// See [`ACTIVATIONS_TOTAL`].
@@ -212,7 +212,7 @@ impl Default for ActivationMetrics {
     }
 }
 
-/// Handles of one aggregate type.
+/// One aggregate type's command counters.
 #[derive(Debug)]
 pub struct CommandMetrics {
     /// Commands that stored events or needed none.
@@ -224,7 +224,7 @@ pub struct CommandMetrics {
 }
 
 impl CommandMetrics {
-    /// Handles labelled with the type.
+    /// Creates counters labelled with the type.
     #[must_use]
     pub fn new(aggregate_type: &'static str) -> Self {
         describe_counter!(COMMANDS_TOTAL, "Commands by aggregate type and outcome");

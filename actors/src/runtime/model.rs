@@ -161,7 +161,7 @@ impl CommandModel {
     }
 
     /// Enables modules alongside the compiled types, views and publications. From now on, the caller must give each
-    /// term [its marker](Leadership::require_revision).
+    /// term [its minimum revision](Leadership::require_revision).
     #[doc(hidden)]
     pub fn follow_revisions(
         &self,
@@ -353,7 +353,7 @@ impl CommandModel {
         }
         let bytes = weight(&request);
         let mut kind = stream.aggregate_type();
-        // A refusal needs none of the aggregate's code, so the actor of any type can store it.
+        // Storing a refusal runs no domain code, so any type's actor will do.
         if lasting.is_some()
             && Refusal::answer_from_request(&request).is_some()
             && self.current_types().erased(kind).is_none()
@@ -375,7 +375,7 @@ impl CommandModel {
             .unwrap_or_else(|_| Answer::Failed(dropped(&shard_term)))
     }
 
-    /// Takes the request's key, or generates one.
+    /// Takes the request's idempotency key, or generates one.
     fn take_key(&self, request: &mut CommandRequest, lasting: Option<Arc<Lasting>>) -> Key {
         match request.idempotency_key.take() {
             Some(key) => Key::new(key, request.key_is_new, true, request.request_id, lasting),
@@ -388,7 +388,7 @@ impl CommandModel {
         self.read_for(stream, None).await
     }
 
-    /// Answers a read without the actor, if that has kept its state. Only those of Rust types do.
+    /// Answers a read from the cached state, bypassing the actor. Only Rust types cache one.
     fn read_unchanged(&self, stream: &StreamName, audience: Option<&Audience>) -> Option<Answer> {
         let (_, term) = self.serving(stream).ok()?;
         let Rendered { view, state } = term.read_unchanged(stream)?;
@@ -400,7 +400,7 @@ impl CommandModel {
         Some(shown.map_or_else(Answer::Failed, Answer::State))
     }
 
-    /// [`Self::read`] in the form for a client; the real state for `None`.
+    /// Like [`Self::read`], applying `present` if `audience` is set.
     #[doc(hidden)]
     pub async fn read_for(&self, stream: StreamName, audience: Option<&Audience>) -> Answer {
         if let Some(answer) = self.read_unchanged(&stream, audience) {

@@ -5,7 +5,7 @@
 //! idle timeout, because the cost of a full scan every second would grow with the number of
 //! residents. An aggregate with work in flight is never passivated.
 //!
-//! After a deployment it passivates the aggregates of replaced code, which each of them keeps in memory.
+//! After a deployment it passivates actors that still hold replaced code, to free that code.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const CROWDED_SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 /// Passivation is late by at most the idle timeout divided by this.
 const IDLE_SHARE: u64 = 8;
 
-/// A deployment passivates this many aggregates between two pauses, so that commands do not queue up after them.
+/// Passivations per batch after a deployment. Pauses between batches keep commands from queueing.
 const RELEASE_BATCH: usize = 128;
 const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 
@@ -58,7 +58,7 @@ async fn release_replaced_code(term: &ShardTerm) {
             }
         }
         tokio::time::sleep(RELEASE_PAUSE).await;
-        // A spare holds the code of its last aggregate.
+        // Spare actors still hold their last aggregate's code.
         term.spares.stop_all();
     }
 }
@@ -116,7 +116,7 @@ fn serving(shards: &[ShardHandle]) -> Vec<Arc<ShardTerm>> {
 fn sweep(services: &Services, terms: &[Arc<ShardTerm>], excess: usize) {
     let now_ns = services.clock.monotonic_ns();
     let idle_since = now_ns.saturating_sub(services.limits.idle_ns);
-    // The most recently used is on top. Most residents are newer than it, and cost one comparison.
+    // A max-heap by last use. Most aggregates are newer than its top, and cost one comparison.
     let mut oldest: BinaryHeap<(u64, usize, StreamName)> = BinaryHeap::new();
     for (place, term) in terms.iter().enumerate() {
         for entry in &term.registry {
@@ -158,7 +158,7 @@ fn shed_bytes(services: &Services, terms: &[Arc<ShardTerm>]) {
     let mut total: usize = large.iter().map(|(_, bytes, ..)| bytes).sum();
     let max = services.max_resident_bytes;
     if total <= max {
-        // The rest belongs to actors that are passivating already.
+        // The excess belongs to actors that are passivating already.
         return;
     }
     large.sort_unstable_by_key(|(used, ..)| *used);

@@ -76,12 +76,12 @@ struct Inner {
     queue: VecDeque<Record>,
     held: VecDeque<(u64, Held)>,
     closed: bool,
-    /// Whether the term's last record has been appended.
+    /// Whether a record that ends the term has been appended.
     has_last_record: bool,
 }
 
 impl Inner {
-    /// An actor whose record was refused has applied it, so answers and snapshots must be refused as well.
+    /// Also applies to answers and snapshots, since an actor's state may include a refused record.
     fn refuses(&self) -> bool {
         self.closed || self.has_last_record
     }
@@ -191,8 +191,8 @@ impl Sequencer {
         ticket <= self.inner.lock().committed
     }
 
-    /// Appends a record and holds its reply until it is committed. `accepted` gets its position
-    /// here. `None` when the shard is closed; the reply has been answered then.
+    /// Appends a record and holds its reply until it is committed. `accepted` gets its position here. If the shard is
+    /// closed, fails the reply and returns `None`.
     pub fn append(
         &self,
         record: NewRecord,
@@ -202,8 +202,8 @@ impl Sequencer {
         self.append_group([record], accepted, reply)
     }
 
-    /// Like [`Self::append`], for a contiguous [header and its members](crate::format::group). Returns the last
-    /// record's ticket and position.
+    /// Like [`Self::append`], for a [transaction's contiguous records](crate::format::group). Returns the last record's
+    /// ticket and position.
     pub(crate) fn append_group(
         &self,
         records: impl IntoIterator<Item = NewRecord>,
@@ -368,7 +368,7 @@ impl Sequencer {
             && inner.queue.len() as u64 >= uncommitted
     }
 
-    /// The next batch and the tickets of its records. It never ends inside a group.
+    /// The next batch and the tickets of its records. It never ends inside a transaction.
     fn take_batch(&self, inner: &mut Inner) -> Option<(Batch, std::ops::RangeInclusive<u64>)> {
         if !self.may_propose(inner) {
             return None;
@@ -379,7 +379,7 @@ impl Sequencer {
         for (before, record) in inner.queue.iter().enumerate() {
             bytes += record.bytes.len();
             let is_over = before >= self.limits.batch_commands || bytes > self.limits.batch_bytes;
-            // A single record or group may exceed the bounds; it gets its own batch.
+            // A single record or transaction may exceed the bounds; it gets its own batch.
             if count > 0 && is_over {
                 break;
             }
@@ -464,7 +464,7 @@ impl Sequencer {
         }
     }
 
-    /// Whether one answer from committed state may go out at once, under the lease.
+    /// Whether the leader lease allows answering from committed state immediately.
     pub(crate) fn passes_gate_now(&self) -> bool {
         let passes = self.replicator.holds_lease(self.term) && !self.inner.lock().refuses();
         if passes {

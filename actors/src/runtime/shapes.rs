@@ -1,4 +1,4 @@
-//! Compares the registered aggregate types with a [`Catalog`], and holds them back until that is done.
+//! Compares the registered aggregate types with a [`Catalog`], and blocks reading their events until then.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,14 +16,14 @@ use crate::format::catalog::{Catalog, Conflict, Declared, Fields, Rollback};
 use crate::format::shape::outline::{OpaqueTypes, Outline};
 use crate::format::shape::{Shape, defaults, trace};
 
-/// Why a build must not read stored events.
+/// Why this binary must not read stored events.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ShapeError {
-    /// It would misread them.
+    /// This binary would misread stored events.
     #[error("this build would misread stored events: {}", Listed(.0))]
     Conflicts(Vec<Conflict>),
-    /// One process has one translation for each type.
+    /// Another node in this process installed a different translation for the type.
     #[error(
         "another node in this process stores `{0}` with different event shapes; run the two in separate processes"
     )]
@@ -39,7 +39,7 @@ impl fmt::Display for Listed<'_> {
     }
 }
 
-/// A catalog with this build's shapes in it.
+/// A catalog that includes this binary's shapes.
 #[derive(Debug)]
 pub struct Admitted {
     catalog: Catalog,
@@ -54,7 +54,7 @@ pub struct Installed {
 }
 
 impl Admitted {
-    /// What must be recorded before this build stores events.
+    /// The catalog to record before this binary stores events.
     #[must_use]
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
@@ -106,7 +106,7 @@ impl Shapes {
         });
     }
 
-    /// Adds this build's shapes to a catalog.
+    /// Adds this binary's shapes to a catalog.
     ///
     /// # Errors
     /// [`ShapeError::Conflicts`].
@@ -141,7 +141,7 @@ impl Shapes {
         self.is_held.store(true, Ordering::Release);
     }
 
-    /// Ends a hold.
+    /// Allows reading events again.
     pub fn release(&self) {
         self.is_held.store(false, Ordering::Release);
         self.hold.send_replace(None);
@@ -206,7 +206,7 @@ pub(crate) fn declare<A: Aggregate>() -> Declared {
     }
 }
 
-/// Tracing cannot tell the defaults of a struct that has a required field without a sample. The schema can.
+/// Finds fields with defaults from the schema. Tracing misses them if a required field rejects every sample value.
 fn add_defaults(shape: &mut Shape, schema: &Value) {
     let Shape::Struct(fields) = shape else {
         return;

@@ -323,7 +323,7 @@ impl ShardState {
         };
         let mut limits = self.limits;
         if phase.current.is_standby() {
-            // A copied batch and its mark must commit together, as must the gap and the first phase.
+            // A standby's multi-record appends, such as copied records plus their `Mark`, must commit atomically.
             limits.batch_commands = usize::MAX;
             limits.batch_bytes = usize::MAX;
         }

@@ -45,7 +45,7 @@ pub struct ResidencyLimits {
     pub idle_ns: u64,
     /// Events between snapshots of a live aggregate.
     pub snapshot_every_events: u64,
-    /// The shortest tail for which passivation writes a snapshot, in events.
+    /// Passivation writes a snapshot if at least this many events follow the last one.
     pub snapshot_on_passivation_events: u64,
     /// Aggregates that may load at the same time.
     pub max_concurrent_activations: usize,
@@ -64,9 +64,9 @@ pub struct Services {
     pub limits: ResidencyLimits,
     /// Admission control.
     pub admission: Arc<Admission>,
-    /// Slots for loading.
+    /// Limits concurrent aggregate loads.
     pub activations: Activations,
-    /// Counters of residents.
+    /// Metrics of aggregates in memory.
     pub metrics: ResidencyMetrics,
     /// Counters of sequencers.
     pub sequencer_metrics: Arc<SequencerMetrics>,
@@ -78,16 +78,16 @@ pub struct Services {
     resident_bytes: AtomicUsize,
     pub(crate) max_resident_bytes: usize,
     spare_room: Arc<AtomicUsize>,
-    /// Wakes the passivation when there are too many residents.
+    /// Wakes the passivation task when a memory limit is exceeded.
     pub(crate) crowded: Notify,
     /// Wakes requests that wait for passivation.
     pub(crate) room: Notify,
-    /// Keeps those requests in order.
+    /// Orders requests that wait for passivation.
     pub(crate) turns: Arc<ActivationQueue>,
-    /// Set by the command model, through which every command comes.
+    /// Set by `CommandModel::new`, before any command arrives.
     pub(crate) types: OnceLock<Arc<TypeRegistry>>,
     pub(crate) revisions: Arc<Revisions>,
-    /// Weak, because it holds the command model.
+    /// Weak, because the implementation holds the command model.
     pub(crate) claims: OnceLock<Weak<dyn Claims>>,
     pub(crate) boundaries: Boundaries,
     /// Set by the command model, which knows the shard count.
@@ -159,7 +159,7 @@ impl Services {
         self
     }
 
-    /// Sets whether a shard with an empty log waits to be founded as a standby's, instead of taking commands.
+    /// Sets whether a shard with an empty log waits to become a standby, instead of accepting commands.
     #[doc(hidden)]
     #[must_use]
     pub fn with_standby(mut self, is_standby: Arc<AtomicBool>) -> Self {
@@ -190,7 +190,7 @@ impl Services {
         self.resident_bytes.load(Ordering::Relaxed) > self.max_resident_bytes
     }
 
-    /// The bytes available for a new key filter. Filters leave half of the limit to states.
+    /// The bytes available for a new idempotency key filter. Filters leave half of the limit to states.
     pub(crate) fn key_filter_room_bytes(&self) -> usize {
         (self.max_resident_bytes / 2).saturating_sub(self.resident_bytes.load(Ordering::Relaxed))
     }
@@ -277,10 +277,10 @@ pub struct ShardTerm {
     pub(crate) bookkeeping: Mutex<Option<(StreamName, u64)>>,
     /// Held while a transaction enters its participants' mailboxes.
     lending: Mutex<()>,
-    /// The revision of the shard's marker when the term began, once that has been read.
+    /// The shard's minimum module revision at the term's start, once read.
     pub(crate) marked_revision: OnceLock<u64>,
     pub(crate) phase: TermPhase,
-    /// The newest mark that this term has read. Locked while a batch is copied.
+    /// The newest standby progress `Mark` read in this term. Locked while a batch is copied.
     pub(crate) newest_mark: tokio::sync::Mutex<Option<Mark>>,
     began: Instant,
 }
@@ -337,14 +337,14 @@ impl ShardTerm {
         &self.services
     }
 
-    /// Fails unless this node has the modules with which earlier leaders have decided.
+    /// Fails unless this node has the module revision that earlier leaders used.
     pub(crate) fn check_revision(&self) -> Result<(), Failure> {
         let Services {
             revisions, journal, ..
         } = &*self.services;
         let has_it = match self.marked_revision.get() {
             Some(revision) => revisions.has(*revision),
-            // A marker is format 3.
+            // Below format 3, no minimum revision can have been stored.
             None => !revisions.is_followed() || !journal.is_at_format_3(),
         };
         if has_it { Ok(()) } else { Err(not_installed()) }
@@ -355,7 +355,6 @@ impl ShardTerm {
         self.check_revision().is_err().then_some(self.began)
     }
 
-    /// Whether the stream's actor is in memory.
     pub(crate) fn is_resident(&self, stream: &StreamName) -> bool {
         self.registry.contains_key(stream)
     }
@@ -417,7 +416,7 @@ impl ShardTerm {
         }
     }
 
-    /// Finds or starts the stream's actor, and adds its share to the permit.
+    /// Finds or starts the stream's actor, and counts the request against its limit.
     pub(crate) fn actor(
         self: &Arc<Self>,
         rules: &Arc<dyn Decider>,
@@ -481,7 +480,7 @@ impl ShardTerm {
     fn actor_for(&self, arguments: AggregateArguments) -> Result<ActorCell, Failure> {
         if let Some(spare) = self.spares.take() {
             let assign = AggregateMessage::Assign(Box::new(arguments));
-            // A spare stops only with its shard.
+            // A spare actor stops only with its shard.
             spare.send_message(assign).map_err(|_| closed())?;
             return Ok(spare);
         }

@@ -22,16 +22,16 @@ use crate::api::names::StreamName;
 const ENTRY_OVERHEAD_BYTES: usize = 144;
 /// An entry may take at most the cache size divided by this.
 const MAX_ENTRY_SHARE: usize = 4;
-/// Entries that a runtime worker may free at once.
+/// Above this many entries, a partition is dropped on a blocking thread.
 const MAX_INLINE_FREES: usize = 10_000;
 
 /// What a new actor needs to resume a passivated aggregate.
 pub(crate) struct CachedState {
-    /// In the form of a snapshot.
+    /// The state, encoded as a snapshot.
     pub(crate) snapshot: Box<[u8]>,
     /// Sequence number of the newest snapshot in the journal.
     pub(crate) saved_sequence: u64,
-    /// The journal knows the aggregate's keys and timers once it has indexed this position.
+    /// The journal knows the aggregate's idempotency keys and timers once it has indexed this position.
     pub(crate) needs_indexed: u64,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Partition {
 struct Entries {
     /// Oldest first.
     states: LinkedHashMap<StreamName, CachedState, RandomState>,
-    /// Passivating actors without a successor, identified by their occupancy.
+    /// Passivating actors that may still cache their state, identified by their `Occupancy`.
     reserved: HashMap<StreamName, Arc<Occupancy>>,
 }
 
@@ -76,7 +76,7 @@ impl StateCache {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether a state of about this encoded size is worth offering.
+    /// Whether a state of about this encoded size may be cached.
     pub(crate) fn admits(&self, bytes: usize) -> bool {
         bytes < self.max_bytes / MAX_ENTRY_SHARE
     }

@@ -31,8 +31,7 @@ pub struct Tasks(watch::Sender<Option<TaskPanic>>);
 impl Tasks {
     /// The supervisor of the calling task or [scope](Self::scope). Outside both, returns a new one that only logs.
     ///
-    /// Requests and actors have none. A component that spawns on their behalf keeps the one that was current
-    /// when it was built.
+    /// Requests and actors have no supervisor. A component that spawns for them must capture one at construction.
     #[must_use]
     pub fn current() -> Self {
         CURRENT.try_with(Self::clone).unwrap_or_default()

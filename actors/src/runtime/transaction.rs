@@ -15,15 +15,15 @@ use crate::api::request::{Accepted, Answer, CommandRequest, Failure};
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TransactionEnvelope {
-    /// Its `command` is the transaction's name, or empty for the built-in list. Its precondition is ignored.
+    /// Its `command` is the transaction's name, or empty for the built-in command list. Its precondition is ignored.
     pub request: CommandRequest,
     /// Replaces the body in the idempotency fingerprint.
     pub request_digest: Option<[u8; 16]>,
-    /// Set only at the leader: between nodes, such a transaction is a command.
+    /// Set on the leader for transactions from effects, timers and inboxes, which travel between nodes as commands.
     pub(crate) home: Option<Arc<Home>>,
 }
 
-/// The aggregate that keeps a transaction's [lasting key](crate::format::effects::transactions).
+/// The aggregate that stores a transaction's [non-expiring idempotency key](crate::format::effects::transactions).
 #[derive(Debug)]
 pub(crate) struct Home {
     pub(crate) stream: StreamName,
@@ -31,7 +31,7 @@ pub(crate) struct Home {
 }
 
 impl TransactionEnvelope {
-    /// A transaction whose retries have the same body.
+    /// Wraps a request, without a digest.
     #[must_use]
     pub fn new(request: CommandRequest) -> Self {
         Self {
@@ -41,7 +41,7 @@ impl TransactionEnvelope {
         }
     }
 
-    /// The transaction's name; `None` for the built-in list.
+    /// The transaction's name; `None` for the built-in command list.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         Some(self.request.command.as_str()).filter(|name| !name.is_empty())
@@ -64,7 +64,7 @@ pub enum TransactionAnswer {
         position: Position,
         /// Whether this is the stored reply of an earlier request.
         replayed: bool,
-        /// One for each command or condition, in order. Each has the `position` and `replayed` of the whole.
+        /// One result per command or condition, in order. All share the transaction's `position` and `replayed`.
         results: Vec<Accepted>,
     },
     /// An item or the transaction's own code refused it. Nothing is stored.
@@ -133,7 +133,7 @@ impl TransactionReply {
 }
 
 impl SealedVerdict {
-    /// The transaction's answer, given that of the sequencer; `None` if it was never decided.
+    /// Combines the verdict with the sequencer's answer; `None` if the transaction was never decided.
     pub(crate) fn open(mut self, released: Answer) -> Option<TransactionAnswer> {
         match (released, self.0.try_recv()) {
             (Answer::Failed(failure), _) => Some(TransactionAnswer::Failed(failure)),
@@ -156,7 +156,7 @@ impl SealedVerdict {
     }
 }
 
-/// Stands for an accepted transaction in the sequencer: only its position and `replayed` count.
+/// The sequencer's placeholder for an accepted transaction. Only `position` and `replayed` matter.
 pub(crate) fn summary(home: &StreamName, position: Position) -> Accepted {
     without_events(home, 0, position)
 }

@@ -84,7 +84,7 @@ pub struct TypeRegistry {
     types: BTreeMap<&'static str, (Arc<TypeDescription>, Arc<ErasedType>)>,
     /// The runtime's internal types, which have no description.
     hidden: BTreeMap<&'static str, Arc<ErasedType>>,
-    /// For each type `A` that has any, its `Vec<Reactor<A>>`.
+    /// A `Vec<Reactor<A>>` for each type `A` with reactors.
     reactors: BTreeMap<&'static str, Arc<dyn Any + Send + Sync>>,
     calls: BTreeMap<&'static str, CallHandler>,
     transactions: BTreeMap<&'static str, transactions::Named>,
@@ -127,7 +127,7 @@ impl TypeRegistry {
         let typed = ErasedType::new(Arc::new(Native::<A>::new()), &description);
         self.types
             .insert(name, (Arc::new(description), Arc::new(typed)));
-        // Only `with_modules` shares them, and nothing is registered after that.
+        // Always succeeds: only `with_modules` clones the `Arc`, after all registrations.
         if let Some(shapes) = Arc::get_mut(&mut self.shapes) {
             shapes.register::<A>();
         }
@@ -222,8 +222,8 @@ impl TypeRegistry {
         known.check_command(command, body, true, true)
     }
 
-    /// Refuses an effect's command or transaction whose field has been renamed since a Rust aggregate of the type
-    /// `source` wrote it. Clients and modules may always have sent fields that are ignored.
+    /// Refuses an effect's command or transaction if a field was renamed after the effect was stored. Applies only if
+    /// `source` is a Rust type, since clients and modules may send unknown fields.
     ///
     /// # Errors
     /// As for a body that does not parse.
@@ -247,7 +247,7 @@ impl TypeRegistry {
             return Ok(());
         };
         let detail = format!(
-            "this build would ignore its field `{field}`; keep the field, or give its successor #[serde(alias = \"{field}\")]"
+            "this build would ignore its field `{field}`; keep the field, or give the renamed field #[serde(alias = \"{field}\")]"
         );
         Err(Failure::new(FailureKind::MalformedBody, detail))
     }
@@ -346,7 +346,7 @@ impl TypeRegistry {
         (self.erased(aggregate_type)).map_or(reason, |known| known.rules.loggable(reason))
     }
 
-    /// Replays a whole stream to check that this build reaches the same states as its writer; `None` if its type is
+    /// Replays a whole stream to check that this binary reaches the same states as its writer; `None` if its type is
     /// not registered.
     ///
     /// # Errors
@@ -373,9 +373,8 @@ impl TypeRegistry {
         Some(known.verify(journal, shard, stream, should_stop))
     }
 
-    /// The steps that bring the snapshots of a stream with `sequence` events up to date, for a snapshot every
-    /// `interval` events. `None` when its type is not registered, or is hidden: those streams are short, or
-    /// never loaded.
+    /// Starts refreshing the snapshots of a stream with `sequence` events, one every `interval` events. `None` for
+    /// unregistered types, and for hidden ones, whose streams are short or never loaded.
     #[doc(hidden)]
     #[must_use]
     pub fn refresh_snapshots(
@@ -392,7 +391,7 @@ impl TypeRegistry {
             sequence,
             interval,
         };
-        // The initial state is the domain's code. If that panics, the stream keeps its snapshots.
+        // Creating the initial state runs domain code. If it panics, skip the refresh.
         guarded(|| Ok(known.refresh_snapshots(target))).ok()
     }
 
@@ -411,7 +410,7 @@ impl TypeRegistry {
         known.map_or(0, |known| known.event_version(event))
     }
 
-    /// The revision that has activated a type's code; `None` unless a module has the type.
+    /// The module revision of a type's code; `None` for other types.
     #[doc(hidden)]
     #[must_use]
     pub fn activated_by(&self, aggregate_type: &str) -> Option<u64> {

@@ -1,9 +1,9 @@
-//! A shard's side of unique values: which values a decision gains, and which ones a stored state has.
+//! Computes the unique values that a decision adds, and those of a stored state.
 //!
-//! Claims lie in any shard, so they are taken through the port [`Claims`].
+//! A value's claim may be in any shard, so it is acquired through [`Claims`].
 //!
-//! Invariant: an aggregate counts as deciding from before it takes a claim until its events are appended or
-//! dropped. A contender that reads the claim and then waits for that decision therefore finds its outcome in the log.
+//! Invariant: an aggregate counts as deciding from before it claims a value until its events are appended or dropped. A
+//! contender that reads the claim and then waits for that decision therefore finds its outcome in the log.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -27,16 +27,16 @@ use crate::replay::fold::{self, Bound, LoadError};
 use crate::replay::ports::BoxFuture;
 use crate::replay::rules::{DynState, RuleError};
 
-/// The code that gives a type's unique values.
+/// Identifies the code that computes a type's unique values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UniqueCode {
     /// The type.
     pub aggregate_type: &'static str,
-    /// A hash of the functions' names and, in a module, of their texts.
+    /// A hash of the functions' names and, in a module, of their source.
     pub signature: u64,
-    /// The revision that activated the module, or the id of the Rust build. Values may differ between versions.
+    /// The revision that activated the module, or the id of the Rust binary. Values may differ between versions.
     pub version: u64,
-    /// Whether all leaders move to a new version at once, and versions only grow.
+    /// Whether this is module code, whose versions only increase and reach all leaders at once.
     pub is_module: bool,
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn claims_of(aggregate_type: &str, values: &Values) -> BTreeSet<Uniqu
     claims.collect()
 }
 
-/// A value that a decision gives to a state which lacked it.
+/// A unique value that a decision adds to an aggregate.
 #[derive(Debug, Clone)]
 pub struct Gain {
     /// The code that decided.
@@ -83,16 +83,16 @@ pub struct Gain {
 /// The result of [`Claims::take`].
 #[derive(Debug)]
 pub enum Verdict {
-    /// For each gain, the record that its events depend on in a restore, if any.
+    /// For each newly claimed value, the position that a restore must include to keep the command's events.
     Granted(Vec<Option<Position>>),
-    /// Another aggregate has the value of the gain with this index.
+    /// Another aggregate holds the value at this index of `gains`.
     Taken(usize),
 }
 
-/// Reaches the claims of all shards.
+/// Claims unique values in any shard.
 pub trait Claims: Debug + Send + Sync + 'static {
-    /// Takes the claims of one decision, within a bounded time. Its `participants` are not asked for their values.
-    /// A dry run takes nothing.
+    /// Claims one decision's new values, within a bounded time. Does not query `participants` for their values. A dry
+    /// run claims nothing.
     fn take<'a>(
         &'a self,
         gains: &'a [Gain],
@@ -159,7 +159,7 @@ impl Change {
     }
 }
 
-/// [`Decider::apply`], and what it does to the unique values. The events are in the state even on an error.
+/// Runs [`Decider::apply`], and also returns any change of unique values. The events are applied even on an error.
 pub(crate) fn apply(
     rules: &dyn Decider,
     state: &mut DynState,
@@ -191,7 +191,7 @@ pub(crate) fn apply(
 pub struct StoredValues {
     /// The position number of its last record, which may be a tombstone; 0 if it has none.
     pub position: u64,
-    /// `None` if its events do not fold, or a function fails on its state.
+    /// `None` if replay or a unique function fails.
     pub values: Option<BTreeSet<UniqueValue>>,
 }
 
@@ -281,7 +281,7 @@ impl ShardValues {
     }
 }
 
-/// `None` if a function fails on the state.
+/// `None` if a unique function fails on the state.
 pub(crate) fn values_if_readable(
     rules: &dyn Decider,
     state: &DynState,

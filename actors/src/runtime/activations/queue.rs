@@ -25,7 +25,6 @@ pub(crate) struct ActivationQueue {
     count: AtomicUsize,
 }
 
-/// One stream's queue and waiter count.
 #[derive(Debug, Default)]
 struct StreamQueue {
     queue: Arc<Queue<()>>,

@@ -1,6 +1,6 @@
-//! Decides a transaction on the states that its participants have lent, and appends its group.
+//! Decides a transaction on the states that its participants have lent, and appends its records.
 //!
-//! It waits for nothing but the claims of unique values, and ends before the fsync: the next commands are decided on top of it.
+//! It waits only for unique-value claims, not for the fsync, so later commands build on its uncommitted events.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -35,11 +35,11 @@ struct Decision<'a> {
     term: &'a ShardTerm,
     /// The request as stored in the header.
     request: Request<'a>,
-    /// An unindexed copy of the key, for member records. They get an effect's cause from it.
+    /// An unindexed copy of the idempotency key for the participants' records. Also carries an effect's cause.
     member_key: Key,
     /// In the order of the participants; never empty.
     loans: &'a mut [Box<Loan>],
-    /// The participant that keeps the key.
+    /// The index of the participant that stores the idempotency key.
     key_place: usize,
     home: StreamName,
     /// The first participant's sequence number before the transaction.
@@ -73,7 +73,7 @@ pub(super) async fn decide(
     loans: &mut [Box<Loan>],
     reply: TransactionReply,
 ) {
-    // Held from before reading the clock until the group is appended, as for a command.
+    // Held from before reading the clock until the records are appended, as for a command.
     let occupancies: Vec<_> = loans.iter().map(|it| Arc::clone(it.occupancy())).collect();
     let _deciding: Vec<_> = occupancies.iter().map(|it| it.decide()).collect();
     let mut decision = Decision::new(term, request, loans);
@@ -149,7 +149,7 @@ impl<'a> Decision<'a> {
         self.results.push(result);
     }
 
-    /// Takes the claims of the unique values that the resulting states have gained.
+    /// Claims the unique values that the transaction adds to its participants.
     async fn claim(&mut self) -> Result<(), Box<Aborted>> {
         let (term, mut gains) = (self.term, Vec::new());
         let failed = |failure| Aborted::whole(Answer::Failed(failure));
@@ -168,7 +168,7 @@ impl<'a> Decision<'a> {
             };
             let mut rivals = gains.iter().filter(is_rival).peekable();
             if rivals.peek().is_some() {
-                // One without readable values is asked like any other aggregate, and so keeps its claims.
+                // A participant with unreadable values is treated as a non-participant, so it keeps its claims.
                 let Some(values) = loan.unique_values().map_err(failed)? else {
                     continue;
                 };
@@ -195,7 +195,7 @@ impl<'a> Decision<'a> {
         Ok(())
     }
 
-    /// Blames the last command with events of the aggregate that would gain the value.
+    /// A `value-taken` rejection, attributed to the claimant's last command with events.
     fn taken(&self, gain: &Gain) -> Box<Aborted> {
         let is_cause = |it: &Accepted| it.stream == gain.holder && !it.events.is_empty();
         let index = self.results.iter().rposition(is_cause);
@@ -207,7 +207,7 @@ impl<'a> Decision<'a> {
 
     fn abort(&self, aborted: Aborted) -> Box<TransactionAnswer> {
         let Aborted { item, mut answer } = aborted;
-        // One participant's state may have reached another's command.
+        // Any command's error may quote state that another participant's `present` hides.
         if let Answer::Failed(failure) = &mut answer
             && self.loans.iter().any(|it| it.presents())
         {
@@ -220,7 +220,7 @@ impl<'a> Decision<'a> {
         Box::new(TransactionAnswer::Aborted { item, answer })
     }
 
-    /// The group's header if it is to be stored, or why it cannot be.
+    /// Builds the transaction's header; `None` for a dry run or without events.
     fn header(&mut self) -> Result<Option<NewRecord>, Box<TransactionAnswer>> {
         if self.records.is_empty() {
             return Ok(None);
@@ -354,7 +354,7 @@ impl Members for Decision<'_> {
         let request = Request {
             name,
             key: &self.member_key,
-            // Retries never check a member's fingerprint, but an effect's members need distinct step ids.
+            // Retries never check these records' fingerprints, but an effect's records need distinct step ids.
             fingerprint: match self.member_key.is_of_effect() {
                 true => Fingerprint::of_bytes(
                     &self.items.len().to_string(),

@@ -100,10 +100,10 @@ impl Erased {
         }
     }
 
-    /// Refuses a client's command, but reports if its key was accepted before.
+    /// Refuses a client's command, but reports if its idempotency key was accepted before.
     ///
-    /// Under a lasting key, an acceptance is replayed, because the sender is a queue that blocks on an unknown
-    /// outcome.
+    /// If the key never expires, the acceptance is replayed instead, because the sender is a queue that blocks on an
+    /// unknown outcome.
     fn answer_client(
         &self,
         rules: &dyn Decider,
@@ -119,7 +119,7 @@ impl Erased {
         let Some((_, Answer::Accepted(mut reply))) = earlier else {
             return Err(erased);
         };
-        // A schedule reserves its key with a refusal.
+        // Scheduling a command reserves its idempotency key by storing a refusal.
         if let Instruction::Answer(answer) = &message.command
             && matches!(**answer, Answer::Rejected { .. })
             && transactions::name_in(&message.name).is_none()
@@ -140,7 +140,7 @@ impl Erased {
         Ok(reply)
     }
 
-    /// Gives an effect its outcome: an erasure is done, and anything else is rejected.
+    /// Answers an effect: another erasure succeeds, a timer is dropped, and anything else is rejected.
     fn answer_effect(&mut self, stream: &StreamName, term: &ShardTerm, message: CommandMessage) {
         // The tombstone cancelled every timer, so drop those in flight.
         let is_timer = message.key.timer().is_some();
@@ -188,7 +188,7 @@ impl Erased {
     }
 }
 
-/// Marks the failure's key as used, unless a 0.3.0 member may have forwarded the request, which would answer 500.
+/// Adds that the idempotency key was used. Skipped below format 4: a forwarding 0.3.0 node would answer 500.
 pub(super) fn of_used_key(term: &ShardTerm, erased: Failure) -> Failure {
     match term.services().journal.accepts_format_4() {
         true => erased.with_used_key(),

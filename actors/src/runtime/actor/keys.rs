@@ -38,7 +38,7 @@ pub(crate) struct Keys {
 /// A command whose record was handed to the sequencer.
 pub(crate) struct PendingKey {
     pub(crate) hash: u128,
-    /// Whether it gets an index row.
+    /// Whether the journal indexes the key.
     pub(crate) remembered: bool,
     pub(crate) fingerprint: Fingerprint,
     /// See [`principal_hash`].
@@ -60,7 +60,7 @@ impl Keys {
         self.pending.push_back(key);
     }
 
-    /// Counts a request, and returns whether [`Keys::extend_filter`] is due.
+    /// Counts a request, and returns whether [`Keys::extend_filter`] should run now.
     pub(super) fn is_filter_due(&mut self, key: &Key) -> bool {
         !key.is_new && self.filter.is_page_due()
     }
@@ -82,14 +82,14 @@ impl Keys {
         newest.map_or(0, |key| key.accepted.position.number)
     }
 
-    /// The hashes under which the journal may know a key. Call it before each [`Keys::answer_again`].
+    /// The idempotency key hashes to look up in the journal. Call before each [`Keys::answer_again`].
     pub(crate) fn hashes_to_look_up(
         &mut self,
         shard_term: &ShardTerm,
         key: &Key,
     ) -> [Option<u128>; 2] {
         self.forget_indexed(shard_term);
-        // Also for an aggregate without events, which may have receipts.
+        // Even an aggregate without events needs the lookup: it may have receipts.
         if key.is_new || self.pending.iter().any(|pending| pending.hash == key.hash) {
             return [None; 2];
         }
@@ -103,7 +103,7 @@ impl Keys {
         hashes
     }
 
-    /// Whether anything was stored under a key. `stored` is what the journal has under it.
+    /// Whether the idempotency key was used. `stored` holds the journal's records under it.
     pub(super) fn contains(&self, key: &Key, stored: &[Record]) -> bool {
         let is_pending = |hash| self.pending.iter().any(|pending| pending.hash == hash);
         !stored.is_empty()
@@ -178,7 +178,7 @@ impl Keys {
         }
     }
 
-    /// [`Self::earlier_reply`] for one spelling of the key.
+    /// [`Self::earlier_reply`] for the key's quoted or unquoted form.
     fn reply_under(
         &self,
         rules: &dyn Decider,
@@ -252,7 +252,7 @@ fn is_retry(
 /// Whether the reply that was stored for `principal` is withheld from this sender.
 fn is_foreign(term: &ShardTerm, key: &Key, origin: Option<&Origin>, principal: u128) -> bool {
     let sender = origin.and_then(|origin| origin.principal.as_deref());
-    // An application that sends a digest may authenticate its users itself.
+    // With a request digest, the embedding application may do its own authentication.
     let is_restricted = term.services().restricts_replays() || key.request_digest.is_some();
     // Commands from before authentication was enabled have no principal, and must stay retryable.
     is_restricted && principal != 0 && principal != principal_hash(sender.unwrap_or_default())
@@ -308,7 +308,7 @@ fn replay_answer(
     })))
 }
 
-/// The events of a stub, or of a record whose type this node does not have.
+/// Placeholder events for a redacted record or an unregistered type.
 fn nameless_views(record: &Record) -> Vec<EventView> {
     let view = |index| nameless_view(record.first_sequence + u64::from(index));
     (0..record.event_count).map(view).collect()

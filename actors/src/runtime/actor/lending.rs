@@ -4,9 +4,9 @@
 //! decides the transaction in its own handler and hands the states back. A task is spawned only to wait for the claims
 //! of unique values, and nothing depends on the caller.
 //!
-//! A single module revision decides. A participant whose code was replaced while it waited reloads, and arrives
-//! again before taking its next message. A module's transaction prepared under a replaced revision is refused here,
-//! and prepared again.
+//! One module revision must decide the whole transaction. A participant whose code was replaced while it waited
+//! reloads, and arrives again before taking its next message. A module's transaction prepared under a replaced revision
+//! is refused here, and prepared again.
 //!
 //! Invariant: every `Lend` arrives exactly once, at the latest on drop, so no participant waits forever.
 
@@ -35,14 +35,14 @@ use crate::runtime::types::Prepared;
 
 /// A transaction's request metadata.
 pub(crate) struct TransactionRequest {
-    /// The command name in its header.
+    /// The command name stored in the transaction's header.
     pub(crate) name: String,
-    /// The body, unless the transaction is a named one.
+    /// The body of a command list; `None` for a named transaction.
     pub(crate) list: Option<Bytes>,
-    /// The revision that has prepared it, if it is a module's.
+    /// The module revision that prepared the transaction, if any.
     pub(crate) revision: Option<u64>,
     pub(crate) key: Key,
-    /// The participant that keeps the key: the first, or the home of a lasting key.
+    /// The index of the participant that stores the idempotency key: 0, unless there is a `Home`.
     pub(crate) key_place: usize,
     pub(crate) fingerprint: Fingerprint,
     pub(crate) representation: bool,
@@ -57,7 +57,7 @@ pub(crate) struct Lend {
     /// The participant's index.
     place: usize,
     has_arrived: bool,
-    /// True until the participant finds the key unused.
+    /// True until the participant finds the idempotency key unused.
     may_have_key: bool,
 }
 
@@ -74,20 +74,20 @@ struct Waiting {
     reply: TransactionReply,
     arrivals: Vec<Option<Arrival>>,
     missing: usize,
-    /// Whether any participant may have stored something under the key.
+    /// Whether any participant may have stored the idempotency key.
     may_have_key: bool,
 }
 
 enum Arrival {
     Lent(Box<Loan>),
-    /// The participant has no state to lend. The failure waits for this ticket.
+    /// The participant has no state to lend. The failure is reported once this ticket commits.
     Declined(u64, Failure),
     /// The participant has the stored reply, or a conflicting use of the key.
     Answered(Earlier),
 }
 
 impl Lend {
-    /// One message per participant, in order, then one for the home unless it is a participant.
+    /// One message per participant, in order, plus one if another aggregate stores the idempotency key.
     pub(crate) fn for_all(
         term: Arc<ShardTerm>,
         request: TransactionRequest,
@@ -109,14 +109,16 @@ impl Lend {
         (0..count).map(|place| barrier.lend(place)).collect()
     }
 
-    /// The request, if this participant may hold its key, by being first in this or an earlier attempt.
+    /// The request, if this participant must look up the idempotency key. An earlier attempt may have stored it at any
+    /// participant.
     pub(super) fn own_request(&self) -> Option<&TransactionRequest> {
         let request = &self.barrier.request;
         let may_have_moved = !request.key.is_new && request.key.lasting.is_none();
         (self.place == request.key_place || may_have_moved).then_some(request)
     }
 
-    /// Whether this is the home of a lasting key that has its outcome, or whose timer is replaced or early.
+    /// For a non-expiring idempotency key stored here: whether it already has an outcome, or its timer is replaced or
+    /// not due.
     pub(super) fn must_not_run(&self, keys: &Keys, stored: &Stored) -> bool {
         let key = &self.barrier.request.key;
         key.lasting.is_some()
@@ -128,13 +130,13 @@ impl Lend {
                 }))
     }
 
-    /// Whether an earlier use of the key answers the transaction. A different request conflicts only at the first
-    /// participant, which stores the key, or if it had the same items.
+    /// Whether an earlier use of the idempotency key determines the reply. A different request conflicts only at the
+    /// first participant, which stores the key, or if it merely reordered the items.
     pub(super) fn is_answered_by(&self, earlier: &Earlier) -> bool {
         self.place == 0 || earlier.reply.is_some() || earlier.is_reordered
     }
 
-    /// `stored` is what the journal has under the key at this participant.
+    /// `stored` holds this participant's journal records under the idempotency key.
     pub(super) fn check_key(&mut self, keys: &Keys, stored: &[Record]) {
         self.may_have_key = self.may_have_key && keys.contains(&self.barrier.request.key, stored);
     }
@@ -143,7 +145,7 @@ impl Lend {
         self.arrive(Arrival::Lent(loan));
     }
 
-    /// Fails the transaction once `ticket` is committed, unless its key has a reply and no participant is erased.
+    /// Fails the transaction once `ticket` commits. A stored reply overrides this, unless a participant is erased.
     pub(super) fn decline(mut self, ticket: u64, failure: Failure) {
         self.arrive(Arrival::Declined(ticket, failure));
     }
@@ -240,7 +242,7 @@ impl Barrier {
                     declined = declined.or(Some((ticket, failure)));
                 }
                 Arrival::Answered(answer) => {
-                    // A reply wins over another request's use of the key at the first participant.
+                    // A stored reply at any participant overrides a key conflict at the first.
                     earlier = earlier.filter(|it| it.reply.is_some()).or(Some(answer));
                 }
             }

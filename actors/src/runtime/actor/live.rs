@@ -1,6 +1,6 @@
 //! A loaded aggregate: its state, and the handling of commands and reads.
 //!
-//! Everything except loading and the waits for an engine and for claims is synchronous. An `Err` from a method
+//! Only loading and waiting for a JavaScript engine or unique-value claims are async. An `Err` from a method
 //! quarantines the aggregate, because its state is no longer reliable.
 
 mod claiming;
@@ -57,7 +57,7 @@ pub(crate) struct Live {
     pub(crate) ticket: u64,
     /// Sequence number of the newest snapshot.
     snapshot_sequence: u64,
-    /// The keys of answered commands.
+    /// The idempotency keys of answered commands.
     pub(crate) keys: Keys,
     /// Position of the newest record that sets or cancels a timer; 0 if none since loading.
     pub(super) timers_position: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Live {
     pub(crate) is_stale: bool,
     /// How the current command or transaction changed the unique values.
     unique_change: Option<Box<Change>>,
-    /// The actor must finish this command before it takes another message.
+    /// A command awaiting unique-value claims. It must finish before the next message.
     pub(super) held: Option<Box<Held>>,
 }
 
@@ -129,8 +129,8 @@ impl Live {
                 term: shard_term.term(),
                 charge,
             };
-            // Only large states are charged; keeping those would double their memory. A module's state may
-            // change with a deployment, and an unverified one with its replay.
+            // Cache the JSON unless the state is large (charged), which would double its memory, or may change without
+            // a command: through a module deployment or a verifying replay.
             if view.charge.is_none()
                 && !self.rules.is_module()
                 && !self.folded.is_unverified
@@ -325,7 +325,7 @@ impl Live {
                 is_lasting,
             )
         {
-            // A newer leader may have stored the command without this node knowing.
+            // Answer through the leadership check: a newer leader may have stored the command.
             return Ok(Plan::Answer(Answer::Failed(failure)));
         }
         if store && let Err(failure) = services.revisions.fences.check(&*self.rules, events) {
@@ -404,7 +404,7 @@ impl Live {
         }
     }
 
-    /// Replies to a command without events. Under a lasting key, its outcome is stored first.
+    /// Replies to a command without events. If its idempotency key never expires, the outcome is stored first.
     fn answer(
         &mut self,
         stream: &StreamName,
@@ -430,7 +430,7 @@ impl Live {
         term.sequencer().answer_after(self.ticket, answer, reply);
     }
 
-    /// Appends a record and remembers its key. Returns its last position, or `None` if the term has ended.
+    /// Appends a record and remembers its idempotency key. Returns its last position, or `None` if the term has ended.
     fn append(
         &mut self,
         term: &ShardTerm,

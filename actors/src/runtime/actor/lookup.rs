@@ -8,13 +8,13 @@ use crate::runtime::shard_term::ShardTerm;
 
 /// What a command needs from the journal.
 pub(super) struct Lookup<'a> {
-    /// The hashes of its key's spellings.
+    /// Hashes of the idempotency key's quoted and unquoted forms.
     hashes: [Option<u128>; 2],
-    /// The name of the timer that sent it.
+    /// The timer that sent the command, by name.
     timer: Option<&'a str>,
     /// The position that the index must reach to show the aggregate's current timers.
     timers_position: u64,
-    /// Whether it would erase an aggregate without events.
+    /// Whether the command erases an aggregate without events.
     erases_empty: bool,
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Lookup<'a> {
 pub(super) struct Stored {
     /// The records of earlier commands with the same key.
     pub(super) records: Vec<Record>,
-    /// The sequence number and effect number of the indexed timer of that name.
+    /// The sequence number and effect number of the pending timer that `Lookup::timer` names.
     pub(super) timer: Option<(u64, u32)>,
     /// Whether an aggregate without events has schedules or receipts. Checked only for erasures.
     pub(super) has_requests: bool,

@@ -17,7 +17,7 @@ use crate::runtime::sequencer::Reply;
 pub(crate) enum AggregateMessage {
     /// Decide a command.
     Command(Box<CommandMessage>),
-    /// Reply with the state: the real one, unless it is for a client.
+    /// Reply with the state, through `present` if there is an `Audience`.
     Read(Reply, Option<Audience>),
     /// Lend the state to a transaction, and wait until it is back.
     Lend(Lend),
@@ -33,7 +33,7 @@ pub(crate) enum Instruction {
     Decide(AnyCommand),
     /// The built-in erasure.
     Erase,
-    /// Nothing is to be decided: this is the answer.
+    /// Reply with this answer, without deciding.
     Answer(Box<Answer>),
 }
 
@@ -63,11 +63,11 @@ pub(crate) struct Key {
     pub(crate) request_id: Option<u64>,
     /// Set if the key never expires.
     pub(crate) lasting: Option<Arc<Lasting>>,
-    /// As in the command's envelope.
+    /// See `CommandEnvelope::is_internal`.
     pub(crate) is_internal: bool,
-    /// As in the command's envelope.
+    /// See `CommandEnvelope::request_digest`.
     pub(crate) request_digest: Option<[u8; 16]>,
-    /// Its aggregate is erased. Stubs have no fingerprint, so any use of the key counts as the same request.
+    /// The aggregate is erased. Redacted records have no fingerprint, so any reuse of the key counts as a retry.
     pub(super) is_of_erased: bool,
 }
 
@@ -92,12 +92,12 @@ impl Key {
         }
     }
 
-    /// The same text, for a record that no retry looks up.
+    /// A copy of the key that the journal will not index.
     pub(super) fn unindexed(&self) -> Self {
         Self::new(self.text.clone(), true, false, None, None)
     }
 
-    /// Whether an effect sent the command. Its key is then unique and has one spelling.
+    /// Whether an effect sent the command. Its key is then unique and never quoted.
     pub(crate) fn is_of_effect(&self) -> bool {
         self.lasting.as_ref().is_some_and(|key| key.cause.is_some())
     }
@@ -125,7 +125,7 @@ impl Key {
         }
     }
 
-    /// The key's other spelling and its hash, if the key may have been used before.
+    /// The key with quotes added or removed, and its hash; `None` for new keys and effects.
     pub(crate) fn other_spelling(&self) -> Option<(String, u128)> {
         if self.is_new || self.is_of_effect() {
             return None;
@@ -151,12 +151,10 @@ impl AggregateMessage {
         }
     }
 
-    /// Whether it asks for the aggregate's erasure.
     pub(crate) fn is_erasure(&self) -> bool {
         matches!(self, Self::Command(message) if matches!(message.command, Instruction::Erase))
     }
 
-    /// The message's reply channel, if any.
     pub(crate) fn into_reply(self) -> Option<Reply> {
         match self {
             Self::Command(command) => Some(command.reply),

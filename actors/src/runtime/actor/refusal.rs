@@ -1,7 +1,7 @@
 //! Stores a [refusal](crate::format::lasting::Refusal::command) for an aggregate that has no usable state.
 //!
-//! The refusal passes through the aggregate's mailbox, which serializes it with the command under the same key:
-//! whichever comes second gets the first one's outcome.
+//! The refusal passes through the aggregate's mailbox, which serializes it with the command under the same idempotency
+//! key: whichever comes second gets the first one's outcome.
 
 use super::keys::{Keys, PendingKey, principal_hash};
 use super::message::{CommandMessage, Instruction};
@@ -13,8 +13,7 @@ use crate::format::lasting::Receipt;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::ShardTerm;
 
-/// Answers a command whose key has no outcome, for an aggregate that is quarantined for this reason. `ticket`
-/// is that of the aggregate's newest record.
+/// Answers a new command for a quarantined aggregate. `ticket` identifies the aggregate's newest record.
 pub(super) fn store_or_fail(
     stream: &StreamName,
     term: &ShardTerm,
@@ -46,7 +45,7 @@ pub(super) fn store_or_fail(
     store_receipt(term, (keys, ticket), &request, receipt, message.reply);
 }
 
-/// Appends a receipt, remembers its key, and moves `ticket` to it.
+/// Appends a receipt, remembers its idempotency key, and advances `ticket`.
 pub(super) fn store_receipt(
     term: &ShardTerm,
     (keys, ticket): (&mut Keys, &mut u64),

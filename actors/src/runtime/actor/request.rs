@@ -1,4 +1,4 @@
-//! Builds the records of a decided request: that of a command's events, a receipt, or the header of a group.
+//! Builds a decided request's records: events, a receipt or a transaction header.
 
 use jiff::Timestamp;
 
@@ -30,12 +30,11 @@ pub(super) struct Request<'a> {
     pub(super) dry_run: bool,
     pub(super) traceparent: &'a str,
     pub(super) circumstances: CommandMetadata<'a>,
-    /// Set for a command of a transaction: the time of its group. The group is checked as a whole for room
-    /// and size.
+    /// The transaction's time, if the command is part of one. Disk space and size are then checked per transaction.
     pub(super) group_time_us: Option<i64>,
 }
 
-/// The [`Request`] of a single command, which may have to wait for its claims.
+/// An owned [`Request`], for a command that may wait for unique-value claims.
 pub(super) struct OwnedRequest {
     pub(super) name: String,
     pub(super) key: Key,
@@ -75,7 +74,7 @@ pub(super) struct Content<'a> {
     pub(super) state: Option<StateHash>,
     pub(super) section: Option<&'a Section>,
     pub(super) step_id: Option<StepId>,
-    /// A group header, which replaces `section`.
+    /// A transaction header, which replaces `section`.
     pub(super) header: Option<&'a Header>,
 }
 
@@ -85,8 +84,8 @@ impl Request<'_> {
         self.key.lasting.as_ref()?.cause.as_ref()
     }
 
-    /// `None` unless an effect sent the command at format 3: earlier releases would publish its events under
-    /// different ids.
+    /// The saga step id, if an effect sent the command. `None` below format 3, because older releases would publish the
+    /// events under different ids.
     pub(super) fn step_id(&self, term: &ShardTerm, events: &[EventView]) -> Option<StepId> {
         let cause = self.cause();
         let cause = cause.filter(|_| term.services().journal.is_at_format_3())?;
@@ -135,8 +134,8 @@ impl Request<'_> {
         })
     }
 
-    /// A key has at most one receipt, so each is the only event of a stream named after target and key.
-    /// The journal indexes it under the target's key.
+    /// Each receipt has its own stream, named after the target and idempotency key, which is unique. The journal
+    /// indexes the key under the target.
     fn receipt_stream(&self, target: &StreamName) -> Result<StreamName, CodecError> {
         let id = hash_key(&format!("{target} {}", self.key.text));
         StreamName::new(BOOKKEEPING_TYPE, &format!("{id:032x}")).map_err(CodecError::encoding)
@@ -162,7 +161,8 @@ impl Request<'_> {
         })
     }
 
-    /// A key can be used again after it has expired, so a header's stream is named after its first member.
+    /// Builds a transaction header. Its stream is named after the first record, because expired idempotency keys can be
+    /// reused.
     pub(super) fn header(
         &self,
         header: &Header,

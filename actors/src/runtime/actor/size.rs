@@ -3,7 +3,7 @@
 use crate::format::state_hash::encoded_len;
 use crate::replay::rules::{DynState, Rules};
 
-/// Smaller states use less memory than their actors, whose number is bounded.
+/// Below this size a state is smaller than its actor, so the actor limit already bounds its memory.
 const LARGE_STATE_BYTES: usize = 4096;
 
 #[derive(Clone)]
@@ -37,7 +37,7 @@ impl StateSize {
         self.measured
     }
 
-    /// What counts against the node's limit: 0 for a small state.
+    /// Bytes counted against the node's memory limit; 0 for a small state.
     pub(super) fn large_bytes(&self) -> usize {
         match self.measured {
             ..LARGE_STATE_BYTES => 0,

@@ -13,7 +13,7 @@ pub(super) fn changes_timers(effects: &[StoredEffect]) -> bool {
     })
 }
 
-/// Whether the timer that sent a command under this key is due later than now.
+/// Whether the command comes from a timer that is not yet due.
 pub(super) fn is_early(term: &ShardTerm, key: &Key) -> bool {
     let cause = key.lasting.as_ref().and_then(|key| key.cause.as_ref());
     let due_us = cause.and_then(|cause| cause.timer_due_us);

@@ -22,7 +22,7 @@ impl Leadership {
         &self.term.phase.current
     }
 
-    /// Refuses work that needs a shard which takes commands.
+    /// Fails unless the shard accepts commands.
     ///
     /// # Errors
     /// [`Failure::sealed`] or [`Failure::standby`].
@@ -31,7 +31,7 @@ impl Leadership {
         self.term.phase.require_serving()
     }
 
-    /// The released position after a barrier that does not wait for the index. Success also shows that
+    /// The last acknowledged position, after a read barrier that skips waiting for the index. Success also shows that
     /// [`Self::phase`] was current when the call began.
     ///
     /// # Errors
@@ -44,7 +44,7 @@ impl Leadership {
         Ok(self.term.sequencer().released_position())
     }
 
-    /// If the change applies, commits `gap` and the new phase as the term's last records. Works on a full disk.
+    /// If the change applies, commits the `gap` records and the new phase, ending the term. Works on a full disk.
     ///
     /// # Errors
     /// When the term is ending, the node is overloaded, or a member may be unable to read the record.
@@ -55,7 +55,7 @@ impl Leadership {
         gap: Vec<Record>,
     ) -> Result<(), Failure> {
         let Some(next) = self.phase().after(change) else {
-            // It might apply to a newer phase than this term's.
+            // Confirm that our phase is current: the change might apply to a newer one.
             return self.head().await.map(drop);
         };
         let services = self.term.services();
@@ -71,7 +71,8 @@ impl Leadership {
         answered(receiver).await.map_err(repeatable)
     }
 
-    /// The mark of this number; for `None` the newest, after a barrier. Works in every phase.
+    /// The standby's progress `Mark` with this number, or for `None` the newest after a read barrier. Works in every
+    /// phase.
     ///
     /// # Errors
     /// When the term has ended, the node is overloaded or the journal fails.
@@ -87,8 +88,8 @@ impl Leadership {
         Ok(newest.clone())
     }
 
-    /// If the newest mark is number `after` (0 for none), appends the records at new positions and the next mark as
-    /// one log entry, and waits until they are indexed. Returns the newest mark either way.
+    /// Appends the copied records at new positions, plus a progress `Mark`, as one log entry, and waits until they are
+    /// indexed. Appends nothing unless the newest mark is number `after` (0 for none). Returns the newest mark.
     ///
     /// # Errors
     /// As for [`Self::mark`], and when the disk is full. [`FailureKind::Internal`] outside [`Phase::Standby`], and
@@ -101,7 +102,7 @@ impl Leadership {
         content: Vec<u8>,
     ) -> Result<Option<Mark>, Failure> {
         if !matches!(self.phase(), Phase::Standby(_)) {
-            return Err(internal("only a standby's shard takes copied records"));
+            return Err(internal("only a standby's shard accepts copied records"));
         }
         check_batch(&records)?;
         let stream = self.mark_stream()?;
@@ -126,7 +127,7 @@ impl Leadership {
         phase::mark_stream(self.shard(), shards).map_err(internal)
     }
 
-    /// Advances `known` by an exponential search, which takes one read if it is the newest mark already.
+    /// Advances `known` to the newest `Mark` by exponential search; one read if already current.
     async fn find_newest_mark(
         &self,
         stream: &StreamName,
@@ -217,7 +218,7 @@ fn check_batch(records: &[Record]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Changes and batches are safe to repeat, so an unknown outcome is reported as a reason to ask the next leader.
+/// Turns `OutcomeUnknown` into a retryable `NoLeader`, since phase changes and copied batches are idempotent.
 fn repeatable(failure: Failure) -> Failure {
     match failure.kind {
         FailureKind::OutcomeUnknown => Failure::new(
@@ -232,7 +233,7 @@ fn internal(error: impl ToString) -> Failure {
     Failure::new(FailureKind::Internal, error.to_string())
 }
 
-/// The type of phase changes and marks, registered so that readers of the log know it.
+/// The type of phase changes and standby progress records, registered so that readers of the log know it.
 #[derive(Debug)]
 pub struct PhaseLog;
 

@@ -65,7 +65,7 @@ impl CommandModel {
         access: Access,
     ) -> Result<Admitted<'_>, Failure> {
         let erased = self.erased(kind, stream).map_err(|failure| {
-            // The phase comes first: a standby may lack a type that its source has.
+            // Report a sealed or standby shard first: a standby may lack its source's types.
             let serving = self.serving(stream).ok();
             let refusal = serving.and_then(|(_, it)| it.phase.admit(stream, access).err());
             refusal.unwrap_or(failure)
@@ -153,7 +153,7 @@ impl CommandModel {
             })
     }
 
-    /// The code of a type for a request to this stream, unless its events may not be read yet.
+    /// Looks up a type's code. Fails if its events may not be read yet.
     pub(super) fn erased(
         &self,
         name: &str,

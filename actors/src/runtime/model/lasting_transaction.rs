@@ -1,8 +1,9 @@
-//! Runs a transaction that an effect, a timer or an inbox has sent to its [home](crate::format::effects::transactions).
+//! Runs a transaction from an effect, timer or inbox. Its [home](crate::format::effects::transactions) is the aggregate
+//! that stores its idempotency key.
 //!
 //! The home takes part in the decision, and declines if the key is used or the timer must not fire. Events are stored
-//! together with their receipt. Any other result goes through the home's mailbox as a ready answer, which is treated
-//! like a command's: an earlier outcome wins, a replaced timer is dropped, and a new outcome gets its receipt.
+//! together with their receipt. Any other result goes through the home's mailbox like a command's answer: an earlier
+//! outcome wins, a replaced timer is dropped, and a new outcome gets its receipt.
 
 use std::sync::Arc;
 
@@ -79,7 +80,7 @@ impl CommandModel {
         request: &CommandRequest,
         lasting: &Lasting,
     ) -> Result<(), Failure> {
-        // An effect's key begins with its source's type.
+        // An effect's idempotency key starts with the sender's type.
         if lasting.cause.is_some()
             && let Some(key) = &request.idempotency_key
             && let Some((source, _)) = key.split_once('/')
@@ -103,7 +104,7 @@ fn as_answer(home: &StreamName, unstored: TransactionAnswer) -> Answer {
             None => rejected(&code, "its own rules have rejected it"),
         },
         TransactionAnswer::Aborted { answer, .. } => answer,
-        // Its sender has passed this check, so the code or the layout has changed since.
+        // This check passed when the transaction was sent, so the code or layout has changed.
         TransactionAnswer::Invalid(InvalidTransaction::CrossPartition(_)) => rejected(
             transactions::CROSS_PARTITION_CODE,
             "its aggregates no longer share a partition",

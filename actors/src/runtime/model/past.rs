@@ -20,7 +20,7 @@ use crate::runtime::shard_term::{ShardTerm, overloaded};
 
 /// The bytes charged per requested event.
 const EXPECTED_EVENT_BYTES: usize = 1024;
-/// Records of a history's first read, when nothing is known of their size.
+/// The record limit of the first read, when record sizes are unknown.
 const FIRST_CHUNK: usize = 16;
 /// The most records in each later read.
 const MAX_CHUNK: usize = 256;
@@ -56,7 +56,7 @@ impl CommandModel {
                 (journal.fetch_stream(shard, stream, next, chunk).await).map_err(unreadable)?;
             let mut has_stub = records.iter().any(is_erased);
             if records.is_empty() && bytes == 0 && next > 1 {
-                // A page past the end does not reveal an erasure.
+                // A page past the end is empty, so check the first record for an erasure.
                 let first = journal.fetch_stream(shard, stream, 1, 1).await;
                 has_stub = first.map_err(unreadable)?.iter().any(is_erased);
             }
@@ -114,7 +114,7 @@ impl CommandModel {
         self.state_for(stream, at, None).await
     }
 
-    /// [`Self::state_at`] in the form for a client; the real state for `None`.
+    /// Like [`Self::state_at`], applying `present` if `audience` is set.
     #[doc(hidden)]
     pub async fn state_for(
         &self,

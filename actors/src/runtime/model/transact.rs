@@ -46,7 +46,7 @@ impl CommandModel {
         Box::pin(self.transact_in_module(term, name, &transaction)).await
     }
 
-    /// The aggregates of a transaction, by this node's revision.
+    /// A transaction's participants under this node's module revision.
     #[doc(hidden)]
     pub async fn participants(
         &self,
@@ -95,7 +95,7 @@ impl CommandModel {
         }
     }
 
-    /// Fails if a transaction may be invalid only under this revision, and the cluster has a later one.
+    /// Answers `Invalid`, or fails retryably if a newer module revision might accept the transaction.
     fn refuse_transaction(
         &self,
         invalid: InvalidTransaction,
@@ -125,7 +125,7 @@ impl CommandModel {
         Ok(TransactionAnswer::Invalid(invalid))
     }
 
-    /// `revision` is the one that prepared a module's transaction.
+    /// `revision` is the module revision that prepared the transaction, if any.
     async fn run_transaction(
         &self,
         term: Option<u64>,
@@ -203,7 +203,7 @@ impl CommandModel {
         let lasting = transaction.home.map(|it| Arc::clone(&it.lasting));
         let mut key = self.take_key(&mut request, lasting);
         key.request_digest = transaction.request_digest;
-        // No command has such a name, so none counts as a retry of a transaction.
+        // The prefixed name keeps commands from matching a transaction's fingerprint.
         let name = command_name(&request.command);
         TransactionRequest {
             fingerprint: key.fingerprint(&name, &request.body),

@@ -1,7 +1,7 @@
 //! Finds the previous public event of an aggregate, by mapping its earlier events again.
 //!
 //! Invariant: the result depends only on the stream and the mapping, so a repeated message is the same whatever was
-//! cached. An event whose mapping fails counts as public, because a receiver has missed it.
+//! cached. An event whose mapping fails counts as public, so that receivers notice the gap.
 
 use super::{JsonMapping, PublicEvent, UnmappedEvent};
 use crate::api::names::ShardId;

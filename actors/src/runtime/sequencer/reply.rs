@@ -21,12 +21,12 @@ impl Reply {
         (Self { sender, permit }, receiver)
     }
 
-    /// Access to the permit, to add the aggregate's share.
+    /// The request's admission permit.
     pub fn permit(&mut self) -> &mut Permit {
         &mut self.permit
     }
 
-    /// Sends a failure that reveals no state, and so needs no receipt.
+    /// Sends a failure that reveals no state, and so needs no `Committed` proof.
     pub fn fail(self, failure: Failure) {
         self.send(Answer::Failed(failure));
     }

@@ -13,7 +13,7 @@ use crate::runtime::sequencer::Sequencer;
 #[derive(Debug)]
 pub(crate) struct SpareActors {
     actors: Mutex<Vec<ActorCell>>,
-    /// How many more the whole node may keep.
+    /// How many more spare actors the node may keep.
     room: Arc<AtomicUsize>,
 }
 

@@ -50,7 +50,7 @@ impl CallHandler {
         }
     }
 
-    /// The endpoint that it needs and this node lacks.
+    /// The endpoint that the handler needs, if this node lacks it.
     #[doc(hidden)]
     #[must_use]
     pub fn missing_endpoint(&self) -> Option<&str> {
@@ -143,7 +143,7 @@ impl TypeRegistry {
         }
     }
 
-    /// Checks that an aggregate of this type will take a reply to its effect, whose outcome is not known yet.
+    /// Checks that the sender accepts an effect's reply command, using a placeholder outcome.
     ///
     /// # Errors
     /// The failure that sending it would give.
@@ -155,7 +155,7 @@ impl TypeRegistry {
         reply: &Reply,
     ) -> Result<(), Failure> {
         let is_module = self.activated_by(source_type).is_some();
-        // Only Rust has a placeholder of the output's type.
+        // Only Rust replies already hold a placeholder of the output's type.
         let sample = match delivery.fills_output(reply) && !is_module {
             true => reply.command.clone(),
             false => reply.filled("rejected"),

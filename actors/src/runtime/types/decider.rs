@@ -1,4 +1,4 @@
-//! What an actor needs of an aggregate type's code, besides the [`Rules`] of replay.
+//! The domain code interface for actors, extending replay's [`Rules`].
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -47,13 +47,13 @@ pub(crate) struct Decision {
     pub(crate) unique: Option<Box<Change>>,
 }
 
-/// Fails where a transaction sends the command of another Rust type with the same type name.
+/// Downcasts a command. Fails if a transaction used a different Rust type with the same `TYPE`.
 pub(crate) fn typed_command<C: Any>(command: AnyCommand) -> Result<C, Refused> {
     let other_type = |_| Refused::Broken(RuleError::new("the command is of another type"));
     Ok(*command.downcast().map_err(other_type)?)
 }
 
-/// Replaces the text of an internal failure, which may quote what `present` hides, and leaves it in a log.
+/// Moves an internal failure's text to the log, because it may quote state that `present` hides.
 pub(crate) fn mask(stream: &StreamName, failure: &mut Failure) {
     if failure.kind != FailureKind::Internal {
         return;
@@ -62,7 +62,7 @@ pub(crate) fn mask(stream: &StreamName, failure: &mut Failure) {
     let log = if failure.is_of_module() {
         "`phalanx modules logs`"
     } else {
-        tracing::error!(%stream, reason = %failure.detail, "a decision on a presented state failed");
+        tracing::error!(%stream, reason = %failure.detail, "a command failed; `present` hides the reason from the client");
         "the log of the shard's leader"
     };
     failure.detail =
@@ -71,15 +71,15 @@ pub(crate) fn mask(stream: &StreamName, failure: &mut Failure) {
 
 /// The commands of one aggregate type.
 pub(crate) trait Decider: Rules {
-    /// Whether its code can change while the node runs, and its calls wait for an engine.
+    /// Whether this is module code, which is replaceable at run time and waits for a JavaScript engine.
     fn is_module(&self) -> bool {
         self.revision().is_some()
     }
 
-    /// Adds a result that the node has refused to a module's own log.
+    /// Writes to the module's log why the node refused its result.
     fn log_refusal(&self, _failure: &Failure) {}
 
-    /// The error text that is safe to log. A module's may quote personal data, and logs are never purged.
+    /// The error text that is safe to log. A module's text may quote personal data, and logs are never purged.
     fn loggable<'a>(&self, reason: &'a str) -> &'a str {
         match self.is_module() {
             true => "withheld, because a module's text may quote personal data",
@@ -90,7 +90,7 @@ pub(crate) trait Decider: Rules {
     /// The error text for a client. The code's own text may quote what `present` hides.
     fn disclosable<'a>(&self, reason: &'a str) -> &'a str {
         match self.presents() {
-            // Parked effects resume by this text.
+            // Keep this phrase: resuming parked effects depends on it.
             true if needs_newer_build(reason) => NEWER_BUILD,
             true => "its code has failed; the leader's or the module's log says why",
             false => reason,
@@ -155,7 +155,7 @@ pub(crate) trait Decider: Rules {
     fn erase(&self, state: &DynState, context: &Context<'_>)
     -> Result<Declared, Cow<'static, str>>;
 
-    /// Whether the type has an `erase` function. For Rust types, the default's refusal is the only sign.
+    /// Whether the type has an `erase` function. Rust types are probed for the default's `NOT_ERASABLE`.
     fn is_erasable(&self, context: &Context<'_>) -> bool {
         let refusal = fold::guarded(|| Ok(self.erase(&self.initial(), context).err()));
         !matches!(refusal, Ok(Some(reason)) if reason == NOT_ERASABLE)

@@ -89,7 +89,7 @@ impl ErasedType {
         }
     }
 
-    /// The command to decide, or the answer that it gets unless its key has a stored reply.
+    /// Parses a request into an instruction. A stored reply under its idempotency key still takes precedence.
     fn prepare(
         &self,
         shard_term: &ShardTerm,
@@ -106,7 +106,7 @@ impl ErasedType {
             return Ok(Instruction::Erase);
         }
         let command = self.parse(name, body, is_trusted)?;
-        // An effect's key begins with its source's type.
+        // An effect's idempotency key starts with the sender's type.
         if key.is_of_effect()
             && let Some((source, _)) = key.text.split_once('/')
             && let Some(types) = shard_term.services().types.get()
@@ -123,7 +123,7 @@ impl ErasedType {
         match self.validate(name, body, is_trusted) {
             Ok(()) => Ok(Instruction::Decide(command)),
             Err(failure) if key.is_new => Err(failure),
-            // It may be the retry of a command that was stored under a looser schema.
+            // Defer the failure: this may retry a command stored under a looser schema.
             Err(failure) => Ok(Instruction::Answer(Box::new(Answer::Failed(failure)))),
         }
     }
@@ -177,7 +177,7 @@ impl ErasedType {
         });
     }
 
-    /// Parses a command and drops it.
+    /// Validates a command without sending it.
     pub(crate) fn check_command(
         &self,
         name: &str,
@@ -207,7 +207,7 @@ impl ErasedType {
         self.validate(name, body, false)
     }
 
-    /// From now on, the commands of clients must fit their schemas.
+    /// Enables schema validation of client commands.
     pub(crate) fn validate_commands(&self) -> Result<(), SchemaError> {
         let schemas = self.rules.command_schemas()?;
         self.schemas.get_or_init(|| schemas);
@@ -233,7 +233,7 @@ impl ErasedType {
         });
     }
 
-    /// Makes the aggregate a participant of the transaction that has this reply.
+    /// Finds or starts a transaction participant's actor, adding it to `reply`'s permit.
     pub(crate) fn lender(
         &self,
         shard_term: &Arc<ShardTerm>,
@@ -297,7 +297,6 @@ impl ErasedType {
         })
     }
 
-    /// The steps that bring a stream's snapshots up to date.
     pub(crate) fn refresh_snapshots(&self, target: Target) -> Box<dyn SnapshotRefresh> {
         Box::new(Refresh::new(self.rules.clone(), target))
     }

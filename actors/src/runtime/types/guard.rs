@@ -42,7 +42,7 @@ impl TypeRegistry {
                 }
             };
         }
-        // If the guard saw no target, it must still be absent on delivery.
+        // If the guard saw that the target does not exist, require that on delivery.
         let precondition = match states.get(&delivery.target) {
             Some(None) => Precondition::Absent,
             _ => delivery.precondition,

@@ -74,7 +74,7 @@ pub enum TransactionSetupError {
     },
 }
 
-/// A parsed request's decision. The transaction's own rejection is already an answer.
+/// Decides a parsed transaction. Its own rejection is returned as an `Answer`.
 pub(crate) type Decide = Box<dyn FnOnce(&mut Tx<'_>) -> Result<(), Abort<Box<Answer>>> + Send>;
 
 /// Parses a body and names its participants.
@@ -83,7 +83,6 @@ type Parse = fn(&[u8], &mut Participants) -> Result<Decide, Mismatch>;
 /// See [`variant::renamed_struct_field`].
 type RenamedField = fn(&[u8]) -> Option<String>;
 
-/// A transaction with a name.
 #[derive(Debug, Clone)]
 pub(super) enum Named {
     Rust(Arc<Registered>),
@@ -106,7 +105,7 @@ impl Named {
         }
     }
 
-    /// From now on, bodies must fit the schema. A module's always must.
+    /// Enables schema validation of request bodies. Modules always validate.
     pub(super) fn validate(&self) -> Result<(), SchemaError> {
         if let Self::Rust(known) = self {
             let TransactionDescription { name, schema, .. } = &known.description;
@@ -151,15 +150,15 @@ impl Schemas for ParticipantTypes {
 /// A request that is ready to be decided.
 pub(crate) struct Prepared {
     streams: Vec<StreamName>,
-    /// `Err` is a schema violation, deferred until after the key lookup: the request may retry one stored under a
-    /// looser schema.
+    /// `Err` is a schema violation, deferred until after the idempotency key lookup: the request may retry one stored
+    /// under a looser schema.
     decide: Result<Decide, Box<Aborted>>,
-    /// Set if the commands must be checked as they are sent. Those of a list are checked beforehand.
+    /// Set if commands are validated as they are sent. A client's command list is validated beforehand.
     schemas: Option<ParticipantTypes>,
 }
 
 impl Prepared {
-    /// For a decision that checks its commands itself.
+    /// `decide` must validate its commands itself.
     pub(crate) fn new(streams: Vec<StreamName>, decide: Result<Decide, Failure>) -> Self {
         Self {
             streams,
@@ -173,7 +172,7 @@ impl Prepared {
         &self.streams
     }
 
-    /// Runs the transaction. A panic of its code is a failure; after any `Err` the members are to be dropped.
+    /// Runs the transaction, turning a panic into a failure. After any `Err`, discard `members`.
     pub(crate) fn decide(self, members: &mut dyn Members) -> Result<(), Box<Aborted>> {
         let decide = self.decide?;
         let mut tx = Tx::new(&self.streams, members);
@@ -274,7 +273,7 @@ impl TypeRegistry {
         }
     }
 
-    /// The aggregate that is to keep a transaction's lasting key: the `owner` of its timer, or else its first
+    /// The aggregate that will store a transaction's idempotency key: its timer's `owner`, or else its first
     /// participant.
     ///
     /// # Errors
@@ -299,7 +298,7 @@ impl TypeRegistry {
         Ok(streams.swap_remove(0))
     }
 
-    /// Checks that a transaction exists, and takes this stored body.
+    /// Checks that a transaction exists, and accepts this stored body.
     ///
     /// # Errors
     /// The failure that sending it would give.

@@ -12,10 +12,10 @@ use super::{TypeRegistry, variants};
 use crate::api::aggregate::Aggregate;
 use crate::format::variant::{self, Mismatch, brief};
 
-/// Names the schema of a command enum. Nothing is fetched from there.
+/// A placeholder URL for the command schema; never fetched.
 const URL: &str = "phalanx:///commands";
 
-/// The format of `#[schemars(ip)]`, which is not one of the standard's.
+/// The non-standard format of `#[schemars(ip)]`.
 const IP: Format = Format {
     name: "ip",
     func: check_ip,
@@ -74,7 +74,7 @@ impl CommandSchemas {
         Self::compile(A::TYPE, vec![(URL.to_owned(), root)], names)
     }
 
-    /// The body of a transaction, as the only command of that name.
+    /// Compiles a transaction's schema as a single command called `name`.
     pub(super) fn of_transaction(name: &'static str, schema: Value) -> Result<Self, SchemaError> {
         let names = vec![(name.to_owned(), URL.to_owned())];
         Self::compile(name, vec![(URL.to_owned(), schema)], names)
@@ -93,7 +93,7 @@ impl CommandSchemas {
         Self::compile(owner, documents, names)
     }
 
-    /// `documents` are by address, and `names` has each command with the address of its schema within them.
+    /// `documents` maps URLs to schemas; `names` maps commands to their schema URLs.
     fn compile(
         aggregate_type: &'static str,
         documents: Vec<(String, Value)>,
@@ -104,7 +104,7 @@ impl CommandSchemas {
             reason,
         };
         let mut compiler = Compiler::new();
-        // The default loader reads files; this one knows no scheme.
+        // The default loader reads files; this one loads nothing.
         compiler.use_loader(Box::new(SchemeUrlLoader::new()));
         compiler.enable_format_assertions();
         compiler.register_format(IP);
@@ -125,7 +125,7 @@ impl CommandSchemas {
         self.by_name.contains_key(name)
     }
 
-    /// Checks the body of a command. One without a schema has nothing to violate.
+    /// Validates a command's body, if it has a schema.
     pub(crate) fn check(&self, name: &str, body: &[u8]) -> Result<(), Mismatch> {
         match self.has(name) {
             true => self.check_value(name, &variant::parse_object(body)?),
@@ -149,7 +149,7 @@ impl CommandSchemas {
     }
 }
 
-/// Removes `multipleOf` violations caused by rounding. boon requires a whole quotient, which 19.99 / 0.01 is not in
+/// Removes `multipleOf` violations caused by rounding. boon requires an integer quotient, which 19.99 / 0.01 is not in
 /// binary, and its keywords cannot be overridden.
 fn without_rounding<'s, 'v>(mut error: ValidationError<'s, 'v>) -> Option<ValidationError<'s, 'v>> {
     let count = error.causes.len();
@@ -175,7 +175,7 @@ fn without_rounding<'s, 'v>(mut error: ValidationError<'s, 'v>) -> Option<Valida
     (!is_valid).then_some(error)
 }
 
-/// Both numbers and their quotient are each off by at most half an epsilon. A whole step is exact.
+/// Tolerates half an epsilon of rounding each in `value`, `step` and their quotient. Integer steps get no tolerance.
 fn is_rounded_multiple(value: f64, step: f64) -> bool {
     let quotient = (value / step).abs();
     step.fract() > 0.0 && (quotient - quotient.round()).abs() <= 2.0 * f64::EPSILON * quotient

@@ -9,7 +9,7 @@ use crate::api::unique::VALUE_TAKEN;
 
 /// Adds `value-taken` to the rejections of a type with these unique functions.
 ///
-/// A code has one schema. So if the type declares this one itself, that schema is widened to fit both forms.
+/// Each rejection code has one schema, so a type's own `value-taken` is widened to fit both forms.
 pub(crate) fn with_value_taken(
     mut rejections: Vec<VariantDescription>,
     names: &BTreeSet<&str>,

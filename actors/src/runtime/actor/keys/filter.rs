@@ -1,17 +1,17 @@
-//! A Bloom filter of one aggregate's keys, which lets new keys skip the journal lookup.
+//! A Bloom filter of one aggregate's idempotency keys, which lets new keys skip the journal lookup.
 //!
 //! Commands fill it from the index page by page, in hash order, so no command waits for a long scan, and the scan
 //! costs about as much as the lookups meanwhile. A full filter is rebuilt larger, without the keys that have left
 //! the index.
 //!
-//! Invariant: it rules out no key that has an index row or will get one in this term. Such a key was indexed before
-//! the first page, was pending then, or is inserted when its record is appended.
+//! Invariant: no false negatives for keys that are indexed, or will be in this term. Each such key was indexed or
+//! pending at the first page read, or is inserted on append.
 
 use crate::api::names::StreamName;
 use crate::runtime::shard_term::ShardTerm;
 
 const PAGE_KEYS: usize = 512;
-/// Keyed commands before each page.
+/// The number of commands with idempotency keys between page reads.
 const PAGE_INTERVAL: u32 = 4;
 /// The interval after a failed page read or a lack of memory.
 const RETRY_INTERVAL: u32 = 256;
@@ -26,7 +26,7 @@ pub(super) struct KeyFilter {
     /// Empty before the first page.
     words: Box<[u64]>,
     inserted: usize,
-    /// The least hash of the next page; `None` after the last.
+    /// The next page's starting hash; `None` once the scan is complete.
     unscanned: Option<u128>,
     commands_until_page: u32,
 }
@@ -94,7 +94,7 @@ impl KeyFilter {
         let last = page.last().filter(|_| page.len() >= PAGE_KEYS);
         let unscanned = last.and_then(|last| last.checked_add(1));
         if self.words.is_empty() {
-            // Hashes are uniform, so the first page's share of their range is its share of the keys.
+            // Hashes are uniform, so estimate the key count from the hash range that this page covers.
             let share = unscanned.map_or(1.0, |end| end as f64 / u128::MAX as f64);
             let keys = page.len() as f64 / share + pending.len() as f64;
             let words = words_for(keys as usize);

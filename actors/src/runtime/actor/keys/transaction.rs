@@ -1,4 +1,4 @@
-//! Finds the reply to a transaction that was sent before, among the keys of one participant.
+//! Finds a retried transaction's stored reply among one participant's idempotency keys.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::runtime::types::is_reordered;
 /// The summary and the results of an accepted transaction.
 type StoredReply = (Accepted, Arc<[Accepted]>);
 
-/// An earlier use of a transaction's key.
+/// An earlier use of a transaction's idempotency key.
 pub(in crate::runtime::actor) struct Earlier {
     /// The ticket of its last record; 0 if it was read from the journal.
     pub(in crate::runtime::actor) ticket: u64,
@@ -29,7 +29,7 @@ pub(in crate::runtime::actor) struct Earlier {
 }
 
 impl Keys {
-    /// `stored` is what the journal has under the key.
+    /// `stored` holds the journal's records under the idempotency key.
     pub(in crate::runtime::actor) async fn earlier_transaction(
         &self,
         home: &StreamName,
@@ -57,7 +57,7 @@ impl Keys {
                 continue;
             };
             let view = RecordView::open(&record.bytes).map_err(unreadable)?;
-            // Otherwise another key happens to have the same hash.
+            // Guard against a hash collision.
             if view.head.key == text {
                 let reply = stored_reply(home, term, request, &view).await?;
                 let is_reordered =
@@ -114,7 +114,7 @@ fn is_retry(
         && fingerprint.matches(&request.fingerprint)
 }
 
-/// Whether the request reorders its sender's earlier list, whose items targeted `streams`.
+/// Whether the request is a reordering of the same sender's earlier command list, which targeted `streams`.
 fn reorders(
     term: &ShardTerm,
     request: &TransactionRequest,
@@ -145,14 +145,15 @@ fn reorders_stored(
     Ok(reorders(term, request, &streams, &fingerprint, principal))
 }
 
-/// Renders the reply from the header and its members; `None` if the record is of another request.
+/// Rebuilds the reply from the transaction's records; `None` if `header` belongs to a different request.
 async fn stored_reply(
     home: &StreamName,
     term: &ShardTerm,
     request: &TransactionRequest,
     header: &RecordView<'_>,
 ) -> Result<Option<StoredReply>, Failure> {
-    // A purge has removed the fingerprint. Only a retry with a digest can leave the erased participant out.
+    // A purge removed the fingerprint. Only a retry identified by a digest can omit the erased participant and get
+    // here.
     if header.head.command.is_empty() && request.key.request_digest.is_some() {
         return Err(Failure {
             detail: "a participant of the transaction under this key is erased".to_owned(),
@@ -192,7 +193,7 @@ async fn stored_reply(
     Ok(Some((summary, results.into())))
 }
 
-/// The record with event `sequence`. A group is indexed as a whole, so it is visible if its header is.
+/// The record with event `sequence`. Transactions are indexed atomically, so it is visible once the header is.
 async fn fetch_member(
     term: &ShardTerm,
     stream: &StreamName,

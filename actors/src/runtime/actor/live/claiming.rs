@@ -1,4 +1,4 @@
-//! Notes the unique values that a decision gains, and holds a command until they are claimed.
+//! Tracks the unique values that a command adds, and delays it until they are claimed.
 
 use super::{Live, Plan};
 use crate::api::aggregate::Context;
@@ -32,7 +32,7 @@ impl Live {
         let (declared, change) =
             unique::apply(&*self.rules, &mut self.folded.state, decision, context)?;
         match (&mut self.unique_change, change) {
-            // A transaction is judged by its resulting states.
+            // In a transaction, only the final state's unique values count.
             (Some(earlier), Some(later)) => earlier.after = later.after,
             (none @ None, change) => *none = change,
             (Some(_), None) => {}
@@ -40,7 +40,7 @@ impl Live {
         Ok(declared)
     }
 
-    /// Notes the values of a dry run, and leaves the state as it is.
+    /// Computes a dry run's unique values without changing the state.
     pub(super) fn try_out(
         &mut self,
         decision: Decision,
@@ -55,13 +55,13 @@ impl Live {
         Ok(())
     }
 
-    /// The values that the state has gained since the last call.
+    /// The unique values added since the last call.
     pub(super) fn take_gains(&mut self, stream: &StreamName, term: &ShardTerm) -> Vec<Gain> {
         let change = self.unique_change.take();
         change.map_or_else(Vec::new, |it| it.gains(&*self.rules, term, stream))
     }
 
-    /// Takes the command's claims, and then stores or refuses it.
+    /// Claims the command's unique values, then stores or refuses it.
     pub(in crate::runtime::actor) async fn claim_and_store(
         &mut self,
         stream: &StreamName,

@@ -59,7 +59,7 @@ impl Live {
         self.decide_and_store(stream, shard_term, metrics, *message, stored, now_us)
     }
 
-    /// Answers a retry, and a timer that is replaced or early. Returns any other command.
+    /// Answers retries, and timers that are replaced or not yet due. Returns any other command.
     fn unanswered(
         &self,
         stream: &StreamName,

@@ -23,7 +23,7 @@ pub(super) fn checked_effects(
     let types = rules.is_module().then(|| term.services().types()).flatten();
     let effects = match effects {
         effects if let Some(types) = &types => {
-            // A hook that has failed is logged already.
+            // Hook failures are already logged.
             let has_returned = effects.is_ok();
             let list = effects.and_then(|list| deliverable(term, list, limit));
             let checked = check_targets(types, source, list);
@@ -57,7 +57,7 @@ pub(super) fn checked_effects(
     Ok(effects)
 }
 
-/// Checks the number of effects and that their targets exist, and gives each transaction its home. Errors carry the
+/// Checks the number of effects and that their targets exist, and picks each transaction's target. Errors carry the
 /// event's index.
 fn deliverable(
     term: &ShardTerm,
@@ -87,7 +87,8 @@ fn deliverable(
     Ok(effects)
 }
 
-/// A transaction is declared with its source as the target. Timers keep that target, to stay ordered with their cancellation.
+/// Retargets a transaction from its sender to the aggregate that stores its idempotency key. Timers stay at the sender,
+/// to be ordered with their cancellation.
 fn choose_home(term: &ShardTerm, delivery: &mut Delivery) -> Result<(), EffectError> {
     if let Some(name) = delivery.command.transaction()
         && let Some(types) = term.services().types()

@@ -18,7 +18,7 @@ impl Live {
         self.folded.sequence > 0
     }
 
-    /// Runs the aggregate's hook, and drafts the tombstone. The state stays as it is.
+    /// Runs the `erase` hook and builds the tombstone, without changing the state.
     pub(super) fn plan_erasure(
         &self,
         stream: &StreamName,
@@ -47,7 +47,7 @@ impl Live {
             if request.dry_run {
                 return Ok(Plan::Answer(Answer::Accepted(accepted)));
             }
-            // Retention and cascades would use up the reserve unattended.
+            // Erasures sent by effects may not use the disk reserve: they could exhaust it unattended.
             let space = request.cause().map_or(Space::Reserve, |_| Space::Ordinary);
             check_room(term, stream, space, true)?;
             let section = Section {
@@ -77,7 +77,7 @@ impl Live {
     }
 }
 
-/// The answer to the erasure of an id for which nothing is stored. An effect needs an outcome that can be stored.
+/// The answer to erasing an unknown id. Effects get a rejection, since `NotFound` cannot be stored.
 pub(super) fn not_found(key: &Key) -> Answer {
     if !key.is_of_effect() {
         return Answer::NotFound;
@@ -91,7 +91,7 @@ fn refused(
     request: &Request<'_>,
     reason: &str,
 ) -> Answer {
-    // A cascade or a timer usually has no reader for its rejection.
+    // Log it, since an effect's rejection usually goes unseen.
     if request.key.is_of_effect() && !request.dry_run {
         let reason = rules.loggable(reason);
         tracing::warn!(%stream, reason, "an aggregate refused an erasure requested by an effect");

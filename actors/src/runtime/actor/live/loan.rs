@@ -1,7 +1,7 @@
 //! An aggregate while it is lent to a transaction.
 //!
 //! Commands mutate the state in place, as usual. It is copied before the first command, and restored unless the
-//! group is appended. So a failure or panic leaves no changes and causes no quarantine.
+//! transaction is appended. So a failure or panic leaves no changes and causes no quarantine.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -104,7 +104,7 @@ impl Loan {
         &mut self.live.keys
     }
 
-    /// The revision that has activated its code; `None` for a type in Rust.
+    /// The module revision of the aggregate's code; `None` for Rust types.
     pub(in crate::runtime::actor) fn revision(&self) -> Option<u64> {
         self.live.rules.revision()
     }
@@ -159,12 +159,12 @@ impl Loan {
         self.live.rules.has_unique()
     }
 
-    /// The unique values that the transaction has given to the state.
+    /// The unique values that the transaction added.
     pub(in crate::runtime::actor) fn take_gains(&mut self, term: &ShardTerm) -> Vec<Gain> {
         self.live.take_gains(&self.stream, term)
     }
 
-    /// The unique values of the resulting state; `None` if a function fails on it.
+    /// The unique values of the resulting state; `None` if computing them fails.
     pub(in crate::runtime::actor) fn unique_values(
         &self,
     ) -> Result<Option<BTreeSet<UniqueValue>>, Failure> {
@@ -184,7 +184,7 @@ impl Loan {
         self.live.note_appended(effects, position);
     }
 
-    /// Keeps the changes: the group was appended, and `ticket` is that of its last record.
+    /// Keeps the changes of an appended transaction, whose last record has `ticket`.
     pub(in crate::runtime::actor) fn keep(&mut self, term: &ShardTerm, ticket: u64) {
         self.savepoint = None;
         self.live.ticket = ticket;

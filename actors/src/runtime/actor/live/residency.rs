@@ -30,7 +30,7 @@ impl Live {
             return Box::pin(Self::load(rules, stream, term)).await;
         };
         let services = term.services();
-        // The previous actor's keys and timers must be indexed first. They usually are.
+        // The previous actor's idempotency keys and timers must be indexed first. They usually are.
         let indexed = (services.journal).wait_indexed(term.shard(), cached.needs_indexed);
         let indexed = indexed.await;
         indexed.map_err(|error| LoadError::from(error).into_failure(stream))?;
@@ -46,8 +46,8 @@ impl Live {
     ) -> Result<Self, Failure> {
         let services = term.services();
         let started_ns = services.clock.monotonic_ns();
-        // Every acknowledged record of this stream must be indexed. No more can be acknowledged before it is
-        // loaded, so take the activation slot afterwards.
+        // Wait until the stream's acknowledged records are indexed. It cannot grow before it is loaded, so queueing for
+        // a load slot afterwards is safe.
         services
             .journal
             .wait_indexed(term.shard(), term.sequencer().released_position())
@@ -96,7 +96,7 @@ impl Live {
         }
     }
 
-    /// Whether the state is unverified, and a load would now start from a snapshot of this code.
+    /// Whether the state came from older code's snapshot, and its background replay has finished.
     pub(crate) fn has_been_replayed(&self, stream: &StreamName, term: &ShardTerm) -> bool {
         self.folded.is_unverified && !term.services().unverified.contains(stream)
     }
@@ -107,7 +107,7 @@ impl Live {
     }
 
     /// The hash for the record that takes the state to `sequence`. It is forced wherever this node or a follower
-    /// snapshots, since later builds need it to trust the snapshot.
+    /// snapshots, since later binaries need it to trust the snapshot.
     pub(super) fn state_hash(&mut self, term: &ShardTerm, sequence: u64) -> Option<StateHash> {
         let every = term.services().limits.snapshot_every_events;
         let passes_multiple = sequence.checked_div(every) > self.folded.sequence.checked_div(every);
@@ -152,14 +152,14 @@ impl Live {
         }
     }
 
-    /// Saves a snapshot unless the stream's tail is so short that replaying it costs no more, and returns
-    /// what may be cached.
+    /// Saves a snapshot, unless replaying the events since the last one is as cheap. Returns the state to cache, if
+    /// any.
     pub(crate) fn passivate(
         mut self,
         stream: &StreamName,
         term: &ShardTerm,
     ) -> Option<CachedState> {
-        // Requests for ids that do not exist, and the texts of modules, must not displace states.
+        // Nonexistent aggregates and module source texts must not evict cached states.
         if self.is_stale
             || self.folded.is_unverified
             || self.folded.sequence == 0
@@ -184,7 +184,7 @@ impl Live {
         Some(CachedState {
             snapshot: snapshot?,
             saved_sequence: self.snapshot_sequence,
-            // A transaction leaves its key with the first participant only.
+            // Timers count separately: a transaction stores its idempotency key at only one participant.
             needs_indexed: (self.keys.newest_position()).max(self.timers_position),
         })
     }

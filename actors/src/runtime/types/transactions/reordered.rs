@@ -1,7 +1,7 @@
-//! Detects a reordering of a stored list's items.
+//! Detects a retried transaction whose command list was reordered.
 //!
-//! A header has its list's fingerprint and each item's aggregate. The new items are put into the stored order of
-//! aggregates and hashed again. This needs only data that release 0.3.0 already stored.
+//! A transaction header stores the list's fingerprint and each item's aggregate. The new items are put into the stored
+//! order of aggregates and hashed again. This needs only data that release 0.3.0 already stored.
 
 use super::list::{ListBody, list_items};
 use crate::api::names::StreamName;

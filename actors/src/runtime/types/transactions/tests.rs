@@ -167,7 +167,7 @@ fn failed(failure: &Failure) -> String {
     format!("{:?} at `{pointer}`", failure.kind)
 }
 
-/// The steps that passed, or the reason why nothing is stored.
+/// The steps that succeeded, or why nothing is stored.
 fn run(name: Option<&str>, body: &[u8]) -> String {
     let prepared = match types().prepare_transaction(name, body, &Layout::new(8)) {
         Ok(prepared) => prepared,
@@ -199,7 +199,7 @@ fn script(ids: &[&str], then: &str) -> String {
     run(Some("Script"), body.to_string().as_bytes())
 }
 
-/// Items are of the counter `p!a` unless they say otherwise.
+/// Items default to the counter `p!a`.
 fn list(mut items: Value) -> String {
     let objects = items.as_array_mut().unwrap().iter_mut();
     for item in objects.filter_map(Value::as_object_mut) {
