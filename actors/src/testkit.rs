@@ -186,7 +186,7 @@ impl<A: Aggregate> Given<A> {
             effects.collect(reactors, &self.state, event);
         }
         if !events.is_empty() {
-            // A node fails the command if a function does.
+            // Panics if a unique function fails, since a node would fail the command.
             self.unique_values();
         }
         Ok((events, self.actions(effects)))
@@ -244,10 +244,10 @@ fn presented<A: Aggregate>(state: &A::State, id: &str, identity: &Identity) -> s
     as_json(&json.expect("a presented state must be serializable as JSON"))
 }
 
-/// What is shown over HTTP.
 #[expect(clippy::panic, reason = "a test kit reports by panicking")]
 fn as_json(value: &impl Serialize) -> serde_json::Value {
-    serde_json::to_value(value).unwrap_or_else(|e| panic!("it must be serializable as JSON: {e}"))
+    serde_json::to_value(value)
+        .unwrap_or_else(|e| panic!("events and states must be serializable as JSON: {e}"))
 }
 
 /// The result of the command under test.
