@@ -1,7 +1,7 @@
 //! Aggregates, views and publications whose code is a JavaScript module.
 //!
 //! A [`Module`] adapts one version of that code to the interfaces that Rust types have, so the runtime treats
-//! both alike. A [`Revision`] is a set of active modules. The code itself runs behind the port [`Script`].
+//! both alike. A [`Revision`] is a set of active modules. The code itself runs behind the trait [`Script`].
 
 mod batches;
 #[doc(hidden)]

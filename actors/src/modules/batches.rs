@@ -1,4 +1,4 @@
-//! Sends the commands that wait at the same time to an engine in one round trip.
+//! Batches concurrent commands into one round trip to an engine.
 //!
 //! The first actor opens a batch, waits for an engine permit and makes the call. The others await their replies.
 //! Replies are not guaranteed: an actor without one makes its own call.
@@ -18,7 +18,7 @@ const MAX_INPUT_BYTES: usize = 4 << 10;
 
 /// A reply's JSON, and the engine that made it.
 type Output = Result<(String, usize), ScriptError>;
-/// Requests, and where their replies go. It is empty once it has been sent.
+/// Requests with their reply channels. Drained when the batch is sent.
 type Batch = Mutex<Vec<(String, oneshot::Sender<Output>)>>;
 
 pub(super) enum Batched<'a> {
@@ -45,7 +45,7 @@ impl Batches {
         }
         let (sender, reply) = oneshot::channel();
         if let Some(batch) = self.join(input, engine, sender) {
-            // Lets the actors that are ready to run join.
+            // Yield, so that other runnable actors can join the batch.
             tokio::task::yield_now().await;
             let turn = revisions.turn().await;
             let (inputs, senders): (Vec<_>, Vec<_>) = batch.lock().drain(..).unzip();
@@ -63,7 +63,7 @@ impl Batches {
         }
     }
 
-    /// Returns the batch if this request is its first.
+    /// Adds a request to a batch. Returns the batch if this request opened it.
     fn join(
         &self,
         input: String,

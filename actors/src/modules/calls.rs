@@ -1,6 +1,7 @@
-//! The calls of a module: its `request` and `response` around one exchange with an endpoint of the node.
+//! A module's outgoing HTTP calls: `request` builds the request, and `response` interprets the reply.
 //!
-//! Invariant: only `response` makes an outcome. The provider may have acted before any failure, so none is a rejection.
+//! Invariant: only `response` decides the outcome. A failure is never a rejection, because the provider may already
+//! have acted.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -20,7 +21,7 @@ use crate::api::request::Failure;
 use crate::replay::ports::BoxFuture;
 use crate::runtime::types::{SchemaError, malformed};
 
-/// The maximum size of the body of an endpoint's reply.
+/// The maximum body size of an endpoint's reply.
 pub const MAX_REPLY_BYTES: usize = 1 << 20;
 
 /// A node's `[endpoints.NAME]`, by name.
@@ -28,7 +29,7 @@ pub type Endpoints = BTreeMap<String, Arc<dyn Endpoint>>;
 
 /// An HTTP service whose address and credentials only the node knows.
 pub trait Endpoint: Debug + Send + Sync {
-    /// Sends one request. The caller limits its time.
+    /// Sends one request. The caller enforces the timeout.
     fn exchange<'a>(
         &'a self,
         request: HttpRequest,
@@ -36,7 +37,7 @@ pub trait Endpoint: Debug + Send + Sync {
     ) -> BoxFuture<'a, Result<HttpReply, ExchangeError>>;
 }
 
-/// What `request` has returned, encoded.
+/// The encoded result of the module's `request`.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct HttpRequest {
@@ -50,7 +51,7 @@ pub struct HttpRequest {
     pub body: Option<String>,
 }
 
-/// What `response` gets.
+/// The argument of the module's `response`.
 #[derive(Debug, Serialize)]
 pub struct HttpReply {
     status: u16,
@@ -59,7 +60,7 @@ pub struct HttpReply {
 }
 
 impl HttpReply {
-    /// It must hold none of the endpoint's secrets.
+    /// The arguments must not contain the endpoint's secrets.
     #[must_use]
     pub fn new(status: u16, headers: BTreeMap<String, String>, text: String) -> Self {
         Self {
@@ -70,7 +71,7 @@ impl HttpReply {
     }
 }
 
-/// Why an endpoint has no reply for `response`. It quotes neither request nor reply, because it is logged.
+/// Why an HTTP exchange failed. The error is logged, so it quotes neither request nor reply.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExchangeError {
@@ -101,7 +102,7 @@ enum Verdict {
     Deferred(String, Duration),
 }
 
-/// One call of one version of a module.
+/// An outgoing call that a module version declares.
 #[derive(Debug, Clone)]
 pub struct ModuleCall {
     pub(crate) name: &'static str,
@@ -142,7 +143,7 @@ impl ModuleCall {
         self.endpoint_name
     }
 
-    /// The name of its endpoint, if this node lacks that.
+    /// The endpoint's name, if this node has not configured it.
     #[must_use]
     pub fn missing_endpoint(&self) -> Option<&str> {
         self.endpoint.is_none().then_some(self.endpoint_name)

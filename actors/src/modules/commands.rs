@@ -1,5 +1,5 @@
-//! Decides the commands of an aggregate type in a module. One call validates, decides, evolves and collects the
-//! effects, and changes nothing here until it has succeeded. So a failure needs no quarantine.
+//! Decides the commands of an aggregate type in a module. One engine call validates, decides, evolves and
+//! collects the effects, and changes nothing here until it has succeeded. So a failure needs no quarantine.
 
 use std::borrow::Cow;
 
@@ -31,10 +31,10 @@ use crate::runtime::types::decider::{Decider, Decision, Declared, Refused, typed
 use crate::runtime::types::{CommandSchemas, SchemaError, malformed};
 use crate::runtime::unique::Change;
 
-/// From this size on, a state stays in its engine.
+/// States of at least this size are cached in the engine.
 const LARGE_STATE_BYTES: usize = 1024;
 
-/// A command that has yet to be checked against its schema, which comes after the lookup of its key.
+/// An unvalidated command. Validation follows the idempotency key lookup.
 #[derive(Debug)]
 pub(crate) struct Command {
     name: String,
@@ -44,7 +44,7 @@ pub(crate) struct Command {
     batched: Option<Box<(Attempt, Replied)>>,
 }
 
-/// What the engine has computed with the events of a [`Decision`].
+/// The effects and next state of a [`Decision`].
 #[derive(Debug)]
 struct Outcome {
     effects: Vec<StoredEffect>,
@@ -58,11 +58,11 @@ enum Next {
     Cached(Cached),
 }
 
-/// One call for a decision.
+/// One engine call to decide a command.
 #[derive(Debug)]
 struct Attempt {
     source: Source,
-    /// The next token of a large state.
+    /// For a large state, the token under which the engine caches the result.
     keep: Option<u64>,
 }
 
@@ -72,7 +72,7 @@ type Replied = Result<(Decided, usize), ScriptError>;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Decided {
-    /// The engine lacks the token, or the time to fold the events.
+    /// The engine lost the cached state, or ran out of time folding events.
     not_cached: bool,
     evicted: Option<u64>,
     invalid: Option<Invalid>,
@@ -144,8 +144,8 @@ impl Scripted {
         }
     }
 
-    /// Updates the cache tracking from a reply. `None` requests a simpler attempt: first without the token, then
-    /// without the fold.
+    /// Updates the cache tracking from a reply. `None` means retry, first without the cache token, then with the
+    /// events folded beforehand.
     fn conclude(
         &self,
         state: &State,
@@ -205,7 +205,7 @@ impl Scripted {
         }
     }
 
-    /// `None` for a command that is invalid, or whose large state has to be sent.
+    /// The request to batch; `None` if the command is invalid, or its state is large and uncached.
     fn batch_input(
         &self,
         attempt: &Attempt,
@@ -318,7 +318,7 @@ impl Decider for Scripted {
 
     fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
         let value = read_object(body).map_err(malformed)?;
-        // The client's own text, because parsing and writing may change the last digit of a float.
+        // Keep the raw JSON: re-serializing may change a float's last digit.
         let body = serde_json::from_slice(&variant::as_utf8(body));
         let body =
             body.map_err(|error| Failure::new(FailureKind::MalformedBody, error.to_string()))?;
@@ -343,7 +343,7 @@ impl Decider for Scripted {
     }
 
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError> {
-        // They are always enforced, in `decide`.
+        // Empty, because `decide` always enforces a module's schemas.
         CommandSchemas::of_documents(self.name(), [])
     }
 
@@ -372,7 +372,7 @@ impl Decider for Scripted {
             let replied = output.and_then(|(text, engine)| Ok((read_reply(&text)?, engine)));
             command.batched = Some(Box::new((attempt, replied)));
             match engine {
-                // The engine may have lost the state, and a hash or a snapshot may need its JSON.
+                // Hold a permit: a cache miss, hash or snapshot may need another engine call.
                 Some(_) => revisions.turn().await,
                 None => None,
             }

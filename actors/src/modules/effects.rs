@@ -1,4 +1,4 @@
-//! Turns the effects that a module declares into stored ones, and checks what a compiler checks in Rust.
+//! Validates a module's effects and converts them to their stored form.
 
 use serde::Deserialize;
 
@@ -105,7 +105,7 @@ impl Effect {
     }
 }
 
-/// The effects of a command that an aggregate of this type has decided.
+/// Converts a command's effects to their stored form.
 pub(super) fn stored(
     aggregate_type: &str,
     context: &Context<'_>,
@@ -268,8 +268,8 @@ pub(super) fn failure(error: &EffectError) -> Failure {
     }
 }
 
-/// Checks that the targets accept a module's effect commands, and that the source accepts the replies. A
-/// transaction was checked when it got its home.
+/// Checks that the targets accept a module's effect commands, and that the source accepts the replies.
+/// `choose_home` has already checked transactions.
 pub(crate) fn check_targets(
     types: &TypeRegistry,
     source: &StreamName,

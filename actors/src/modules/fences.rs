@@ -1,5 +1,4 @@
-//! Stops the active version from storing events that a candidate cannot read, between the final log check and the
-//! candidate's activation.
+//! Blocks events that a version being deployed cannot read, from its final log check until its activation.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -33,7 +32,7 @@ struct Fence {
 pub struct Fences(RwLock<Vec<Fence>>);
 
 impl Fences {
-    /// Keeps the code up to `revision` from storing these events. It replaces the fence with this id.
+    /// Stops revisions up to `revision` from storing these events. Replaces any fence with this id.
     pub fn set(&self, id: String, revision: u64, events: Box<dyn EventFilter>) {
         let (mut all, now) = (self.0.write(), Instant::now());
         all.retain(|it| it.id != id && it.until > now);

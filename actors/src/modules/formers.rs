@@ -1,4 +1,4 @@
-//! The earlier revisions whose code built rows that a node may still serve.
+//! Earlier revisions whose code built view rows that a node may still serve.
 //!
 //! That code keeps updating a replaced version's rows. Rows of the current version are *cross-checked* until the
 //! background check has ended: an event is applied only if both versions agree on it.
@@ -18,11 +18,11 @@ type Load = Box<dyn FnOnce() -> Option<Arc<Revision>> + Send>;
 struct Former {
     /// The version of each view that it built.
     views: BTreeMap<String, u32>,
-    /// Most are never needed. `None` if its code is lost, or no longer fits the program.
+    /// Loaded lazily, as it is rarely needed. `None` if its code is lost or incompatible with this binary.
     revision: LazyLock<Option<Arc<Revision>>, Load>,
 }
 
-/// The former code of one revision's views.
+/// The earlier revisions that built the rows of a revision's views.
 #[derive(Debug, Default)]
 pub struct Formers {
     all: Vec<Former>,

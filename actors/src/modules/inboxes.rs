@@ -1,4 +1,4 @@
-//! Runs the mapping of a module's inbox. Its commands get their keys and are sent like those of an inbox in Rust.
+//! Runs the mapping of a module's inbox. Idempotency keys and delivery work as for a Rust inbox.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -13,18 +13,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// By retired event: the versions of the events that its `replace` returns, where those are not the current ones.
+/// For each retired event, the outdated event versions that its `replace` returns.
 pub type Pins = BTreeMap<String, BTreeMap<String, u16>>;
 
 #[derive(Debug, Default, Deserialize)]
 #[non_exhaustive]
 pub struct Manifest {
-    /// The data format that it needs, where that is later than 3.
+    /// The required data format, if later than 3.
     #[serde(default)]
     pub format: u32,
     #[serde(default = "first_api")]
     pub api: u8,
-    /// By aggregate type. A deployment adds them.
+    /// By aggregate type. Filled in during deployment.
     #[serde(default)]
     pub pins: BTreeMap<String, Pins>,
     pub description: String,
@@ -106,7 +106,7 @@ impl AggregateManifest {
 #[non_exhaustive]
 pub struct UniqueManifest {
     pub name: String,
-    /// Of the function's text.
+    /// A hash of the function's source.
     pub code_hash: u32,
 }
 
@@ -125,7 +125,7 @@ pub struct JustificationManifest {
 pub struct InboxManifest {
     pub name: String,
     pub description: String,
-    /// It has an `id` function, and takes any JSON instead of CloudEvents.
+    /// Whether the inbox has an `id` function and accepts any JSON instead of CloudEvents.
     pub is_plain: bool,
 }
 
@@ -145,7 +145,7 @@ pub struct Variant {
     pub name: String,
     pub description: String,
     pub schema: Value,
-    /// The engine validates it, and `schema` only documents.
+    /// Whether the engine validates with a Standard Schema; `schema` is then only documentation.
     pub is_standard: bool,
     #[serde(default = "first_version")]
     pub version: u16,
@@ -197,7 +197,7 @@ impl Reader {
     }
 }
 
-/// An aggregate type that a reader has handlers for.
+/// An aggregate type that a view or publication handles.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
@@ -226,7 +226,7 @@ pub struct ViewManifest {
     pub is_scoped: bool,
     #[serde(default)]
     pub is_on_demand: bool,
-    /// It shows the state of its one source.
+    /// Whether the view shows the state of its single source type.
     #[serde(default)]
     pub is_of_state: bool,
     #[serde(default)]

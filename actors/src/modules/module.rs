@@ -1,4 +1,4 @@
-//! One version of a module, prepared to be part of revisions.
+//! One version of a module, ready to serve.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::runtime::types::{
     with_value_taken,
 };
 
-/// A version of a module, as a revision makes it active.
+/// A module version and its settings in a revision.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Activation {
@@ -38,15 +38,15 @@ pub struct Activation {
     pub lineage: Vec<u64>,
     /// The revision that activates it. Its events carry this number.
     pub revision: u64,
-    /// What it declares.
+    /// The module's declarations.
     pub manifest: Arc<Manifest>,
     /// Its code.
     pub script: Arc<dyn Script>,
     /// States recorded before this revision may differ from this code's.
     pub refolded: u64,
-    /// Whether no state of another version is trusted, and each command may be repeated.
+    /// Development mode: ignores other versions' snapshots, and may run each command twice.
     pub is_development: bool,
-    /// Whether it only updates outdated rows, and so reads the events of later revisions that it knows.
+    /// Whether this is replaced code that still updates old view rows. It may read later revisions' events.
     pub is_former: bool,
 }
 
@@ -72,12 +72,12 @@ impl Activation {
     }
 }
 
-/// What the parts of a module share.
+/// Data shared by a module's types, views and other parts.
 #[derive(Debug)]
 pub(super) struct Code {
     pub(super) name: String,
     pub(super) version: u64,
-    /// Decides which snapshots are used, as for the builds of a Rust program.
+    /// The version history, which decides whose snapshots are usable.
     lineage: Builds,
     pub(super) refolded: u64,
     pub(super) revision: u64,
@@ -95,7 +95,7 @@ impl Code {
         hash_name(self.name.as_bytes()) << 32 | self.version
     }
 
-    /// The text for a result that the node refuses, which also goes to the module's log.
+    /// Logs why the node refused a module's result, and returns the message.
     pub(super) fn refusal(&self, reason: &str) -> String {
         let detail = variant::brief(format!("{}.js: {reason}", self.name));
         self.script.log_refusal(&detail);
@@ -201,7 +201,7 @@ impl Module {
         })
     }
 
-    /// What it declares.
+    /// The module's declarations.
     #[must_use]
     pub fn manifest(&self) -> &Manifest {
         &self.code.manifest
@@ -292,7 +292,7 @@ pub(super) fn describe_variants(variants: &[Variant]) -> Vec<VariantDescription>
     public.map(describe).collect()
 }
 
-/// The JSON Schemas of some commands, events or rejections. Those with a Standard Schema are not among them.
+/// Compiled JSON Schemas of commands, events or rejections, excluding Standard Schemas.
 #[derive(Debug)]
 pub(super) struct VariantSchemas(CommandSchemas);
 

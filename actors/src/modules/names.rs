@@ -1,4 +1,4 @@
-//! Gives the names in modules the static lifetime that released types require.
+//! Interns names from modules, because the public types require `&'static str`.
 
 use std::collections::BTreeSet;
 

@@ -48,8 +48,8 @@ impl Scripted {
         Ok(presented)
     }
 
-    /// The failure as reported to the caller. The module's own text may quote what `present` hides, so only its log
-    /// has that.
+    /// Hides a module error's text from the caller, as it may quote what `present` omits. The module's log has the
+    /// text.
     pub(super) fn masked(&self, subject: &str, failure: Failure) -> Failure {
         if self.manifest().presented.is_none() || !failure.is_of_module() {
             return failure;

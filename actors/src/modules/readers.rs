@@ -11,10 +11,10 @@ use serde_json::value::RawValue;
 use super::request::ScriptError;
 use super::rules::inexact;
 
-/// The digits of 2^53.
+/// The number of digits in 2^53.
 const INEXACT_DIGITS: usize = 16;
 
-/// Fails for JSON with an integer that JavaScript would round, as a type in Rust may have written.
+/// Fails on integers that JavaScript would round, which Rust types can produce.
 fn check_exact(json: &RawValue) -> Result<(), ScriptError> {
     let mut runs = json.get().split(|it: char| !it.is_ascii_digit());
     if runs.all(|digits| digits.len() < INEXACT_DIGITS) {

@@ -25,7 +25,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Before the first event; `None` for an unknown type.
+    /// Starts at the initial state; `None` for an unknown type.
     #[must_use]
     pub fn new(types: &TypeRegistry, aggregate_type: &str) -> Option<Self> {
         let rules = Arc::clone(&types.erased(aggregate_type)?.rules);
@@ -51,7 +51,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Why the code has failed, if it has.
+    /// The replay's error, if any.
     #[must_use]
     pub fn failure(&self) -> Option<&LoadError> {
         self.failure.as_ref()
@@ -64,7 +64,7 @@ impl Replay {
         state.filter(|_| self.failure.is_none())
     }
 
-    /// The state's distinct unique values, or why a function fails on it. It blocks.
+    /// The state's distinct unique values, or a `unique` function's error. It blocks.
     ///
     /// # Errors
     /// When the code cannot be run now.

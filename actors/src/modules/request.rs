@@ -1,4 +1,4 @@
-//! The port to a module's code, and the requests that `crates/engine/runtime/main.js` answers.
+//! The interface to a module's code, and the requests that `crates/engine/runtime/main.js` answers.
 
 use std::fmt::Debug;
 
@@ -46,13 +46,13 @@ pub trait Script: Debug + Send + Sync {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct ScriptCall<'a> {
-    /// Its JSON.
+    /// The request as JSON.
     pub input: &'a str,
-    /// The engine that has its state cached.
+    /// The engine that caches the aggregate's state.
     pub engine: Option<usize>,
-    /// Its work grows with an aggregate's history, so it may take longer.
+    /// Whether the work grows with an aggregate's history, and so may take longer.
     pub is_long: bool,
-    /// A client waits for it, so it may be refused under overload.
+    /// Whether a client is waiting. Such calls may be refused under overload.
     pub is_command: bool,
 }
 
@@ -119,8 +119,8 @@ impl From<ScriptError> for Failure {
 #[derive(Debug, Serialize)]
 #[serde(tag = "op", rename_all = "lowercase")]
 pub(super) enum Request<'a> {
-    /// It has either a token, or a state and the events `since`. The next state stays in the engine under
-    /// the token `keep`.
+    /// Carries either a cache `token`, or `state` and the events `since`. The engine caches the next
+    /// state under `keep`.
     Decide {
         r#type: &'a str,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -160,7 +160,7 @@ pub(super) enum Request<'a> {
         id: &'a str,
         identity: &'a Identity,
     },
-    /// `invalid` says that the body violates a schema which the node checks.
+    /// `invalid` means that the body failed the node's JSON Schema check.
     Participants {
         transaction: &'a str,
         body: &'a RawValue,
@@ -183,7 +183,7 @@ pub(super) enum Request<'a> {
         r#type: &'a str,
         event: EventRef<'a>,
     },
-    /// What `replace` itself returns for a retired event.
+    /// Runs a retired event's `replace`, without upcasting the result.
     Replace {
         r#type: &'a str,
         event: EventRef<'a>,
@@ -216,7 +216,7 @@ pub(super) enum Request<'a> {
         reply: &'a HttpReply,
         time: i64,
     },
-    /// `rows` are keys with their rows, or with null.
+    /// `rows` pairs each key with its row, or null if absent.
     Project {
         view: &'a str,
         events: &'a [ViewInput<'a>],
@@ -298,7 +298,7 @@ pub(super) struct EventRef<'a> {
     /// `None` for the current version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) version: Option<u16>,
-    /// For its upcasters and its `replace`.
+    /// Passed to the event's upcasters and `replace`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) meta: Option<ScriptMeta<'a>>,
     /// The aggregate type's pins, if the event is retired.

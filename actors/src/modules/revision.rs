@@ -1,7 +1,7 @@
 //! The revisions that a node has installed: numbered sets of active modules.
 //!
-//! Invariant: nothing reads or decides past an event whose revision is not installed. It waits or is refused as
-//! not ready, and never skips, parks or quarantines.
+//! Invariant: nothing reads or decides past an event whose revision is not installed. The operation waits or
+//! fails as not ready; nothing is skipped, parked or quarantined.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,11 +30,11 @@ use crate::runtime::types::TypeRegistry;
 /// How long a running node stays ready while it loads modules. All nodes load a deployment at the same time.
 const LOADING_GRACE: Duration = Duration::from_secs(5);
 
-/// A conflict between modules, or with the compiled program.
+/// A conflict between modules, or with the node's binary.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Conflict {
-    /// Other code has this name.
+    /// The name is already in use.
     #[error("the module `{module}` declares the {kind} `{name}`, which already belongs to {owner}")]
     NameTaken {
         /// The module.
@@ -43,7 +43,7 @@ pub enum Conflict {
         kind: &'static str,
         /// The name.
         name: String,
-        /// The program or another module.
+        /// The node's binary or another module.
         owner: String,
     },
     /// A view or a publication has a handler for something that does not exist.
@@ -51,9 +51,9 @@ pub enum Conflict {
         "the {reader} of the module `{module}` has a handler for {missing}, which does not exist"
     )]
     NoSource {
-        /// The reader's module.
+        /// The module with the handler.
         module: String,
-        /// Its kind and name.
+        /// The view's or publication's kind and name.
         reader: String,
         /// The type or event.
         missing: String,
@@ -75,11 +75,11 @@ pub enum Conflict {
     },
 }
 
-/// What a node serves under one set of active modules, together with the program's own.
+/// The definitions that a node serves: the active modules' and the compiled-in ones.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Revision {
-    /// From 1.
+    /// Starts at 1.
     pub number: u64,
     /// Its aggregate types.
     pub types: Arc<TypeRegistry>,
@@ -87,13 +87,13 @@ pub struct Revision {
     pub projections: ProjectionRegistry,
     /// Its publications.
     pub publications: PublicationRegistry,
-    /// The code that made the rows of its views.
+    /// The earlier revisions that built its views' rows.
     pub formers: Formers,
     pub(super) views: BTreeMap<&'static str, Arc<ViewCode>>,
 }
 
 impl Revision {
-    /// A module's view with the code of this revision, whichever is installed.
+    /// A view bound to this revision's code, even if another revision is installed.
     #[must_use]
     pub fn fixed_view(self: &Arc<Self>, name: &str) -> Option<Arc<ProjectionDefinition>> {
         let (code, version) = (self.views.get(name)?, self.projections.get(name)?.version);
@@ -105,7 +105,7 @@ impl Revision {
     }
 }
 
-/// How a revision builds a module's view.
+/// The version of a module's view in a revision.
 #[derive(Debug, Clone, Copy)]
 pub struct ViewVersion {
     /// The version of its rows.
@@ -114,7 +114,7 @@ pub struct ViewVersion {
     pub kept: Option<u64>,
 }
 
-/// The compiled program's own definitions.
+/// The definitions compiled into the binary.
 #[derive(Debug)]
 struct Program {
     types: Arc<TypeRegistry>,
@@ -127,7 +127,7 @@ struct Program {
 /// A node's revisions.
 #[derive(Debug, Default)]
 pub struct Revisions {
-    /// Unset where nothing follows deployments.
+    /// Unset if this process does not track module deployments.
     program: OnceLock<Program>,
     /// A replaced revision is freed with its last user.
     current: RwLock<Option<Arc<Revision>>>,
@@ -136,17 +136,17 @@ pub struct Revisions {
     installed: watch::Sender<u64>,
     /// The newest revision that is known to exist.
     wanted: AtomicU64,
-    /// When `wanted`, which is written under this lock, last got ahead of `number`.
+    /// When `wanted` last got ahead of `number`. This lock also guards writes to `wanted`.
     behind_since: Mutex<Option<Instant>>,
     /// Whether this node has reached the newest revision at least once since starting.
     has_caught_up: AtomicBool,
-    /// Unknown types of erased aggregates, whose records name no revision. `true` once it is sure that no
-    /// module has the type.
+    /// Unknown types seen in erased records, which name no revision. `true` once checked against the newest
+    /// revision.
     unknown_types: Mutex<BTreeMap<String, bool>>,
     behind: Notify,
     /// Blocks events that a pending deployment cannot read.
     pub fences: Fences,
-    /// Where calls go. A node sets them before it assembles a revision.
+    /// The HTTP endpoints for outgoing calls. Set before a revision is assembled.
     pub endpoints: OnceLock<Endpoints>,
 }
 
@@ -180,7 +180,7 @@ impl Revisions {
         revisions
     }
 
-    /// The types in Rust.
+    /// The compiled-in aggregate types.
     pub fn program_types(&self) -> Option<Arc<TypeRegistry>> {
         Some(Arc::clone(&self.program.get()?.types))
     }
@@ -202,7 +202,7 @@ impl Revisions {
         self.number.load(Ordering::Acquire)
     }
 
-    /// Combines modules and the program into a revision.
+    /// Combines modules and compiled-in definitions into a revision.
     ///
     /// # Errors
     /// All conflicts.
@@ -301,7 +301,7 @@ impl Revisions {
         self.behind.notified().await;
     }
 
-    /// Fails while a revision is known to exist that is not installed.
+    /// Fails while a known revision is not yet installed.
     ///
     /// # Errors
     /// [`FailureKind::NotReady`].

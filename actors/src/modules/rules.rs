@@ -63,7 +63,6 @@ struct Upcasted {
 }
 
 impl Scripted {
-    /// Adapts the manifest's aggregate at `index`.
     pub(super) fn new(code: &Arc<Code>, index: usize) -> Result<Self, InvalidModule> {
         let manifest = &code.manifest.aggregates[index];
         let name = intern(&manifest.name);
@@ -178,7 +177,7 @@ impl Scripted {
         Ok(())
     }
 
-    /// What `replace` itself returns for each of a record's events of this name.
+    /// Runs `replace` on the record's events of this name, without upcasting the results.
     pub(super) fn replacements(
         &self,
         name: &str,
@@ -316,7 +315,7 @@ impl Rules for Scripted {
         serde_json::from_str(json.get()).map_err(RuleError::new)
     }
 
-    /// The keys are sorted, because their order is no part of a state.
+    /// Sorts keys, because their order is insignificant.
     fn state_bytes(&self, state: &DynState, capacity: usize) -> Result<Vec<u8>, CodecError> {
         let mut value = self.state_value(state).map_err(CodecError::encoding)?;
         value.sort_all_objects();
@@ -368,7 +367,7 @@ impl Rules for Scripted {
         };
         let value = read_object(data.get().as_bytes()).map_err(malformed)?;
         self.0.events.check(name, &value).map_err(malformed)?;
-        // Even without a Standard Schema, so that the data is written as JavaScript writes it.
+        // Call the engine even without a Standard Schema, to get JavaScript's serialization.
         let Checked { invalid, data } = self.check("events", name, data, true)?;
         match (invalid, data) {
             (None, Some(data)) => Ok(DynEvent::new(Event {

@@ -1,7 +1,7 @@
-//! The state of a module's aggregate: JSON, and the events since.
+//! The state of a module's aggregate: its last JSON form, plus later events.
 //!
-//! A small state travels to an engine with each command. A large one stays there under a token, and its JSON is
-//! renewed only when it is needed. The engine is a mere cache: what it has lost is folded again.
+//! A small state travels to an engine with each command. A large one is cached there under a token, and serialized
+//! only on demand. If the engine loses it, the events are folded again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::request::{EventRef, Request, Script, ScriptError};
 
 /// Limits the event data per call, because the engine's heap holds it all.
 const MAX_FOLD_BYTES: usize = 128 << 10;
-/// Each cache miss refolds the events after the JSON, so beyond this many the JSON is refreshed.
+/// The most events that a command refolds on a cache miss. With more, the state's JSON is refreshed first.
 const MAX_REFOLDED_EVENTS: usize = 8;
 
 /// An event in its current version.
@@ -38,7 +38,7 @@ pub(super) struct Cached {
     pub(super) token: u64,
 }
 
-/// A token is never used twice, so it cannot name another state.
+/// Cache tokens are never reused, so a stale one cannot match another state.
 pub(super) fn next_token() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
@@ -91,14 +91,14 @@ impl Source {
 #[derive(Debug, Clone)]
 struct Held {
     json: Arc<RawValue>,
-    /// Events after `json`. Each state hash clears them, so the state's size bounds them.
+    /// Events after `json`. Cleared at each state hash, so their size is bounded by the state's.
     since: Vec<Event>,
     cached: Option<Cached>,
 }
 
 #[derive(Debug)]
 pub(crate) struct State {
-    /// The signature of the code that began to fold it, or that made its snapshot.
+    /// The signature of the code that created this state or its snapshot.
     pub(super) made_by: u64,
     held: Mutex<Held>,
 }
@@ -151,7 +151,7 @@ impl State {
         }
     }
 
-    /// The size of its JSON when that was last renewed.
+    /// The state's size when it was last serialized.
     pub(super) fn known_bytes(&self) -> usize {
         self.held.lock().json.get().len()
     }

@@ -108,7 +108,7 @@ impl TransactionCode {
         let transaction = self.description.name;
         let value = read_object(body).map_err(malformed)?;
         let violation = self.body.check(transaction, &value).err();
-        // The client's own text, because parsing and writing may change the last digit of a float.
+        // Keep the raw JSON: re-serializing may change a float's last digit.
         let body: Box<RawValue> = serde_json::from_slice(&variant::as_utf8(body))
             .map_err(|error| members::malformed("", error.to_string()))?;
         let request = Request::Participants {

@@ -1,7 +1,7 @@
 //! Runs the handlers of a module's view, for many events in one call.
 //!
-//! An engine cannot call back, so it gets the rows that the handlers are likely to read. It returns the changes up
-//! to the first event that misses a row, and the keys that this and later events miss.
+//! An engine cannot call back, so it gets the rows that the handlers are likely to read. It returns the changes up to the
+//! first event that reads an unloaded row, and the keys that this and later events need.
 //!
 //! Invariant: only a call with one event makes a dead letter, so a failure is never blamed on a neighbour.
 
@@ -27,23 +27,23 @@ use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewIn
 const MAX_RUNS_PER_PART: usize = 300;
 /// A batch closes once its events and rows reach this size.
 const MAX_INPUT_BYTES: usize = 256 << 10;
-/// A batch also closes at this many addresses, because absent and unloaded rows have no size.
+/// A batch also closes at this many row keys, because absent and unloaded rows have no size.
 const MAX_INPUT_ADDRESSES: usize = 4096;
-/// An event that has this many keys gains no more from speculative runs.
+/// Speculative runs stop adding row keys to an event at this count.
 const MAX_SPECULATIVE_KEYS: usize = 1000;
-/// An event's data is searched for the keys of a loop only at its first misses.
+/// Loop detection stops once this many of an event's row reads have missed.
 const MAX_SEARCHED_MISSES: usize = 12;
 
 /// The answer to [`Request::Project`].
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Projected<'a> {
-    /// The changes of the first events.
+    /// The row changes of each completed event.
     #[serde(borrow)]
     pub(super) done: Vec<Vec<Change<'a>>>,
     /// The addresses of missing rows, by event index.
     pub(super) needs: Vec<(usize, Json)>,
-    /// The handler of the next event has thrown.
+    /// Whether the handler threw on the first event after `done`.
     failed: bool,
 }
 
@@ -51,16 +51,16 @@ pub(super) struct Projected<'a> {
 #[serde(rename_all = "camelCase")]
 pub(super) enum Change<'a> {
     Put(#[serde(borrow)] Fields<'a>),
-    /// Into a private table.
+    /// Puts a row into the named private table.
     PutIn(String, #[serde(borrow)] Fields<'a>),
-    /// By address.
+    /// Holds the row's key, or `[table, key]`.
     Delete(Json),
 }
 
 type Part = (&'static str, Box<RawValue>);
 type KnownRows = Vec<(Json, Option<Box<RawValue>>)>;
 
-/// Former code that must make the same changes.
+/// The view's previous code, which must produce the same row changes.
 #[derive(Debug, Clone)]
 pub(super) struct CrossCheck {
     pub(super) view: Arc<ViewCode>,
@@ -106,7 +106,7 @@ fn changes(replied: &Replied) -> Result<Vec<&str>, ScriptError> {
 pub(super) struct ViewEvent {
     view: Arc<ViewCode>,
     parts: Vec<Part>,
-    /// Why it cannot be given to the module.
+    /// Why the event cannot be passed to the module.
     refusal: Option<ScriptError>,
     cross_check: Option<CrossCheck>,
     learned: Mutex<Learned>,
@@ -120,7 +120,7 @@ struct Learned {
     guessed: Vec<Json>,
     /// How many calls stopped at this event on a missing row.
     runs: usize,
-    /// It may fail, so it gets a call of its own.
+    /// Whether the event may fail, and so must not be batched.
     runs_alone: bool,
 }
 
@@ -193,7 +193,7 @@ impl ViewEvent {
                 if at >= first_guess && bytes >= max_bytes {
                     break;
                 }
-                // A cache miss requests a load.
+                // On a cache miss, `rows.get` schedules loading the row.
                 if let Ok((layout, key)) = self.view.layouts.locate(&json)
                     && seen.insert((layout.table, key.clone()))
                     && let Ok(row) = rows.get(layout.table, key)

@@ -1,4 +1,4 @@
-//! Predicts the rows that a view's handler will read, because each row that it lacks costs another call.
+//! Predicts the rows that a view's handler will read, because each unloaded row costs another engine call.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,12 +19,12 @@ pub(super) struct Prefetch(Mutex<BTreeMap<Option<String>, Learned>>);
 struct Learned {
     /// The texts before and after the aggregate's id in a key, oldest first.
     patterns: Vec<(String, String)>,
-    /// The last key without that id, such as that of a total.
+    /// The last key read that lacks the aggregate's id, such as a totals row's.
     other: Option<Json>,
 }
 
 impl Prefetch {
-    /// The likely addresses for an event of this aggregate.
+    /// The row addresses that an event of this aggregate will likely read.
     pub(super) fn keys(&self, id: &str) -> Vec<Json> {
         let around = |(before, after): &(String, String)| [before, id, after].concat().into();
         let mut addresses = Vec::new();
@@ -96,7 +96,7 @@ pub(super) fn loop_addresses(data: &str, missed: &Json, earlier: &[Json]) -> Opt
     None
 }
 
-/// Groups strings and integers by their path, which the items of an array share.
+/// Groups strings and integers by JSON path, ignoring array indexes.
 fn collect_fields(json: &Json, path: &str, fields: &mut BTreeMap<String, BTreeSet<String>>) {
     match json {
         Json::Array(items) => items.iter().for_each(|it| collect_fields(it, path, fields)),

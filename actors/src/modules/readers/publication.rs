@@ -23,7 +23,6 @@ use crate::runtime::publications::{
 };
 use crate::runtime::types::{ErasedType, TypeRegistry};
 
-/// One publication of one version of a module.
 #[derive(Debug)]
 pub(in crate::modules) struct PublicationCode {
     code: Arc<Code>,
@@ -37,7 +36,6 @@ struct Published {
 }
 
 impl PublicationCode {
-    /// Prepares the manifest's publication at `index`.
     pub(in crate::modules) fn new(code: &Arc<Code>, index: usize) -> Result<Self, InvalidModule> {
         let manifest = &code.manifest.publications[index];
         let schemas = VariantSchemas::compile(intern(&manifest.reader.name), &manifest.events)?;

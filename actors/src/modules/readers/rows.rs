@@ -25,7 +25,6 @@ pub(super) type Fields<'a> = BTreeMap<Text<'a>, &'a RawValue>;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(super) struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// The columns of a table.
 #[derive(Debug)]
 pub(super) struct Layout {
     pub(super) table: &'static str,
@@ -34,7 +33,6 @@ pub(super) struct Layout {
     columns: Vec<(&'static str, DeclaredType)>,
 }
 
-/// The layouts of a view's tables.
 #[derive(Debug)]
 pub(super) struct Layouts {
     pub(super) view: Layout,
@@ -52,7 +50,7 @@ pub(super) fn split_address(address: &Json) -> (Option<&str>, &Json) {
 /// The view's own table, and then the private ones.
 pub(super) fn tables(view: &ViewManifest) -> Vec<Table> {
     let mut first = table(&view.reader.name, &view.key, &view.columns);
-    // A name that starts with `#` would be taken for a declaration.
+    // A leading `#` is reserved for internal index markers, such as `#list`.
     let name = |name: &String| name.replace('#', "_").into();
     for index in &view.indexes {
         first.indexes.push(index.iter().map(name).collect());
@@ -104,7 +102,6 @@ impl Layouts {
         found.ok_or_else(|| HandlerError::refused(format!("there is no table `{table}`")))
     }
 
-    /// The table and the key of an address.
     pub(super) fn locate(&self, address: &Json) -> Result<(&Layout, Value), HandlerError> {
         let (table, key) = split_address(address);
         let layout = table.map_or(Ok(&self.view), |table| self.private(table))?;

@@ -25,12 +25,11 @@ use crate::replay::history::RecordedEvent;
 use crate::replay::rules::{DynState, RuleError, Rules};
 use crate::runtime::types::TypeRegistry;
 
-/// One view of one version of a module.
 #[derive(Debug)]
 pub(in crate::modules) struct ViewCode {
     pub(super) code: Arc<Code>,
     index: usize,
-    /// Without handlers or a scope.
+    /// The base definition, without handlers or scope.
     definition: ProjectionDefinition,
     pub(super) layouts: Layouts,
     /// By type and event.
@@ -38,7 +37,6 @@ pub(in crate::modules) struct ViewCode {
 }
 
 impl ViewCode {
-    /// Prepares the manifest's view at `index`.
     pub(in crate::modules) fn new(code: &Arc<Code>, index: usize) -> Result<Self, InvalidModule> {
         let manifest = &code.manifest.views[index];
         let reader = &manifest.reader;
@@ -72,7 +70,7 @@ impl ViewCode {
         &self.code.manifest.views[self.index]
     }
 
-    /// The type whose state it shows, if it does.
+    /// The aggregate type, if this is a state view.
     fn state_type(&self) -> Option<&str> {
         let manifest = self.manifest();
         let source = manifest.reader.sources.first();
@@ -90,7 +88,7 @@ impl ViewCode {
         })
     }
 
-    /// `None` unless it shows a state.
+    /// `None` unless this is a state view.
     fn state_handler(self: &Arc<Self>, types: &TypeRegistry) -> Option<StateHandler> {
         let known = types.erased(self.state_type()?)?;
         let rules = Arc::clone(&known.rules) as Arc<dyn Rules>;
@@ -104,7 +102,7 @@ impl ViewCode {
         Some(handler)
     }
 
-    /// The record's events that it has handlers for, after upcasting.
+    /// The record's upcast events that this view handles.
     fn events(
         &self,
         types: &TypeRegistry,
@@ -150,7 +148,7 @@ impl ViewCode {
             let version = types.erased(kind)?.rules.state_version();
             Some(state_identity(version, &types.get(kind)?.state))
         });
-        // The upcasters of its sources are part of its code.
+        // The source types' upcasters count as part of the view's code.
         let revisions = sources().filter_map(|source| types.erased(&source.name)?.rules.revision());
         let compiled = sources().filter_map(|source| {
             let rules = &types.erased(&source.name)?.rules;
@@ -238,7 +236,8 @@ impl ViewHandler {
             return Ok(());
         }
         let events = code.events(types, shard, record);
-        // Later events are not upcast, and both revisions share a Rust type's upcasters.
+        // Compare upcasts of older module events only: newer ones are not upcast, and Rust upcasters
+        // are shared.
         if let Some((former, check)) = &cross_check
             && written_by.is_some_and(|it| it <= former.number)
             && contents(&check.view.events(&former.types, shard, record))? != contents(&events)?
@@ -273,7 +272,7 @@ impl ViewHandler {
     }
 }
 
-/// The names and data of events; `None` if an upcaster has refused them. Fails if it could not be run.
+/// The events' names and data; `None` if upcasting failed. Fails if the engine is unavailable.
 fn contents(
     events: &Result<Vec<RecordedEvent>, RuleError>,
 ) -> Result<Option<Vec<[&str; 2]>>, RuleError> {
