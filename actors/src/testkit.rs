@@ -186,7 +186,7 @@ impl<A: Aggregate> Given<A> {
             effects.collect(reactors, &self.state, event);
         }
         if !events.is_empty() {
-            // Panics if a unique function fails, since a node would fail the command.
+            // Panics if a `UNIQUE` function fails, since a node would fail the command.
             self.unique_values();
         }
         Ok((events, self.actions(effects)))

@@ -205,7 +205,7 @@ impl<A: Aggregate> Outcome<A> {
         self.then_has(&wanted, |effects| effects.erase_at(at))
     }
 
-    /// Asserts that the effect which `make` adds is among those of the command.
+    /// Asserts that the command produced the effect that `make` adds.
     #[expect(clippy::panic, reason = "a test kit reports by panicking")]
     #[track_caller]
     fn then_has(self, wanted: &str, make: impl FnOnce(&mut Effects<'_, A>)) -> Self {
@@ -213,7 +213,7 @@ impl<A: Aggregate> Outcome<A> {
         make(&mut expected);
         let expected = match expected.finish() {
             Ok(expected) => expected,
-            Err((_, error)) => panic!("no command can {wanted}: {error}"),
+            Err((_, error)) => panic!("invalid expectation ({wanted}): {error}"),
         };
         let is_there = |expected: &Action| self.effects.iter().any(|a| is_same(a, expected));
         assert!(
@@ -224,7 +224,7 @@ impl<A: Aggregate> Outcome<A> {
         self
     }
 
-    /// What the command did instead.
+    /// Describes the actual outcome, for failure messages.
     fn summary(&self) -> String {
         if let Err(rejection) = &self.result {
             return format!("it was rejected: {rejection}");

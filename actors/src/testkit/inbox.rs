@@ -77,7 +77,7 @@ impl Receiving {
         })
     }
 
-    /// Maps a request to a [`JsonInbox`]. One that gives no commands is ignored.
+    /// Maps a request to a [`JsonInbox`]. A request without commands counts as ignored.
     ///
     /// # Panics
     /// As [`Self::when`].
@@ -109,7 +109,7 @@ impl Receiving {
 /// `None` for an ignored event.
 type Mapped = Option<Result<Vec<InboxCommand>, MappingError>>;
 
-/// What an inbox made of an event. Each assertion returns the test, for the next event.
+/// The result of mapping an event. Each assertion returns the test, for the next event.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Received {

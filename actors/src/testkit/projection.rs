@@ -123,7 +123,7 @@ impl<P: Projection> Projecting<P> {
     }
 
     /// Erases an aggregate, which calls the projection's `on_erased`. The erasure also counts as refused if the
-    /// rebuild of a purge would refuse an event, as when a handler expects a row of the erased aggregate.
+    /// rebuild after a purge would refuse an event, as when a handler expects a row of the erased aggregate.
     ///
     /// # Panics
     /// When the id is invalid.
@@ -161,7 +161,6 @@ impl<P: Projection> Projecting<P> {
         self
     }
 
-    /// An aggregate's stream, and its next sequence number.
     #[expect(clippy::panic, reason = "a test kit reports by panicking")]
     fn next_of(&self, aggregate_type: &str, id: &str) -> (StreamName, u64) {
         let stream = StreamName::new(aggregate_type, id).unwrap_or_else(|error| panic!("{error}"));
@@ -232,8 +231,8 @@ impl<P: Projection> Projecting<P> {
     /// Asserts that the view has the same rows, and that the same events are refused, however the events of
     /// different aggregates are interleaved. Each aggregate's own events keep their order, as on a node.
     ///
-    /// It tries every interleaving if there are at most 1,000. Otherwise it tries each aggregate first, each
-    /// last, and 1,000 interleavings that are the same in every run.
+    /// It tries every interleaving if there are at most 1,000. Otherwise it tries each aggregate first, each last,
+    /// and 1,000 interleavings from fixed seeds.
     ///
     /// # Panics
     /// When an interleaving gives another result, which the message shows with its events.
@@ -265,7 +264,7 @@ impl<P: Projection> Projecting<P> {
         self
     }
 
-    /// The indexes of the records, in the order of the test.
+    /// The record indexes, in insertion order.
     fn as_given(&self) -> Vec<usize> {
         (0..self.records.len()).collect()
     }
@@ -345,7 +344,6 @@ impl<P: Projection> Projecting<P> {
     }
 }
 
-/// The stored rows that a scan finds.
 fn scanned(stored: &Rows, scan: &Scan) -> Vec<Loaded> {
     let rows = stored
         .iter()

@@ -147,7 +147,7 @@ impl<P: Publication> Publishing<P> {
         self
     }
 
-    /// Asserts that the last event was published as exactly these; `[]` if it stays internal.
+    /// Asserts that the last event was published as exactly `expected`; `[]` if it stays internal.
     ///
     /// # Panics
     /// When something else was published.
@@ -161,7 +161,7 @@ impl<P: Publication> Publishing<P> {
     }
 }
 
-/// The public event, once it is known to have a JSON form.
+/// Returns the public event after checking that it serializes.
 #[track_caller]
 fn checked<E: serde::Serialize>(mapped: Mapped<E>) -> E {
     let event = passed(mapped.event);

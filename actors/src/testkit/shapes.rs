@@ -1,4 +1,4 @@
-//! Compares an aggregate's events with a file that holds the shapes in which they were released.
+//! Checks an aggregate's events against a file of their released shapes.
 
 use std::path::Path;
 use std::{fs, io};
@@ -16,7 +16,7 @@ enum Failed {
     #[error("{0}. For a shape that was never deployed, restore the file's earlier version instead")]
     Shapes(ShapeError),
     #[error(
-        "the file lacks this build's shapes; run the test without the variable CI, and commit it"
+        "the file lacks the current event shapes; run the test with CI unset, and commit the file"
     )]
     Outdated,
 }

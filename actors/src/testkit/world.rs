@@ -68,7 +68,7 @@ pub struct World {
     now: Timestamp,
     queue: VecDeque<Pending>,
     timers: BTreeMap<TimerSlot, Pending>,
-    /// By aggregate and name. A slot may be empty: its timer has fired.
+    /// Keys into `timers`, by aggregate and timer name. Stale once the timer fires.
     timer_slots: BTreeMap<(StreamName, String), TimerSlot>,
     timers_set: u64,
     erased: BTreeSet<StreamName>,

@@ -33,7 +33,7 @@ fn next_permutation(order: &[usize]) -> Option<Vec<usize>> {
     Some(next)
 }
 
-/// Each stream first and last, as when one shard is ahead or behind, and seeded shuffles.
+/// Orders with each stream first or last (a shard ahead or behind), plus seeded shuffles.
 fn sample(sorted: &[usize], streams: usize) -> Vec<Vec<usize>> {
     let ordered_by = |key: &dyn Fn(usize, usize) -> u64| {
         let mut places: Vec<(usize, usize)> = sorted.iter().copied().enumerate().collect();

@@ -94,7 +94,7 @@ impl World {
         panic!("the call `{name}` has failed {MAX_ATTEMPTS} times: {last_error}")
     }
 
-    /// Returns the rejection's code, if the guard of the command's source rejects it.
+    /// Runs the sending aggregate's guard. Returns the rejection code, if any.
     #[track_caller]
     fn guard(&self, pending: &Pending) -> Option<String> {
         let (source, delivery) = (&pending.source, &pending.delivery);

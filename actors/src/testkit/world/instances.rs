@@ -62,7 +62,7 @@ impl<A: Aggregate> Instances<A> {
         copy
     }
 
-    /// Stores a copy over its original.
+    /// Replaces an aggregate's state and appends its new events.
     pub(super) fn keep(&mut self, given: Given<A>, new_events: Vec<A::Event>) {
         let original = self.by_id.remove(&given.aggregate_id);
         let mut events = original.map_or_else(Vec::new, |original| original.events);
@@ -77,7 +77,7 @@ pub(super) enum Delivered {
     Rejected { code: String },
 }
 
-/// [`Instances`] of a type that is only known by its name.
+/// Type-erased [`Instances`].
 pub(super) trait AnyInstances: Any {
     fn deliver(
         &mut self,
@@ -87,7 +87,7 @@ pub(super) trait AnyInstances: Any {
         occurred_at: Option<Timestamp>,
     ) -> Delivered;
 
-    /// Removes an aggregate and returns the effects of that, unless it refuses. `None` if it has no events.
+    /// Erases an aggregate. Returns the resulting effects or its refusal; `None` if it has no events.
     fn erase(&mut self, id: &str, now: Timestamp) -> Option<Result<Vec<Action>, &'static str>>;
 
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;

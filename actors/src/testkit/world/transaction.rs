@@ -84,7 +84,7 @@ impl World {
         deliver(self, cause)
     }
 
-    /// `owner` has set the timer that sends the transaction.
+    /// `owner` is the aggregate whose timer sends the transaction, if any.
     #[track_caller]
     fn participants<T: Transaction>(
         &self,
@@ -152,8 +152,8 @@ impl World {
         copies
     }
 
-    /// The last command with events of a participant that gains a taken value. Participants are judged by their
-    /// resulting states, so a value can move between them.
+    /// Finds a participant whose new unique value is taken, and returns the index of its last command with
+    /// events. Only final states count, so participants can swap values.
     fn find_taken(&self, streams: &[StreamName], copies: &Copies) -> Option<usize> {
         let resulting = Vec::from_iter(copies.members.iter().map(|it| it.unique_values()));
         for (&participant, &index) in copies.last_changes.iter().rev() {
@@ -264,7 +264,7 @@ impl Members for Copies {
     fn observe(&mut self, _participant: usize) {}
 }
 
-/// A [`WorkingCopy`] of a type that is only known by its name.
+/// A type-erased [`WorkingCopy`].
 pub(super) trait AnyCopy {
     fn state(&self) -> &dyn Any;
 
@@ -278,7 +278,7 @@ pub(super) trait AnyCopy {
         occurred_at: Option<Timestamp>,
     ) -> Result<Vec<Action>, Box<Answer>>;
 
-    /// Replaces the original.
+    /// Commits this working copy to the world.
     fn keep(self: Box<Self>, world: &mut World);
 }
 

@@ -7,7 +7,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::unique::{Values, values_of};
 use crate::testkit::Given;
 
-/// A function's name, and one of its values.
+/// A `UNIQUE` function's name, and one of its values.
 pub(super) type NamedValue = (Cow<'static, str>, String);
 
 /// Why [`World::try_send`](super::World::try_send) stored nothing.
@@ -17,13 +17,13 @@ pub enum CommandError<R> {
     /// The command's own rejection.
     #[error("{0}")]
     Rejected(R),
-    /// Another aggregate has a value of the unique function with this name.
+    /// Another aggregate already holds the value. Contains the unique function's name.
     #[error("this value of `{0}` is taken")]
     ValueTaken(String),
 }
 
 impl<A: Aggregate> Given<A> {
-    /// Sorted by function, as a node takes them.
+    /// Sorted by function name, the order in which a node claims them.
     #[track_caller]
     pub(in crate::testkit) fn unique_values(&self) -> Values {
         if self.sequence_number == 0 {
