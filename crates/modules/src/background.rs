@@ -1,7 +1,8 @@
 //! The background check: after a deployment, every aggregate and view is compared under the former and the new code.
 //!
-//! Each shard's leader compares its streams (`streams`). The leader of the head's shard collects their results,
-//! compares the views with shared rows (`shared_rows`), has the views that differ rebuilt, and stores the result.
+//! Each shard's leader compares its streams (`streams`). The leader of the shard with the modules' head stream
+//! collects their results, compares the views with shared rows (`shared_rows`), has the views that differ rebuilt,
+//! and stores the result.
 //!
 //! Invariant: the index lists every revision whose rows have not been compared with a later one, as a *baseline*. So
 //! a check that is interrupted, also by a deployment, simply begins again.
@@ -36,7 +37,7 @@ use super::loader::Installed;
 use super::log::{self, REQUEST_TIMEOUT};
 use super::service::{Argument, INSTALL_TIMEOUT, Request};
 
-/// With more deployments than this during a check, a rebuild is cheaper than comparing with each.
+/// Beyond this many unchecked deployments, rebuilding views is cheaper than comparing with each.
 const MAX_BASELINES: usize = 8;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// How long a status request waits for a leader.
@@ -45,14 +46,13 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// This node's state of the background checks.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
-    /// By shard; `None` for the sum.
+    /// By shard; the key `None` holds the total.
     progress: Mutex<BTreeMap<Option<ShardId>, Progress>>,
     /// Checks one shard at a time, so that throttling applies node-wide.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Checks {
-    /// The progress of this revision's check.
     pub(super) fn progress(&self, shard: Option<ShardId>, revision: u64) -> Progress {
         let known = self.progress.lock().get(&shard).cloned();
         known
@@ -65,7 +65,6 @@ impl Checks {
     }
 }
 
-/// A check that is due.
 struct Due {
     term: Leadership,
     active: Arc<Installed>,
@@ -130,7 +129,7 @@ impl Modules {
             return Ok(None);
         }
         if !self.router.accepts_format(4).await {
-            return Err(not_ready("some members are of an earlier release"));
+            return Err(not_ready("some members run an earlier release"));
         }
         let (baselines, reports) = self.unchecked(&active, REQUEST_TIMEOUT).await?;
         Ok((!baselines.is_empty()).then(|| Due {
@@ -156,7 +155,7 @@ impl Modules {
         ))
     }
 
-    /// The baselines of a candidate, and the views that can no longer be checked.
+    /// The revisions to compare `next` with, and the views that can no longer be checked.
     pub(super) async fn baselines(
         &self,
         before: &Installed,
@@ -183,7 +182,7 @@ impl Modules {
         Ok((baselines, unchecked))
     }
 
-    /// `None` if the baseline's code is lost, or no longer fits the program.
+    /// `None` if the baseline's code is lost, or incompatible with this binary.
     async fn compare_with(
         &self,
         baseline: &Baseline,
@@ -202,7 +201,7 @@ impl Modules {
         }
     }
 
-    /// On the head's leader: collects the shards' results, compares shared rows, and stores the report.
+    /// On the head stream's leader: collects the shards' results, compares shared rows, and stores the report.
     async fn conclude(&self, mut due: Due, feed: &dyn Feed) -> Result<(), Failure> {
         let (revision, mut backoff) = (due.active.index.deployed(), BACKOFF);
         let (mut sum, ends) = loop {
@@ -283,12 +282,12 @@ impl Modules {
         self.outdate_views(&progress).await
     }
 
-    /// Whether the check of these modules has ended.
+    /// Whether the background check of `active` has finished.
     pub(super) async fn has_checked(&self, active: &Installed) -> Result<bool, Failure> {
         Ok(self.unchecked(active, REQUEST_TIMEOUT).await?.0.is_empty())
     }
 
-    /// Whether the check of the installed modules has ended.
+    /// Whether the installed modules' background check has finished.
     pub async fn is_checked(&self) -> Result<bool, Failure> {
         let active = self
             .wait_for_revision(self.model.revisions().number(), STATUS_TIMEOUT)

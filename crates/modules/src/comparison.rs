@@ -1,6 +1,7 @@
 //! Replays streams under two revisions, and reports which states and views differ.
 //!
-//! Only events that the earlier revision may have seen are compared: the later one inherited states and rows there.
+//! Only events that the earlier revision may have seen are compared, because only those produced states and rows that
+//! the later revision inherits.
 
 mod changes;
 mod words;
@@ -27,11 +28,10 @@ use super::error::{LoadError, not_ready};
 use super::loader::Installed;
 use super::plan::StateChanges;
 
-/// Records that are folded at once. The count doubles with each step, so that slow code overruns a deadline by no more
-/// than it has already taken.
+/// Records in the first fold step. Doubling each step keeps a deadline overrun below the time already spent.
 const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
-/// A view whose rows exceed this counts as differing, because a rebuild needs less memory.
+/// A view larger than this is treated as differing, because rebuilding needs less memory than comparing.
 const MAX_PREVIEW_BYTES: usize = 32 << 20;
 
 /// What may differ between two revisions.
@@ -51,9 +51,9 @@ struct ChangedType {
     name: String,
     /// Whether states are expected to differ.
     expects_difference: bool,
-    /// Whether they are expected to gain fields.
+    /// Whether states are expected to gain fields.
     expects_additions: bool,
-    /// Of both versions.
+    /// The identifiers in both versions' sources.
     words: Words,
 }
 
@@ -67,7 +67,7 @@ pub(super) struct ChangedView {
     has_code: bool,
 }
 
-/// How the later code folds a stream.
+/// The result of replaying a stream under both revisions.
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     pub(super) changes: Changes,
@@ -75,15 +75,14 @@ pub(super) struct Verdict {
     pub(super) differs_at: Option<u64>,
     /// The event at which only the later code fails, and why. The reason may quote the event.
     pub(super) failure: Option<(u64, String)>,
-    /// Why the later code fails, where the earlier code fails too.
+    /// The later code's error, if both versions fail.
     pub(super) shared_failure: Option<String>,
     /// Why a `unique` function fails under the later code only. The reason may quote the state.
     pub(super) unique_failure: Option<String>,
-    /// The distinct values of the newest state, under the later code.
+    /// The unique values of the newest state, under the later code.
     pub(super) unique_values: Vec<UniqueValue>,
 }
 
-/// A stream under both revisions.
 struct Replays<'a> {
     old: Replay,
     new: Replay,
@@ -121,7 +120,7 @@ fn last_sequence(record: &Record) -> u64 {
     record.first_sequence + u64::from(record.event_count) - 1
 }
 
-/// Views under both revisions.
+/// In-memory view rows under both revisions.
 #[derive(Debug)]
 pub(super) struct Previews(Vec<(String, [Preview; 2])>);
 
@@ -228,7 +227,7 @@ impl Comparison {
         self.types.iter().any(|it| it.name == kind)
     }
 
-    /// Whether the later revision was deployed with such changes in mind.
+    /// Whether the deployment allowed these state changes.
     pub(super) fn expects(&self, states: &StateChanges) -> bool {
         let changed = self
             .types

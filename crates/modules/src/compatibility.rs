@@ -58,7 +58,9 @@ pub(super) fn is_rollback(active: &Installed, next: &Installed, module: &str) ->
 }
 
 pub(super) fn lost_in_upcast(kind: &str, event: &str, path: &str) -> String {
-    format!("upcasting the event `{event}` of `{kind}` loses the field `{path}`; pass it on")
+    format!(
+        "upcasting the event `{event}` of `{kind}` loses the field `{path}`; include it in the result"
+    )
 }
 
 /// Warns of the types that lose their `present`, as in a rollback.
@@ -94,7 +96,7 @@ pub(super) fn removed_unique(active: &Installed, next: &Installed) -> Vec<String
     warnings
 }
 
-/// Names the fields of events that a rollback or an accepted loss leaves unread.
+/// Warns of event fields that become unreadable through a rollback or `--accept-loss`.
 pub(super) fn unread_fields(
     active: &Installed,
     next: &Installed,
@@ -258,7 +260,8 @@ pub(super) fn check_readers(next: &Installed, types: &TypeRegistry) -> Vec<Reaso
     reasons
 }
 
-/// The views that the manifests alone show as outdated: by changed handler or upcaster source, `api`, or a refold.
+/// The views that the manifests show to be outdated: a handler, upcaster or `api` changed, or their states are
+/// refolded.
 pub(super) fn changed_views(active: &Installed, next: &Installed) -> BTreeSet<String> {
     let mut changed = BTreeSet::new();
     for (new_module, new) in next.views() {
@@ -306,8 +309,8 @@ pub(super) fn changed_upcasters<'a>(
     })
 }
 
-/// The active commands and transactions that `next` lacks or describes differently, by type and name; and the calls
-/// of the modules that it replaces.
+/// The commands and transactions that `next` removes or changes, plus all calls of replaced modules, as (type,
+/// name).
 pub(super) fn changed_commands<'a>(
     active: &'a Installed,
     next: &Installed,
@@ -434,7 +437,7 @@ Some(_) => {}
         }
         let sends = seems_to_send(kind, name);
         warnings.extend(senders(next, kind, name).map(|module| format!(
-            "the module `{module}` {sends}, which has changed; its commands fail if their effect no longer fits"
+            "the module `{module}` {sends}, which has changed; that module's commands fail if they send an invalid effect"
         )));
     }
     if !removed.is_empty() {
@@ -460,7 +463,7 @@ fn moves(active: &Installed, next: &Installed) -> Vec<String> {
     warnings.collect()
 }
 
-/// What a plan and a warning say of one of the [`senders`].
+/// The text that describes one of the [`senders`] in plans and warnings.
 pub(super) fn seems_to_send(kind: &str, name: &str) -> String {
     match kind {
         TRANSACTION_TYPE => format!("seems to send the transaction `{name}`"),
@@ -468,7 +471,8 @@ pub(super) fn seems_to_send(kind: &str, name: &str) -> String {
     }
 }
 
-/// The modules outside this deployment whose source has both names. Effects are not declared, so this is a guess.
+/// The modules outside this deployment whose source mentions `kind` and `command`. Effects are not declared, so this
+/// is a guess.
 pub(super) fn senders<'a>(
     next: &'a Installed,
     kind: &str,
@@ -514,7 +518,7 @@ pub(super) fn narrowed(active: &Installed, next: &Installed) -> Vec<(String, Str
         .collect()
 }
 
-/// Stored events may hold a value that their enum no longer has.
+/// Warns of removed enum values that stored events may hold.
 fn lost_values(active: &Installed, next: &Installed) -> Vec<String> {
     let warnings = edited_events(active, next).filter_map(|(kind, old, new)| {
         let what = schemas::lost_value(&old.schema, &new.schema)?;

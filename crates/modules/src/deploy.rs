@@ -33,7 +33,7 @@ use super::service::{Argument, INSTALL_TIMEOUT, Request};
 
 /// The maximum attempts when concurrent deployments win the compare-and-set.
 const MAX_ATTEMPTS: usize = 10;
-/// How long a failed deployment waits to learn whether it was overtaken.
+/// How long a failed deployment waits to learn whether another superseded it.
 const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 const CHECK_BACKLOG: &str = "too many earlier deployments still await their background check, so their views are rebuilt instead";
@@ -62,14 +62,14 @@ pub struct Deployment {
     pub candidates: BTreeMap<String, Candidate>,
     pub options: DeployOptions,
     pub principal: Option<String>,
-    /// The view claims in this node's policy.
+    /// The policy's caller claims that are read from views.
     pub claims: Vec<Arc<ClaimSource>>,
 }
 
 /// A revision that has passed its checks.
 struct Proposal {
     index: Index,
-    /// The texts to store, excluding the index.
+    /// The sources and manifests to store, excluding the index.
     texts: Texts,
     unreadable: Unreadable,
     sampled: u64,
@@ -82,13 +82,13 @@ struct Proposal {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deployed {
     name: String,
-    /// On a dry run, the one that it would get.
+    /// On a dry run, the number that would be assigned.
     version: u64,
-    /// Of its source.
+    /// The source's hash.
     sha256: String,
-    /// The CPU time that loading it takes, in each engine.
+    /// The CPU time to load the module, per engine.
     load_ms: u64,
-    /// The memory that it holds once loaded.
+    /// The module's memory use once loaded.
     heap_bytes: u64,
     /// Aggregates that the check has replayed.
     sampled: u64,
@@ -100,7 +100,7 @@ pub struct Deployed {
     /// Absent if the version was active already. Modules that are deployed together share one plan.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<Box<DeploymentPlan>>,
-    /// Whether this request has stored it.
+    /// Whether this request stored the version.
     #[serde(skip)]
     pub is_new: bool,
 }
@@ -120,7 +120,7 @@ impl Modules {
                 match Box::pin(self.attempt(&deployment, arrival, outbox.as_deref())).await {
                     Ok(None) => {}
                     Ok(Some(deployed)) => return Ok(deployed),
-                    // Clients retry these errors, and a retry would bypass the overtaking check.
+                    // Clients retry these errors, and a retry would bypass `refuse_if_overtaken`.
                     Err(error @ (DeployError::Failed(_) | DeployError::Unfinished(_))) => {
                         if let Ok(newest) = self.newest(OVERTAKEN_TIMEOUT).await {
                             refuse_if_overtaken(&deployment, arrival, &newest)?;
@@ -152,7 +152,7 @@ impl Modules {
             return Ok(None);
         }
         refuse_if_overtaken(deployment, arrival, &before)?;
-        // Only after a recovery can a shard hold a revision that the head has never had.
+        // A shard's revision can exceed the head's only after a recovery.
         let newest = self.model.revisions().newest_known().max(head.revision);
         let (mut answers, mut versions) = (Vec::new(), Vec::new());
         for (name, candidate) in &deployment.candidates {
@@ -175,7 +175,7 @@ impl Modules {
                 answer.warnings.extend_from_slice(&proposal.warnings);
                 answer.plan = Some(proposal.plan.clone());
             }
-            // A leader with a later revision skips the trial, which would look like an empty plan.
+            // Retry if the head moved: leaders on a later revision skip sampling, leaving the plan empty.
             if options.dry_run
                 && Box::pin(log::read_head(&self.router, REQUEST_TIMEOUT))
                     .await?
@@ -355,7 +355,7 @@ impl Modules {
         let review = reviewer.review(*found.survey.unwrap_or_default(), &mut index);
         let reasons = [found.reasons, review.reasons].concat();
         if !reasons.is_empty() {
-            // An event that was stored since the search is the better explanation.
+            // Prefer reporting an unreadable event stored since the last search.
             let hits = unreadable.search.run().await?;
             refuse(unreadable.reasons(&hits))?;
         }
@@ -432,8 +432,8 @@ impl Modules {
         written
     }
 
-    /// Waits for every shard's marker, and for the connected members. Returns a warning for each member that
-    /// has not confirmed.
+    /// Waits until all shards and connected members adopt the revision. Returns a warning per unconfirmed
+    /// member.
     pub(super) async fn propagate(&self, revision: u64) -> Result<Vec<String>, Failure> {
         let adopt = |reply| Request::Adopt(Argument(revision, reply));
         let within = INSTALL_TIMEOUT + Duration::from_secs(1);
@@ -466,7 +466,7 @@ impl Candidate {
     }
 }
 
-/// Refuses a version that was withdrawn after revision `arrival`, which the sender could not have known.
+/// Refuses a version that was replaced while the request was in flight, that is, after revision `arrival`.
 fn refuse_if_overtaken(
     deployment: &Deployment,
     arrival: u64,
@@ -497,7 +497,7 @@ fn refuse_if_overtaken(
     refuse(reasons.collect())
 }
 
-/// Turns a text write's unknown outcome into "not applied": texts alone activate nothing.
+/// Reports an unknown outcome of `write_texts` as "not applied", because storing sources activates nothing.
 fn not_activated(failure: Failure) -> Failure {
     match failure.kind {
         FailureKind::OutcomeUnknown => Failure::new(

@@ -1,4 +1,5 @@
-//! A node's copy of the active modules, in `data_dir/modules`: the file `head`, and texts named by their hashes.
+//! A node's copy of the active modules, in `data_dir/modules`: the file `head`, and sources, manifests and
+//! indexes named by their hashes.
 //!
 //! It lets a node serve modules from startup, even without a replica of their shard.
 
@@ -16,7 +17,7 @@ use super::loader::Installed;
 
 const HEAD_FILE: &str = "head";
 
-/// A revision with all of its texts.
+/// A revision with its index, sources and manifests.
 #[derive(Debug)]
 pub struct Stored {
     pub(super) head: Content,
@@ -47,7 +48,7 @@ impl Stored {
         Some(Self { head, texts })
     }
 
-    /// The newest revision that a data directory has, in its copy or in its journal. It blocks.
+    /// The newest revision in `data_dir/modules` or the journal. Blocks.
     pub fn in_directory(data_dir: &Path, journal: &Journal, shards: u32) -> Option<Self> {
         let copied = Directory::new(data_dir).read();
         // A damaged replica is reported elsewhere, and the node then asks the other members.

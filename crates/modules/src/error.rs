@@ -16,7 +16,7 @@ pub enum LoadError {
     Request(#[from] Failure),
     #[error("failed to read the modules: {0}")]
     Journal(#[from] JournalError),
-    #[error("the stored text {0} of a module is missing or damaged")]
+    #[error("the stored module source or metadata {0} is missing or damaged")]
     Missing(String),
     #[error("the stored description of the modules cannot be read: {0}")]
     Json(#[from] serde_json::Error),
@@ -24,7 +24,7 @@ pub enum LoadError {
     Invalid(#[from] InvalidModule),
     #[error(transparent)]
     Engine(#[from] EngineError),
-    #[error("the modules do not fit this program: {}", listed(.0))]
+    #[error("the modules conflict with this binary or each other: {}", listed(.0))]
     Conflicts(Vec<Conflict>),
     #[error("failed to start the views of the modules: {0}")]
     Views(#[from] StartError),
@@ -37,7 +37,7 @@ pub enum DeployError {
     Unknown(String),
     #[error("{0}")]
     Invalid(String),
-    /// It has a plan if the checks got as far as the sample.
+    /// Includes a plan if the checks reached the sample replay.
     #[error("the module does not fit the cluster: {}", listed(.0))]
     Incompatible(Vec<Reason>, Option<Box<DeploymentPlan>>),
     /// Nothing was activated.

@@ -1,4 +1,4 @@
-//! Keeps a node at the newest revision, and reads a shard's marker whenever it becomes leader.
+//! Keeps a node at the newest revision, and reads a shard's marker (its minimum revision) on becoming leader.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ use super::{Candidate, Checks, Modules, ViewRunner};
 /// first.
 const REVISION: &str = "phalanx_modules_revision";
 
-/// How often a member polls the head. Deployments notify connected members immediately.
+/// How often a member polls for new revisions. Deployments notify connected members immediately.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// How long a request for an unknown name waits to learn whether this node is behind.
@@ -56,7 +56,7 @@ pub struct ModulesDeps {
     pub journal: Journal,
     pub peers: Arc<dyn Peers>,
     pub engines: EngineOptions,
-    /// Those compiled into the program.
+    /// The views compiled into the binary.
     pub projections: ProjectionRegistry,
     pub publications: PublicationRegistry,
 }
@@ -149,7 +149,8 @@ impl Modules {
 
     async fn read_marker(&self, term: Leadership) {
         if term.phase().is_standby() || term.phase().promotion().is_some() {
-            // A copied head starts a new term, and may arrive after its markers. A node without peers does not poll.
+            // A standby may copy the modules' head after its markers, which starts a new term. Refresh now, since a
+            // node without peers never polls.
             self.refresh.notify_one();
         }
         let read = async || {
@@ -212,7 +213,7 @@ impl Modules {
             if revisions.newest_known() == 0 {
                 return Ok(());
             }
-            // A deployment shows that the cluster has this format, though this node has not met every member.
+            // A deployment proves that the cluster uses format 3, even before this node has met every member.
             self.journal.raise_format(3).map_err(internal)?;
         }
         let before = self.installed();
@@ -255,7 +256,7 @@ impl Modules {
         Ok(started?)
     }
 
-    /// The texts of the index with this hash that `before` lacks.
+    /// Fetches the index with this hash, and the sources and manifests that `before` lacks.
     pub(super) async fn fetch(&self, index: &str, before: &Installed) -> Result<Texts, LoadError> {
         let text = log::read_text(&self.router, index).await?;
         let parsed: Index = serde_json::from_str(&text)?;
@@ -276,7 +277,7 @@ impl Modules {
         Ok(texts)
     }
 
-    /// A full disk must not hold up a deployment: the log has everything.
+    /// Writes the local copy. Errors such as a full disk are only logged, since the Raft log has everything.
     async fn save(&self, installed: Arc<Installed>) {
         let directory = self.directory.clone();
         if installed.index.revision > 0
@@ -290,7 +291,7 @@ impl Modules {
         Arc::clone(&self.installed.borrow())
     }
 
-    /// A revision that already existed when a request arriving now was sent.
+    /// A lower bound on the revision at the time when a request arriving now was sent.
     pub(super) fn revision_at_arrival(&self) -> u64 {
         let installed = self.installed().index.revision;
         let stalled = self

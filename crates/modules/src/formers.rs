@@ -1,4 +1,4 @@
-//! Keeps track of the code that made each view's rows, so that no answer mixes two versions.
+//! Keeps track of the code that made each view's rows, so that no query result mixes two versions.
 //!
 //! See [`phalanx_actors::modules::Formers`] for what views do with it.
 
@@ -79,8 +79,8 @@ impl Modules {
         Ok(())
     }
 
-    /// Requests rebuilds of views that fail this node's cross-check, which ends with the background check. Runs until it
-    /// is dropped.
+    /// Rebuilds views on which old and new code disagree on this node, while a background check is pending. Runs until
+    /// dropped.
     pub(super) async fn run_cross_checks(&self) {
         let mut installed = self.installed.subscribe();
         loop {
@@ -102,13 +102,16 @@ impl Modules {
             match Box::pin(self.settle(active, views)).await {
                 Ok(true) => return revision.formers.mark_checked(),
                 Ok(false) => {}
-                Err(failure) => phalanx_base::debug!(%failure, "failed to settle a cross-check"),
+                Err(failure) => {
+                    phalanx_base::debug!(%failure, "failed to check view rows against the new revision; retrying")
+                }
             }
             drop(tokio::time::timeout(backoff.next(), differing.changed()).await);
         }
     }
 
-    /// Returns whether the background check has confirmed this revision's rows. While it runs, `differing` are rebuilt.
+    /// Returns whether the background check has confirmed this revision's rows. Until it ends, rebuilds the `differing`
+    /// views.
     async fn settle(
         &self,
         active: &Installed,
@@ -124,7 +127,7 @@ impl Modules {
     }
 }
 
-/// Whether a state view gets events that the active code cannot fold. A cross-check would stop it at the first.
+/// Whether a state view gets events that the active code cannot fold. Comparing with that code would stall the view.
 fn folds_new_events(view: &ViewManifest, before: &Installed, next: &Installed) -> bool {
     let sources = view.reader.sources.iter().filter(|_| view.is_of_state);
     let mut types =

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// How many predecessors of a module's active version are remembered.
 const MAX_LINEAGE: usize = 100;
-/// Versions of a module that an index lists. Earlier ones move to a text of their own, so that the log grows linearly.
+/// The most versions listed per module. Older ones move to a separate page, so that the log grows linearly.
 const MAX_LISTED_VERSIONS: usize = 32;
 
 /// Sources, manifests and indexes by their SHA-256.
@@ -44,13 +44,13 @@ pub struct Index {
     pub modules: BTreeMap<String, Entry>,
     /// Every view that a module has ever had.
     views: BTreeMap<String, ViewBuild>,
-    /// What the background check compares the active code with, oldest first.
+    /// The earlier revisions that the background check compares against, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) baselines: Vec<Baseline>,
     /// The events whose stored data may hold more than their schemas describe, as after a rollback, by type and name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) narrowed: BTreeSet<(String, String)>,
-    /// Oldest first. Release 0.4.0 drops them, so old rows stop updating after it handles a deployment.
+    /// Oldest first. Release 0.4.0 drops this field when it handles a deployment, so old view rows then stop updating.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) formers: Vec<Former>,
 }
@@ -62,11 +62,11 @@ pub(super) struct Former {
     pub(super) index: String,
     /// The hashes of its sources and manifests.
     pub(super) texts: Vec<String>,
-    /// The version of those rows, by view.
+    /// The version of each view that it built.
     pub(super) views: BTreeMap<String, u32>,
 }
 
-/// An earlier revision whose code may have left states and rows.
+/// An earlier revision whose states and view rows may still be in use.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Baseline {
     pub(super) revision: u64,
@@ -109,7 +109,7 @@ pub struct Entry {
     /// The newest revision that deliberately changed the module's states within one `stateVersion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refolded: Option<u64>,
-    /// Set if `refolded` only added fields: the newest refold that a deployer asked for, or 0.
+    /// The last refold that a deployer requested, or 0. Set only if `refolded` was automatic, for added fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) declared_refold: Option<u64>,
 }
@@ -129,8 +129,8 @@ pub struct Version {
     pub(super) activated: Option<u64>,
 }
 
-/// A view is built under a version that only grows, so that no node mistakes the rows of a withdrawn
-/// definition for those of a later one with the same declared version.
+/// A view's stored version. It only grows, so rows of different definitions are never confused, even under one
+/// declared version.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct ViewBuild {
     version: u32,
@@ -161,7 +161,7 @@ impl Entry {
             .or(self.restored.as_ref())
     }
 
-    /// `number` is that of a stored version, or the next.
+    /// `number` is an existing version number, or the next unused one.
     fn activate(&mut self, revision: u64, number: u64, mut version: Version) {
         (version.activated, self.restored, self.revision) = (Some(revision), None, revision);
         match number.checked_sub(self.recent.first()) {
@@ -199,7 +199,7 @@ impl Index {
         active.flat_map(|version| [&version.sha256, &version.manifest])
     }
 
-    /// The hashes of the texts that former code needs. A node can do without them.
+    /// The hashes of the indexes, sources and manifests of `formers`. A node can run without them.
     pub(super) fn former_texts(&self) -> BTreeSet<&String> {
         let formers = self.formers.iter();
         formers
@@ -248,7 +248,7 @@ impl Index {
             .values_mut()
             .filter(|it| it.recent.versions.len() >= MAX_LISTED_VERSIONS)
         {
-            // The newest stay listed, to detect overtaken requests.
+            // Keep the newest versions listed, for `refuse_if_overtaken`.
             let moved = entry.recent.versions.len() - MAX_LISTED_VERSIONS / 4;
             entry.restored = entry.active().cloned();
             let versions = entry.recent.versions.split_off(moved);

@@ -76,7 +76,7 @@ pub struct Modules {
     /// What this node serves, its views included.
     installed: watch::Sender<Arc<Installed>>,
     installed_at: watch::Sender<std::time::Instant>,
-    /// Makes the node read the head now.
+    /// Triggers an immediate check for a new revision.
     refresh: Notify,
     /// Held throughout a deployment. Across nodes, the head's compare-and-set serializes deployments.
     deploying: Mutex<()>,

@@ -24,11 +24,12 @@ const CALLS: &str = "phalanx_module_calls_total";
 /// Calls into a module that threw, exceeded a limit or returned something invalid. Labels: `module`.
 const FAILURES: &str = "phalanx_module_failures_total";
 
-/// How a program runs modules.
+/// How a process runs modules.
 #[derive(Debug, Clone)]
 pub struct EngineOptions {
     pub host: Host,
-    /// For `phalanx dev`: prints, repeats commands, and rebuilds states and views at each deployment.
+    /// For `phalanx dev`: prints console output, runs commands twice, and rebuilds states and views at each
+    /// deployment.
     pub is_development: bool,
 }
 
@@ -50,12 +51,12 @@ pub struct Installed {
     pub(super) active: BTreeMap<String, Arc<Module>>,
     /// The index, and the active sources and manifests.
     pub(super) texts: Texts,
-    /// Those of [`Index::former_texts`] that this node has.
+    /// The contents for [`Index::former_texts`], where available.
     pub(super) former_texts: Texts,
 }
 
 impl Installed {
-    /// A text of the active or of former code.
+    /// Looks up a source, manifest or index of active or replaced code.
     pub(super) fn any_text(&self, hash: &str) -> Option<&Arc<str>> {
         self.texts.get(hash).or_else(|| self.former_texts.get(hash))
     }
@@ -94,7 +95,6 @@ impl Installed {
         texts
     }
 
-    /// The entry of an active module.
     pub(super) fn entry(&self, module: &str) -> &Entry {
         &self.index.modules[module]
     }
@@ -130,7 +130,7 @@ impl Installed {
 pub(super) struct NewVersion {
     pub(super) name: String,
     pub(super) number: u64,
-    /// Set if it is stored already.
+    /// Set if this version is already stored.
     pub(super) known: Option<Version>,
     pub(super) source: Arc<str>,
     pub(super) manifest: Arc<str>,
@@ -191,8 +191,8 @@ impl Loader {
         self.engines.load(&program(name, source))
     }
 
-    /// The index of a later revision in which these versions are active, and their texts. `types` are those that
-    /// their handlers are written for.
+    /// Builds the index that activates these versions, with their sources and manifests. `types` gives the event
+    /// versions that their handlers expect.
     pub(super) fn propose(
         &self,
         before: &Installed,
@@ -334,7 +334,7 @@ struct EngineScript {
     engines: Arc<Engines>,
     program: Program,
     version: u64,
-    /// `None` for a quiet loader.
+    /// `None` in deployment checks and replaced code, which log nothing.
     logs: Option<Arc<LogBuffer>>,
     calls: OnceLock<Counter>,
 }

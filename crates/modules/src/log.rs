@@ -46,13 +46,13 @@ pub(super) async fn read_text(router: &Router, hash: &str) -> Result<Arc<str>, L
     }
 }
 
-/// The command that fills a stream, or raises its revision.
+/// The command that stores a text or a higher revision in a `_modules` stream.
 pub(super) fn store(revision: u64, text: &str) -> ModuleLogCommand {
     let text = text.to_owned();
     ModuleLogCommand::Store { revision, text }
 }
 
-/// Stores those of the texts that are not stored yet.
+/// Stores the texts, skipping existing ones.
 pub(super) async fn write_texts(router: &Router, texts: &Texts) -> Result<(), Failure> {
     let write = async |(hash, text): (&String, &Arc<str>)| {
         let stream = modules::text_stream(hash).map_err(internal)?;

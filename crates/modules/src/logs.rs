@@ -35,7 +35,7 @@ pub struct ModuleLogs {
     pub truncated: bool,
     /// The members whose entries are missing.
     pub missing: Vec<MissingModuleLog>,
-    /// As `after`, it gives only later entries.
+    /// Pass this as `after` to get only later entries.
     pub next_after: String,
 }
 
@@ -44,7 +44,7 @@ pub struct ModuleLogs {
 pub struct ModuleLogEntry {
     pub time: Timestamp,
     pub node: NodeId,
-    /// Of the module.
+    /// The module's version.
     pub version: u64,
     /// `debug`, `info`, `warn` or `error` for output, and `failure` for a failed call.
     pub level: String,
@@ -166,7 +166,7 @@ impl Modules {
         MissingModuleLog { node, reason }
     }
 
-    /// Drops this node's logs, unless that was done for the shard's purge at this position.
+    /// Clears this node's module logs, once per purge.
     pub fn purge_logs(&self, shard: ShardId, position: u64) {
         self.loader.logs.purge(shard, position);
     }

@@ -1,4 +1,4 @@
-//! Modules for the commands that read a journal or a backup without a node.
+//! Loads modules for CLI commands that read a journal or backup without a node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub struct OfflineModules {
     installed: Installed,
 }
 
-/// The types of a program and of its modules.
+/// The compiled-in and module-defined aggregate types.
 #[derive(Debug)]
 pub struct OfflineTypes(Arc<TypeRegistry>);
 
@@ -62,7 +62,7 @@ impl OfflineModules {
         Ok(Self { loader, installed })
     }
 
-    /// Activates a source for this command alone.
+    /// Activates a source in memory only.
     pub fn add(&mut self, name: &str, source: Arc<str>) -> Result<(), LoadError> {
         let (before, manifest) = (
             &self.installed,
@@ -88,7 +88,7 @@ impl OfflineModules {
         self.installed.active.values().map(|it| it.manifest())
     }
 
-    /// The modules' types together with the program's.
+    /// The modules' types together with the compiled-in ones.
     pub fn types(&self, program: TypeRegistry) -> Result<OfflineTypes, LoadError> {
         let program = Arc::new(program);
         if self.installed.index.revision == 0 {

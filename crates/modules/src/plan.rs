@@ -1,4 +1,4 @@
-//! What a deployment changes, for its reviewer. Shard leaders each report their part, and the parts add up.
+//! A report of what a deployment changes, summed over all shard leaders.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +66,7 @@ pub enum StateChangeKind {
 #[non_exhaustive]
 pub struct StateChangeExample {
     pub aggregate_id: String,
-    /// Of the event after which the states were compared.
+    /// The event after which the states were compared.
     pub sequence_number: u64,
     /// JSON text, shortened if it is long. Null where the field is absent.
     pub before: Option<String>,
@@ -94,7 +94,7 @@ pub struct PlannedRebuild {
 #[non_exhaustive]
 pub struct AffectedModule {
     pub name: String,
-    /// What it uses.
+    /// What the module seems to use.
     pub detail: String,
 }
 
@@ -106,7 +106,7 @@ pub struct PendingCommands {
     pub aggregate_type: Option<String>,
     pub name: String,
     pub count: u64,
-    /// Those with a field that the new schema lacks.
+    /// How many have a field that the new schema lacks.
     pub losing: u64,
 }
 
@@ -137,7 +137,7 @@ impl StateChanges {
         sum.merge_fields();
     }
 
-    /// Counts an addition as a change where the former code has the field in other states.
+    /// Reclassifies an added field as changed if the old code produces it in other states.
     pub(crate) fn reclassify(&mut self, former: &BTreeSet<String>) {
         for field in &mut self.fields {
             if field.change == StateChangeKind::Added && former.contains(&field.path) {

@@ -39,7 +39,7 @@ use super::service::INSTALL_TIMEOUT;
 const DETAILED_STREAMS: usize = 16;
 /// How many initial records are compared, and have their upcast events checked.
 const DETAILED_RECORDS: usize = 256;
-/// How long that comparison may exceed the trial's time. It passes the whole state to an engine for each record.
+/// How far the per-record comparison may exceed the time budget. It sends the whole state to an engine for each record.
 const MAX_OVERRUN: Duration = Duration::from_secs(1);
 /// Streams among this many newest events are sampled first.
 const NEWEST_EVENTS: u64 = 256;
@@ -48,7 +48,7 @@ const NEWEST_BYTES: usize = 1 << 20;
 const MAX_LISTED: usize = 8192;
 /// One stream gets at most its type's time budget divided by this.
 const STREAM_SHARE: u32 = 2;
-/// With this many streams of a type, its events are estimated from its share in some pages of the log.
+/// From this many streams on, a type's event count is estimated from sampled log pages.
 const MAX_COUNTED: usize = 1024;
 const ESTIMATE_PAGES: u64 = 32;
 const ESTIMATE_PAGE_BYTES: usize = 8 << 10;
@@ -62,7 +62,7 @@ pub(super) struct Trial {
     pub(super) base: u64,
     /// The hash of its index.
     pub(super) index: String,
-    /// The texts that `base` lacks.
+    /// The index, sources and manifests that `base` lacks.
     pub(super) texts: Texts,
     /// The sample size per type.
     pub(super) streams: usize,
@@ -121,7 +121,7 @@ impl Modules {
                 found: Findings::default(),
                 survey: Survey::default(),
             };
-            // The commands come first: they take time only if one has changed.
+            // Check pending commands first; this is free unless one has changed.
             let changed = compatibility::changed_commands(&before, &next);
             sampler.check_pending(&changed, began + trial.time / 2)?;
             for (_, new) in next
@@ -318,7 +318,7 @@ impl Sampler<'_> {
                         .read_stream(self.shard, stream, 1, DETAILED_RECORDS)
                         .map_err(not_ready)?;
                     self.check_upcasts(new, &records)?;
-                    // That pass is slow, and a refusal needs no further difference.
+                    // The per-record comparison is slow, so skip it once a field has changed or disappeared.
                     if is_detailed && verdict.changes.counts(&new.name, None).only_adds() {
                         self.comparison.beginning(&records, &mut verdict, &|| {
                             Instant::now() < self.deadline
@@ -400,7 +400,7 @@ impl Sampler<'_> {
         Ok(parsed.collect())
     }
 
-    /// A fold does not validate, so an upcaster's typo or omission would pass unnoticed.
+    /// Validates upcast events, because a replay would not notice an upcaster's typo or omission.
     fn check_upcasts(
         &mut self,
         aggregate: &AggregateManifest,
@@ -477,7 +477,8 @@ impl Sampler<'_> {
         Ok(())
     }
 
-    /// Compares a stream with its recorded states until the given time, and its first records until the deadline.
+    /// Verifies a stream's recorded state hashes. Stops at `until`, or at `self.deadline` within the first
+    /// `DETAILED_RECORDS`.
     fn verify(
         &self,
         types: &TypeRegistry,

@@ -251,7 +251,7 @@ fn misfit_at(
     })
 }
 
-/// A member of a union counts only for the data that has its tag.
+/// Whether `data` matches the `const` tags of a union member.
 fn has_tag(member: &Value, data: &Value) -> bool {
     let mut properties = member["properties"].as_object().into_iter().flatten();
     properties.all(|(name, it)| {
@@ -285,12 +285,12 @@ fn alternatives<'a>(root: &'a Value, schema: &'a Value, depth: usize) -> Vec<&'a
         .into_iter()
         .filter_map(|key| schema[key].as_array());
     let inner = referred(root, schema).into_iter().chain(members.flatten());
-    // Count three levels, or a recursive schema with many members would take too long.
+    // Add 3 to the depth, or large recursive unions would take too long.
     let inner = inner.flat_map(|it| alternatives(root, it, depth + 3));
     std::iter::once(schema).chain(inner).collect()
 }
 
-/// The values of a keyword that holds a text or a list of them.
+/// The values of a keyword that holds a string or string array.
 fn texts<'a>(schemas: &[&'a Value], keyword: &str) -> BTreeSet<&'a str> {
     let values = schemas.iter().flat_map(|schema| match &schema[keyword] {
         Value::Array(items) => items.as_slice(),

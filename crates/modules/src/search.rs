@@ -42,11 +42,11 @@ pub(super) struct Query {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Wanted {
-    /// Any record, also of an erased aggregate.
+    /// Any record, even of an erased aggregate.
     Any,
     /// An event stored under this name, with a version greater than `above`.
     Event { name: String, above: u16 },
-    /// An event that is read under this name, and fits only the first schema.
+    /// An event with this name after upcasting, which fits the first schema but not the second.
     Misfit {
         name: String,
         schemas: [Value; 2],
@@ -88,9 +88,10 @@ impl Query {
     ) -> Result<Option<String>, Failure> {
         Ok(match &self.wanted {
             _ if record.stream.aggregate_type() != self.kind => None,
-            Wanted::Any if erasure::is_erased(record) => {
-                Some(", which is erased: an empty type `{}` keeps such ids reserved".to_owned())
-            }
+            Wanted::Any if erasure::is_erased(record) => Some(
+                ", which is erased: declare an empty type `{}` to keep such ids reserved"
+                    .to_owned(),
+            ),
             Wanted::Any => Some(String::new()),
             _ if erasure::is_erased(record) => None,
             Wanted::Event { .. } => {
@@ -109,7 +110,7 @@ impl Query {
     }
 }
 
-/// One call of a search.
+/// One search request to a shard's leader.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Step {
     queries: Vec<Query>,
@@ -119,7 +120,7 @@ pub(super) struct Step {
     since: u64,
     /// The position up to which the shard has been read.
     after: u64,
-    /// The id of a fence to set before reading.
+    /// If set, the id of a fence that blocks new matching events before the search.
     fence: Option<String>,
 }
 
@@ -156,7 +157,6 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// See [`Step`].
     pub(super) fn new(router: &Router, queries: Vec<Query>, base: u64, since: u64) -> Self {
         let shards = if queries.is_empty() {
             0

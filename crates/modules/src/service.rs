@@ -27,19 +27,20 @@ pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(7);
 pub(super) enum Request {
     /// Try a candidate on the shard's streams.
     Try(Argument<Trial, Reply<Findings, Json>>),
-    /// Install this revision. A leader then marks its shard. The reply is empty, not JSON.
+    /// Install this revision. A leader also writes its shard's marker. The reply is empty, not JSON.
     Adopt(Argument<u64, Reply<()>>),
     /// Search part of the shard's log. Release 0.3.0 lacks this and all later variants.
     Search(Argument<Step, Reply<Searched, Json>>),
     /// The shard's progress in this revision's background check.
     Progress(Argument<u64, Reply<Progress, Json>>),
-    /// The progress of all shards, from the head's leader.
+    /// The check's total progress, from the head stream's leader.
     Sum(Argument<u64, Reply<Progress, Json>>),
     /// Which of these endpoints the member needs and lacks.
     Lacks(Argument<BTreeSet<String>, Reply<BTreeSet<String>, Json>>),
 }
 
-/// The only argument of a call, with its reply. A variant of two fields would be an array in JSON.
+/// A call's argument and reply type. Serializes as the argument alone, whereas a two-field variant would
+/// be an array.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Argument<T, R>(pub(super) T, #[serde(skip)] pub(super) R);

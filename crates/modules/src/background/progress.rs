@@ -31,7 +31,7 @@ impl CheckStatus {
     }
 }
 
-/// `unknown` while its leader does not answer.
+/// `unknown` while the coordinating leader is unreachable.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum CheckState {
@@ -52,7 +52,7 @@ pub(super) struct Report {
     /// The changes by type and field, without examples.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) states: Vec<StateChanges>,
-    /// The views that it has found to differ, or could not compare. They are rebuilt, unless the deployment keeps their rows.
+    /// The views that differ or could not be compared. They are rebuilt, unless the deployment keeps their rows.
     views: BTreeSet<String>,
 }
 
@@ -81,10 +81,10 @@ impl Report {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// The deployment that is checked.
+    /// The revision being checked.
     pub(super) revision: u64,
     pub(super) percent: u64,
-    /// Once a shard is done: the position up to which former code may have read it.
+    /// Set when a shard's check ends: the last position that the old code may have read.
     pub(super) end: Option<u64>,
     pub(super) modules: BTreeMap<String, Report>,
     pub(super) views: BTreeSet<DifferingView>,

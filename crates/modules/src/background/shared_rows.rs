@@ -18,7 +18,7 @@ use crate::error::not_ready;
 
 const PAGE_BYTES: usize = 64 << 10;
 const BATCH_RECORDS: usize = 1024;
-/// Needed because a command-only node never receives shards without a local replica.
+/// Without a timeout, a command-only node would wait forever for shards it does not replicate.
 const FEED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The unread part of a shard.

@@ -16,7 +16,7 @@ pub(crate) const MAX_FORMER_FIELDS: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// The latest sequence number with this difference, and both values there.
+    /// By change and path: the latest sequence number showing it, and the old and new values.
     fields: BTreeMap<(StateChangeKind, String), (u64, ShownValues)>,
     /// The paths that the earlier version's states have.
     pub(crate) former: BTreeSet<String>,
@@ -78,7 +78,7 @@ impl Changes {
         }
     }
 
-    /// The counts for this one aggregate. They have examples only if its id is given.
+    /// The change counts for one aggregate, with examples if `id` is given.
     pub(crate) fn counts(&self, kind: &str, id: Option<&str>) -> StateChanges {
         let fields = self
             .fields

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use crate::loader::Installed;
 
-/// The words of some sources, which are split at the first lookup.
+/// The words in module sources, split lazily.
 #[derive(Debug)]
 pub(crate) struct Words {
     sources: Vec<Arc<str>>,

@@ -27,15 +27,15 @@ const SAMPLE_TIME: Duration = Duration::from_secs(4);
 const CONCURRENT_TRIALS: u32 = 2;
 /// The maximum reasons or warnings per response.
 pub(super) const MAX_LISTED: usize = 20;
-const PARTIAL_PLAN: &str = "the plan omits the shards that an earlier release leads, and their pending commands may lose fields";
+const PARTIAL_PLAN: &str = "the plan omits shards whose leader runs an earlier release; their pending commands may lose fields";
 
 /// The ongoing search for stored events that a candidate could not read.
 #[derive(Debug)]
 pub(super) struct Unreadable {
     pub(super) search: Search,
-    /// By query.
+    /// The refusal reason for each search query.
     reasons: Vec<Reason>,
-    /// About the fields whose loss is accepted, and is not searched for.
+    /// Warnings for accepted field losses, which need no search.
     pub(super) warnings: Vec<String>,
 }
 
@@ -73,7 +73,7 @@ pub(super) fn refuse_with(
     }
 }
 
-/// A view must keep supporting its claims, or every caller who needs one would be locked out.
+/// Refuses view changes that break a policy claim, which would lock out callers who need it.
 fn check_claims(deployment: &Deployment, active: &Revision, next: &Revision) -> Vec<Reason> {
     let reasons = deployment.claims.iter().filter_map(|claim| {
         let (name, view) = (&claim.name, &claim.view);
@@ -90,7 +90,7 @@ fn check_claims(deployment: &Deployment, active: &Revision, next: &Revision) -> 
     reasons.collect()
 }
 
-/// Warns of the deployed modules' transactions, which take any ids only with one shard, as under `phalanx dev`.
+/// Warns that on several shards, unlike under `phalanx dev`, a transaction's ids must share a partition.
 pub(super) fn partition_warning(
     next: &Installed,
     versions: &[NewVersion],
@@ -104,7 +104,9 @@ pub(super) fn partition_warning(
         .collect();
     let shards = layout.shards();
     let exception = match layout.has_boundaries() {
-        true => ", and types outside `cluster.boundaries`, or else types of one boundary",
+        true => {
+            " (if a type is in `cluster.boundaries`, all types must share its boundary instead)"
+        }
         false => "",
     };
     (shards > 1 && !names.is_empty()).then(|| {

@@ -140,7 +140,7 @@ impl Modules {
                     pins.insert(target.clone(), *version);
                     warnings.push(format!(
                         "{subject} still returns version {version} of `{target}`, so its result is upcast; return \
-                         `version: {version}` beside its `type` for the test kit to do the same"
+                         `version: {version}` beside its `type` so that the test kit upcasts it too"
                     ));
                 } else if event.pinned.contains_key(target) {
                     return Err(DeployError::Incompatible(vec![ReasonCode::SchemaChanged.because(format!(
@@ -187,7 +187,7 @@ impl Modules {
         let run = move || {
             modules.map(|module| match module.replacements(&kind, &name, &records) {
                 Err(ScriptError::Unavailable(reason)) => Err(not_ready(reason)),
-                // The replay reports a failure.
+                // Ignore errors here; the later replay check reports them.
                 parts => Ok(parts.unwrap_or_default()),
             })
         };

@@ -13,7 +13,7 @@ use crate::plan::{AffectedModule, DeploymentPlan, PlannedRebuild, StateChangeKin
 use crate::sample::{EventCount, Survey, undeclared_change};
 use crate::schemas::fields;
 
-/// Judges a candidate by the survey of all shards.
+/// Judges a new version by all shards' combined findings.
 #[derive(Debug)]
 pub(super) struct Reviewer<'a> {
     pub(super) before: &'a Installed,
@@ -31,7 +31,8 @@ pub(super) struct Review {
 }
 
 impl Reviewer<'_> {
-    /// `index` is the candidate's, with its rebuilds. Modules whose states only gain fields are refolded in it.
+    /// `index` is the proposed one, including view rebuilds. Modules whose states only gain fields are marked
+    /// there for a refold.
     pub(super) fn review(&self, mut survey: Survey, index: &mut Index) -> Review {
         let mut review = Review::default();
         review.reasons.extend(survey.refusals.into_values());
@@ -181,7 +182,7 @@ impl Reviewer<'_> {
 /// By path: whether the field is removed or gets another type.
 type ChangedFields = BTreeMap<String, bool>;
 
-/// The paths of the former state, and those that are lost, by `initial` and the state's schema alone.
+/// The old state's field paths and the removed or retyped ones, judged only by `initial` and the state schema.
 fn declared_changes(
     old: &AggregateManifest,
     new: &AggregateManifest,

@@ -1,6 +1,6 @@
-//! Finds the fields that a new upcaster or `replace` loses: its result is the same whatever they hold.
+//! Finds the fields that a new upcaster or `replace` loses, meaning that their values do not affect its result.
 //!
-//! It runs on synthetic data, so that the log is searched only for a field that would be lost.
+//! The check uses synthetic data, so that the log is searched only for a field that would be lost.
 
 use std::time::{Duration, Instant};
 
@@ -24,11 +24,11 @@ const PROBE_TIME: Duration = Duration::from_secs(1);
 /// An event that gets a new version or is retired.
 struct Converted<'a> {
     module: &'a Module,
-    /// As in the candidate.
+    /// The new version's definition.
     aggregate: &'a AggregateManifest,
-    /// As in the active version.
+    /// The active version's definition.
     event: &'a Variant,
-    /// Of the modules that get the event.
+    /// The identifiers in the modules that read this aggregate type.
     words: Words,
 }
 
@@ -61,7 +61,7 @@ fn converted<'a>(before: &'a Installed, next: &'a Installed) -> Vec<Converted<'a
 }
 
 impl Modules {
-    /// For each lost field, the query for stored events that have it, and a sentence.
+    /// For each lost field, the query for stored events that have it, and a message.
     pub(super) async fn lost_by_upcasters(
         &self,
         before: &Installed,
@@ -106,7 +106,7 @@ impl Converted<'_> {
         let example = fields::Example::of(&self.event.schema);
         let result = self.convert(&example.data)?;
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + PROBE_TIME);
-        // An event that is dropped whole is dropped on purpose, and the sample reports code that fails.
+        // Dropping a whole event is deliberate, and failing code is reported by the sample replay.
         if result.is_empty() {
             return Ok(Vec::new());
         }

@@ -1,6 +1,6 @@
 //! Checks views against other code: link targets must exist, and erasures must be handled.
 //!
-//! Only a deployment checks this, so that a program with other views or types still loads the stored modules.
+//! Only a deployment checks this, so that a binary with other views or types still loads the stored modules.
 
 use phalanx_actors::modules::Revision;
 use phalanx_actors::modules::manifest::{Manifest, ViewManifest};

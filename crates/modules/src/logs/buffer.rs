@@ -11,7 +11,8 @@ use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_engine::Printed;
 use serde::{Deserialize, Serialize};
 
-/// The size of each of a module's two rings. Output never evicts failures.
+/// The size of each ring buffer. Output and failures have separate buffers, so output never evicts
+/// failures.
 const RING_BYTES: usize = 128 << 10;
 /// The maximum source locations with failure counts, per module.
 const MAX_COUNTED: usize = 256;

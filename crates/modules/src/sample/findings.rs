@@ -71,7 +71,8 @@ impl Survey {
         self.warnings.extend(other.warnings);
     }
 
-    /// For a deploying node of release 0.4.0, which neither refolds by itself nor says whether a loss is accepted.
+    /// Converts the survey for a deploying node of release 0.4.0, which neither refolds automatically nor sends
+    /// `accept_loss`.
     pub(super) fn flatten_into(self, found: &mut Findings) {
         let undeclared = self
             .states
@@ -86,7 +87,7 @@ impl Survey {
     }
 }
 
-/// The refusal of changed states. Their values are left to the plan.
+/// The refusal for undeclared state changes. Only the plan shows the values.
 pub(crate) fn undeclared_change(states: &StateChanges) -> Reason {
     let kind = &states.aggregate_type;
     let example = states.fields.first().and_then(|field| {

@@ -63,7 +63,8 @@ impl Sampler<'_> {
         Ok(())
     }
 
-    /// Only warns, because a request that keeps failing must be correctable.
+    /// Warns if a pending call's HTTP request changes. Refusing would prevent fixing a failing
+    /// request.
     fn compare_requests(&mut self, effect: &PendingEffect) {
         let JsonCommand { name, body } = &effect.delivery.command;
         let attempt = Attempt::new(provider_key(effect)).declared_at(effect.time_us);

@@ -1,4 +1,4 @@
-//! Warns of what follows a change of `unique` functions: a pass, and the duplicates that the sample already shows.
+//! Warns that changed `unique` functions trigger a backfill pass, and reports duplicates in the sample.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use crate::loader::Installed;
 /// The most values of one type that a shard reports.
 const MAX_VALUES: usize = 8192;
 
-/// By type: the values that new or changed functions give the sampled states. Duplicates may lie in different shards,
-/// so only the deploying node can find them.
+/// By type: the sampled states' values under new or changed `unique` functions. Duplicates may lie in different
+/// shards, so only the deploying node can find them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SampledValues(BTreeMap<String, Vec<SampledValue>>);
 
@@ -60,14 +60,14 @@ impl SampledValues {
             };
             if old.unique.len() != new.unique.len() || changed(old, new).next().is_some() {
                 warnings.push(format!(
-                    "the `unique` functions of `{kind}` change, so a pass over its aggregates follows. Until it \
-                     ends, commands that gain a value get 503; `phalanx modules show {module}` shows the progress"
+                    "the `unique` functions of `{kind}` change, so its existing aggregates will be checked. Until that \
+                     ends, commands that set a new unique value get 503; `phalanx modules show {module}` shows the progress"
                 ));
             }
             for (function, [first, second]) in self.duplicates(kind) {
                 warnings.push(format!(
                     "{kind}/{first} and {kind}/{second} already share a value of `unique.{function}`, and keep \
-                     it; after the pass, `phalanx modules show {module}` names the duplicates"
+                     it; once all aggregates are checked, `phalanx modules show {module}` names the duplicates"
                 ));
             }
         }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{MAX_DEPTH, alternatives, is_non_empty, texts};
 
-/// What a level of nesting adds to the depth, so that a recursive schema stays small.
+/// The depth added per nesting level, which bounds recursive schemas.
 const LEVEL: usize = 2;
 const MAX_FIELDS: usize = 2048;
 
@@ -23,7 +23,7 @@ fn parts(schema: &Value) -> Vec<(&str, &Value)> {
         .collect()
 }
 
-/// Whether a schema passes any field on, as `{type: "object"}` does.
+/// Whether a schema accepts arbitrary fields, as `{type: "object"}` does.
 pub(crate) fn is_open(schema: &Value) -> bool {
     alternatives(schema, schema, 0)
         .iter()
@@ -67,7 +67,7 @@ pub(crate) fn removed(old: &Value, new: &Value) -> Vec<String> {
         .collect()
 }
 
-/// The fields that keep none of their types.
+/// The fields whose old and new types are disjoint.
 pub(crate) fn retyped(old: &Value, new: &Value) -> Vec<String> {
     let (mut old, new) = (all(old), all(new));
     old.retain(|path, before| {
@@ -92,7 +92,7 @@ pub(crate) fn is_set(data: &Value, path: &str) -> bool {
     }
 }
 
-/// Two schemas that accept anything, of which only the first describes this field.
+/// Two schemas that accept anything: one declares this field, the other does not.
 pub(crate) fn with_and_without(path: &str) -> [Value; 2] {
     let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
     [path, parent].map(|path| {
