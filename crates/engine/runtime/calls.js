@@ -5,7 +5,7 @@ import { ContractError, fields, isPlain, kindOf, parseExactly, seal, sealObject,
 import { conform } from "./schema.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE"];
-/** As in `crates/outbox/src/endpoints.rs`, which does not rely on the checks here. */
+/** Mirrors `crates/outbox/src/endpoints.rs`, which checks again. */
 const RESERVED_HEADER = /^(host|content-length|transfer-encoding|connection|upgrade|te|trailer|expect|accept-encoding|proxy-authorization)$/;
 const MAX_CODE_BYTES = 200;
 const MAX_OUTPUT_BYTES = 65_536;
@@ -109,7 +109,7 @@ function checkedHeaders(given) {
 }
 
 /**
- * A form or a query, nested as `a[b][0]`.
+ * URL-encodes a form or query, nesting keys as `a[b][0]`.
  * @param {unknown} given
  * @param {string} subject
  */

@@ -8,7 +8,7 @@ let time = 0;
 let hasZones = true;
 let readings = 0;
 /**
- * Libraries catch this error and continue with `NaN`, so it is rethrown when the function ends.
+ * The error from a forbidden clock or zone access. Libraries swallow it, so `withClock` rethrows it.
  * @type {Error | undefined}
  */
 let refusal;

@@ -3,7 +3,7 @@
 
 import { ContractError, isPlain } from "./json.js";
 
-/** A schema with none of these, such as `{}`, stands for any value and keeps it whole. */
+/** A schema without these keywords, such as `{}`, keeps all fields. */
 const OBJECT_KEYWORDS = ["type", "properties", "patternProperties", "additionalProperties", "unevaluatedProperties", "required", "dependentSchemas", "if"];
 
 /**

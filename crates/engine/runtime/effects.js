@@ -1,4 +1,4 @@
-// Checks the effects that a module returns, and gives each the form that the node reads.
+// Validates a module's effects and converts them for the node.
 
 import { parseCron } from "./cron.js";
 import { ContractError, fields, isPlain, kindOf, text } from "./json.js";

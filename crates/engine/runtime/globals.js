@@ -76,7 +76,7 @@ function consoleOf({ print, isMuted }) {
 function urlOf(host) {
   /** @type {(url: unknown, base: unknown) => string[] | undefined} */
   const parse = (url, base) => host.parseUrl(String(url).toWellFormed(), base === undefined ? base : String(base).toWellFormed());
-  /** It is read-only, and has no `searchParams`. */
+  /** A read-only `URL` without `searchParams`. */
   return class URL {
     href = "";
 
@@ -117,7 +117,7 @@ class TextEncoder {
   }
 }
 
-/** It reads UTF-8 only, and throws at invalid bytes. */
+/** UTF-8 only; throws on invalid bytes. */
 class TextDecoder {
   encoding = "utf-8";
 

@@ -80,7 +80,7 @@ function installLocaleMethods(DateTimeFormat) {
   const refuse = Number.prototype.toLocaleString;
   /** @type {(this: number | bigint, locale: unknown, options?: {useGrouping?: unknown}) => string} */
   function toLocaleString(locale, options = {}) {
-    // The idiom for plain digits, with which temporal-polyfill writes durations.
+    // temporal-polyfill uses this idiom to format durations as plain digits.
     const isPlain = locale === "fullwide" && Object.keys(options).join() === "useGrouping" && !(options.useGrouping ?? true);
     return isPlain && /^-?\d+$/.test(String(this)) ? String(this) : refuse();
   }

@@ -84,7 +84,7 @@ export function unusable(what) {
 }
 
 /**
- * The tag in lower case, and its hour cycle.
+ * Returns the lower-case locale tag and its hour cycle.
  * @param {unknown} locales
  */
 function parseLocale(locales) {
@@ -92,7 +92,7 @@ function parseLocale(locales) {
   return /^en(?:-us)?(?:-u-hc-(h12|h23))?$/.exec(locale.toLowerCase()) ?? unsupported(`the locale \`${locale}\`, only en-US,`);
 }
 
-/** Without it, luxon would start the weeks of every locale on Monday. */
+/** Without this class, luxon would start the weeks of every locale on Monday. */
 export class Locale {
   /** @param {unknown} tag */
   constructor(tag) {
@@ -105,14 +105,14 @@ export class Locale {
   }
 }
 
-/** Only for integers without grouping, as luxon writes the fields of a duration. */
+/** Supports only ungrouped integers, which luxon needs for durations. */
 export class NumberFormat {
   #width;
   #signs;
 
   /**
    * @param {unknown} [locales]
-   * @param {Options} [options] Those that the standard lacks are ignored.
+   * @param {Options} [options] Non-standard options are ignored.
    */
   constructor(locales, { useGrouping, minimumIntegerDigits = 1, signDisplay = "auto", ...others } = {}) {
     parseLocale(locales);
@@ -135,7 +135,7 @@ export class NumberFormat {
 export function dateTimeFormatOf(zones) {
   class DateTimeFormat {
     #options;
-    /** Literals and the names of parts, in turns. */
+    /** Alternating literals and part names. */
     #pattern;
 
     /**
@@ -153,7 +153,7 @@ export function dateTimeFormatOf(zones) {
 
     /** @returns {(date?: unknown) => string} */
     get format() {
-      // V8 has the narrow space only in parts.
+      // V8 emits the narrow space only in `formatToParts`.
       return (date) => this.formatToParts(date).map((part) => part.value).join("").replace("\u202f", " ");
     }
 
@@ -162,7 +162,7 @@ export function dateTimeFormatOf(zones) {
      * @returns {{type: string, value: unknown}[]}
      */
     formatToParts(date) {
-      // luxon validates a zone in this way. After an exception, it would hold the zone invalid in later calls too.
+      // luxon validates a zone by formatting without a date. If that threw, it would cache the zone as invalid.
       if (date === undefined) return withNow((time) => this.formatToParts(time));
       const time = new NativeDate(+date).getTime();
       if (Number.isNaN(time)) throw new RangeError("Invalid time value");
@@ -173,7 +173,7 @@ export function dateTimeFormatOf(zones) {
       return parts.filter((part) => part.value !== "");
     }
   }
-  // It may be called without `new`.
+  // `DateTimeFormat` may be called without `new`.
   return new Proxy(DateTimeFormat, { apply: (target, _this, values) => Reflect.construct(target, values) });
 }
 
@@ -216,7 +216,7 @@ function patternOf(options) {
   if (options.hour12) time += "\u202f{dayPeriod}";
   if (options.timeZoneName && time === "{hour}") refuse();
   if (options.timeZoneName) time += time ? " {timeZoneName}" : "{timeZoneName}";
-  // Only as temporal-polyfill asks for it. The era of this calendar is empty.
+  // Supports only the format that temporal-polyfill requests. This calendar's era is empty.
   if (options.calendar === "iso8601") return options.era && time === "{hour}:{minute}:{second}" ? ` {year}-{month}-{day}, ${time}` : refuse();
   if (!date || !time) return date + time;
   return options.year && options.day ? `${date}${options.month === "long" ? " at " : ", "}${time}` : refuse();
@@ -255,7 +255,7 @@ function valuesOf(time, offset, options) {
  * @param {Options} options
  */
 function zoneText(offset, { timeZone, timeZoneName }) {
-  // dayjs asks for this with every offset.
+  // dayjs requests the short name on every offset lookup.
   if (timeZoneName === "short") return timeZone === "UTC" ? "UTC" : unusable("the names of time zones");
   const [seconds, isLong] = [Math.abs(offset), timeZoneName === "longOffset"];
   const fields = [digits(Math.floor(seconds / 3600), isLong ? "2-digit" : "numeric")];

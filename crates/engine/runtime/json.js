@@ -4,13 +4,13 @@
 const MAX_DEPTH = 100;
 
 /**
- * Already sealed objects, with their heights. A state shares most objects with its predecessor.
+ * Objects already checked and frozen, with their nesting depths. A state shares most objects with its predecessor.
  * @type {WeakMap<object, number>}
  */
 const sealed = new WeakMap();
 
 /**
- * An engine puts faster equivalents here (`src/values.rs`). They return `undefined` for what they leave to JavaScript.
+ * An engine puts faster equivalents here (`src/values.rs`). They return `undefined` to fall back to JavaScript.
  * @type {{
  *   seal?: (value: unknown, isNew: boolean) => unknown,
  *   read?: (request: string) => any,
@@ -38,7 +38,7 @@ class NotJson {
 }
 
 /**
- * Freezes a value deeply, and drops `undefined` properties. It equals what its JSON text parses to.
+ * Returns a deeply frozen copy without `undefined` properties, equal to a JSON round trip.
  * @param {unknown} value
  * @param {string} subject What the value is, for the error.
  * @param {boolean} isNew Whether a command produced it. Only then do sealed parts count toward the depth limit,
@@ -112,7 +112,7 @@ function visitObject(object, depth, isNew) {
 }
 
 /**
- * A copy is frozen, because the module may keep using the original.
+ * Copies before freezing, because the module may keep using the original.
  * @param {any} object
  * @param {number} depth
  * @returns {any}

@@ -54,7 +54,7 @@ class StateCache {
 
 const NOT_CACHED = { notCached: true };
 
-// A module may replace these, and its history then depends on that.
+// Saved to detect a module that overrides them, since its history then depends on the overrides.
 const { parse, stringify } = JSON;
 
 /** @param {string} input */

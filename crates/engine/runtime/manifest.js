@@ -13,7 +13,7 @@ const TRANSACTION = { pattern: /^[A-Za-z][A-Za-z0-9_]{0,63}$/, rule: "a letter, 
 const CALL = { pattern: /^[a-z0-9][a-z0-9_-]{0,63}$/, rule: "1 to 64 of a-z, 0-9, _ and -, starting with a letter or digit" };
 const PUBLIC_EVENT = { pattern: /^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/, rule: "up to 128 of A-Z, a-z, 0-9, ., _ and -" };
 const COLUMN_TYPES = ["text", "integer", "boolean", "time", "float", "list", "json"];
-/** Higher numbers mark other records in the log. */
+/** Higher versions are reserved for special log records. */
 const MAX_VERSION = 60_000;
 
 /**
@@ -258,7 +258,7 @@ function privateTable(value, path) {
 /**
  * Deployment runs the same check for types outside this module.
  * @param {Record<string, any>} it A view in the manifest.
- * @param {string} type An erasable one.
+ * @param {string} type An erasable aggregate type.
  */
 export function checkErasure(it, type) {
   if (it.isScoped || it.keepsErased || !it.sources.some((/** @type {any} */ source) => source.name === type && !source.handlesErasure)) return;
@@ -286,7 +286,7 @@ function stateReader(it, path) {
 }
 
 /**
- * How a view's rows belong to aggregates; nothing if they do not.
+ * The manifest fields of a scoped view; empty for other views.
  * @param {Record<string, any>} it
  * @param {string} path
  * @param {number} sources

@@ -1,4 +1,4 @@
-// What `src/values.rs` calls. The SDK has no use for it.
+// Helpers for `src/values.rs`. Unused by the SDK.
 
 import { visit } from "./json.js";
 

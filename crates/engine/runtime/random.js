@@ -8,13 +8,13 @@ const MAX_BYTES = 1024;
 
 export class Random {
   /**
-   * A test's replacements.
+   * Generators that a test substitutes.
    * @type {Fixed}
    */
   fixed = {};
   #generate;
   #isDeciding = false;
-  /** They are not enumerable, so that a context stays JSON. */
+  /** Non-enumerable, so that a context stays valid JSON. */
   #methods = { uuid: { value: () => this.#uuid() }, randomHex: { value: (/** @type {number} */ bytes) => this.#hex(bytes) } };
 
   /** @param {(bytes: number) => string} generate Hex digits from the system's secure generator. */
@@ -23,7 +23,7 @@ export class Random {
   }
 
   /**
-   * Calls the `decide` of a command or a transaction, with the two methods in its context.
+   * Calls the `decide` of a command or a transaction, with `uuid` and `randomHex` in its context.
    * @param {Record<string, any>} definition
    * @param {unknown} state
    * @param {unknown} body

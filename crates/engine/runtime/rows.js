@@ -7,11 +7,11 @@
 import { ContractError, kindOf, native, seal, sealObject } from "./json.js";
 
 /** @typedef {Record<string, any>} Row */
-/** @typedef {{put?: Row, putIn?: [string, Row], delete?: unknown}} Change It has one of them. `delete` is an address. */
+/** @typedef {{put?: Row, putIn?: [string, Row], delete?: unknown}} Change Exactly one key is set. `delete` is an address. */
 
-/** The calls of `get` and `getMany` for one event that name a new row. Each may rerun the handler. */
+/** The most `get` and `getMany` calls per event that read a new row. Each may rerun the handler. */
 const MAX_READS = 250;
-/** The rows of those calls together. */
+/** The most rows read per event. */
 const MAX_ROWS_READ = 1000;
 /** Aborts a handler that reads a row not yet loaded. */
 const ROW_NEEDED = new Error("the row has yet to be loaded; the handler will run again");
@@ -111,7 +111,7 @@ export class Tables {
    */
   changes = [];
   /**
-   * The addresses of the unloaded rows in the current event's first read that had any.
+   * The row addresses of the current event's first cache miss.
    * @type {unknown[] | null}
    */
   lacked = null;

@@ -31,7 +31,7 @@ function own(collection, name) {
 }
 
 export class Runner {
-  /** The function that runs or ran last: its aggregate, view or publication; its command or event; its name. */
+  /** With `#subject` and `#hook`, names the function that ran last, for error messages. */
   #owner = "";
   #subject = "";
   #hook = "";
@@ -186,7 +186,7 @@ export class Runner {
   }
 
   /**
-   * What `replace` itself returns for a retired event.
+   * Runs a retired event's `replace`, without upcasting the result.
    * @param {string} type
    * @param {StoredEvent} stored
    * @returns {Event[]}
@@ -321,7 +321,7 @@ export class Runner {
   }
 
   /**
-   * The row that a view's `row` makes of a state.
+   * Runs a view's `row` on a state.
    * @param {string} name
    * @param {unknown} state It must be sealed.
    * @param {Meta} meta

@@ -1,4 +1,4 @@
-// Schemas: a Standard Schema validates here, and a JSON Schema in the node.
+// Schema handling. Standard Schemas are validated here, JSON Schemas by the node.
 
 import { clockReadings, withAnyClock } from "./clock.js";
 import { ContractError, isPlain, kindOf } from "./json.js";
@@ -8,7 +8,7 @@ const EMPTY = { type: "object", properties: {}, additionalProperties: false };
 /** @typedef {{pointer: string, detail: string}} Mismatch */
 
 /**
- * The JSON Schema of what a schema takes or gives.
+ * The JSON Schema of a schema's input or output.
  * @param {any} schema
  * @param {"input" | "output"} side
  * @param {string} path
@@ -61,7 +61,7 @@ export function describeFields(schema, side, path) {
 export function validate(schema, value) {
   const standard = schema?.["~standard"];
   if (!standard) return { value };
-  // Schemas also check pending commands, which have no time, and luxon cannot parse without one.
+  // Always provide a clock: pending commands have no time, but luxon needs one to parse.
   const result = withAnyClock(() => standard.validate(value));
   if (result instanceof Promise) {
     // zod also returns a promise when a refinement throws.
@@ -88,7 +88,7 @@ export function certainMismatch(schema, value) {
 }
 
 /**
- * Validates what the module itself has made.
+ * Validates a value that the module produced.
  * @param {any} schema
  * @param {unknown} value
  * @param {string} subject

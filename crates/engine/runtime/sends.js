@@ -1,4 +1,4 @@
-// Checks the commands that an inbox or a transaction returns, and gives each the form that the node reads.
+// Validates the commands that an inbox or transaction returns, and converts them for the node.
 
 import { ContractError, fields, kindOf, sealObject, text } from "./json.js";
 
@@ -30,7 +30,7 @@ export function readTarget(type, id, subject) {
 
 /**
  * @param {unknown} returned
- * @param {string[]} otherKeys Those that the caller reads.
+ * @param {string[]} otherKeys Additional allowed keys.
  * @returns {Send}
  */
 export function readSend(returned, otherKeys = []) {
@@ -40,7 +40,7 @@ export function readSend(returned, otherKeys = []) {
 }
 
 /**
- * @param {string} name It may come from a client's data, so it must not reach a transaction.
+ * @param {string} name May come from client data, so it must not name a transaction.
  * @param {unknown} body
  */
 export function readCommand(name, body) {

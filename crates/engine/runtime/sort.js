@@ -48,9 +48,9 @@ export function sortTypedArray(array, compare) {
 
 /** Finds ordered runs, extends short ones by insertion, and merges neighbours of similar length. */
 class TimSort {
-  /** The edges of the runs that await merging. */
+  /** The boundaries of the unmerged runs. */
   #edges = [0];
-  /** The wins in a row after which a merge gallops. */
+  /** A merge starts galloping after this many consecutive items from one run. */
   #threshold = MIN_GALLOP;
 
   /**
@@ -122,7 +122,7 @@ class TimSort {
   }
 
   /**
-   * Leaves out both ends that are in place, and merges the rest from the side of the shorter run.
+   * Merges two runs from the shorter one's side, skipping end items already in place.
    * @param {number} start
    * @param {number} middle
    * @param {number} end
@@ -197,7 +197,7 @@ function gallop({ items, low, high }, isForward, isBefore) {
 }
 
 /**
- * The first index of a range whose item is not before the place that is sought.
+ * The first index in the range for which `isBefore` is false.
  * @param {unknown[]} items
  * @param {number} low
  * @param {number} high

@@ -30,7 +30,7 @@ export function participants(runner, name, body, now, isInvalid = false) {
 }
 
 /**
- * An invalid body may be a retry that an earlier version accepted, whose reply a participant stores.
+ * An invalid body may retry a request that an earlier version accepted. Its participants hold the original reply.
  * @param {{participants: (body: unknown) => {id: unknown}[]}} transaction
  * @param {unknown} body
  * @returns {Target[]}

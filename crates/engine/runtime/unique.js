@@ -10,7 +10,7 @@ export const VALUE_TAKEN = "value-taken";
 const MAX_VALUES = 16;
 
 /**
- * The values of an aggregate that exists. The caller forbids the clock.
+ * An existing aggregate's unique values. The caller must disable the clock.
  * @param {Runner} runner
  * @param {string} type
  * @param {unknown} state It must be sealed.
@@ -36,7 +36,7 @@ export function uniqueValues(runner, type, state, id) {
 }
 
 /**
- * The values before and after a command, if they differ.
+ * The unique values before and after a command, if they differ.
  * @param {Runner} runner
  * @param {string} type
  * @param {unknown} earlier
@@ -50,7 +50,7 @@ export function uniqueChange(runner, type, earlier, resulting, { id, sequence })
   try {
     if (sequence > 0) before = withClock(null, () => uniqueValues(runner, type, earlier, id));
   } catch {
-    // The command repairs this state, and gains all of its values.
+    // `unique` fails only on the old state, so all values count as new.
   }
   let isSame = before.length === after.length;
   for (let at = 0; isSame && at < after.length; at++) isSame = before[at]?.[0] === after[at]?.[0] && before[at]?.[1] === after[at]?.[1];

@@ -1,4 +1,4 @@
-//! The node's side of one engine.
+//! The node's connection to one engine.
 
 use std::io::{self, BufReader};
 use std::os::fd::OwnedFd;
@@ -55,7 +55,8 @@ impl Connection {
                     .envs(library_path))
                 .stdin(OwnedFd::from(theirs))
                 .stdout(Stdio::null())
-                // Ctrl-C is for the node, which still has commands to finish.
+                // A separate process group, so that Ctrl-C does not kill engines while the node
+                // finishes commands.
                 .process_group(0);
                 Some(command.spawn()?)
             }

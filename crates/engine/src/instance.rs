@@ -50,9 +50,9 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
 const MAX_STACK_BYTES: usize = 1 << 20;
 /// The heap divided by this bounds the cached states' estimated size.
 const CACHE_SHARE: usize = 4;
-/// A call for a view takes no further event after this time, so that it does not keep commands waiting.
+/// A view call starts no new event after this time, to avoid delaying commands.
 const BATCH_TIME: Duration = Duration::from_millis(10);
-/// A fold may use this many times the heap. Unlike a command, it also holds its first state and later events.
+/// The heap limit multiplier for folds, which also hold their starting state and remaining events.
 const LONG_CALL_HEAPS: usize = 3;
 
 pub(crate) fn cpu_time(clock: ClockId) -> Duration {
@@ -66,9 +66,9 @@ struct Budget {
     /// Set at the first interrupt check, after some thousand instructions, so most calls never read the clock.
     deadline: Cell<Option<Duration>>,
     is_exceeded: Cell<bool>,
-    /// The limit once the input is read.
+    /// The CPU limit per event, after input parsing.
     event_limit: Cell<Duration>,
-    /// The time after which the call takes no further event.
+    /// The time after which the call starts no new event.
     slice: Cell<Duration>,
     /// When the call's first event began.
     began: Cell<Option<Instant>>,
@@ -81,7 +81,7 @@ impl Budget {
         self.is_exceeded.set(false);
     }
 
-    /// Reading the input has the long limit, because a state may have grown in the cache.
+    /// Input parsing gets the higher CPU limit, because a state may have grown while cached.
     fn begin_call(&self, limits: Limits, is_long: bool) {
         self.begin(limits.cpu_of(true));
         self.event_limit.set(limits.cpu_of(is_long));
@@ -91,7 +91,7 @@ impl Budget {
         self.began.set(None);
     }
 
-    /// Gives the next event or command a limit of its own. Returns whether there is time for one.
+    /// Restarts the CPU limit for the next event or command. Returns whether the call has time left.
     fn next_event(&self) -> bool {
         self.deadline.set(None);
         self.limit.set(self.event_limit.get());
@@ -147,7 +147,7 @@ impl Instance {
         api: u8,
     ) -> Result<(Self, Loaded), LoadFailure> {
         let began = cpu_time(ClockId::ThreadCPUTime);
-        // The module is not at fault here, so the engine ends.
+        // Not the module's fault, so crash the engine.
         let runtime = Runtime::new().expect("there is memory for QuickJS");
         runtime.set_memory_limit(limits.heap_bytes);
         runtime.set_max_stack_size(MAX_STACK_BYTES);
@@ -303,7 +303,7 @@ fn evaluate<'js>(ctx: &Ctx<'js>, files: &[(&str, &str)]) -> rquickjs::Result<Obj
     Ok(exports)
 }
 
-/// The parts that `runtime/globals.js` lists.
+/// Returns the `URL_PARTS` of `runtime/globals.js`.
 fn parse_url(text: String, base: Option<String>) -> Option<Vec<String>> {
     use url::{Url, quirks};
     let url = match base {
@@ -326,7 +326,7 @@ fn parse_url(text: String, base: Option<String>) -> Option<Vec<String>> {
     Some(parts.map(str::to_owned).into())
 }
 
-/// Pairs of a name and a value.
+/// Returns `[name, value]` pairs.
 fn parse_query(query: String) -> Vec<Vec<String>> {
     let pairs = url::form_urlencoded::parse(query.as_bytes()).into_owned();
     pairs.map(|(name, value)| vec![name, value]).collect()

@@ -7,11 +7,12 @@ use sourcemap::DecodedMap;
 
 const INLINE_MAP: &str = "//# sourceMappingURL=data:application/json;";
 
-/// A module's source, as far as errors refer to it.
+/// A module's file name and source map, for error locations.
 #[derive(Debug)]
 pub(crate) struct SourceFile {
     pub(crate) name: String,
-    /// Decoded on each cache miss, because the decoded map is larger than the module.
+    /// The encoded source map. Decoded on each cache miss, because the decoded form is larger than the
+    /// module.
     map_url: Option<String>,
     /// Resolved locations, by line and column.
     shown: RefCell<HashMap<(u32, u32), String>>,
@@ -28,7 +29,7 @@ impl SourceFile {
         }
     }
 
-    /// The frames within the module as `file:line`, innermost first. Those of libraries come last.
+    /// The frames within the module as `file:line`, innermost first. Library frames come last.
     pub(crate) fn frames(&self, stack: &str) -> Vec<String> {
         let map = LazyCell::new(|| sourcemap::decode_data_url(self.map_url.as_deref()?).ok());
         let mut shown = self.shown.borrow_mut();

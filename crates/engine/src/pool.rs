@@ -27,9 +27,9 @@ const AFFINITY_WAIT: Duration = Duration::from_millis(20);
 pub enum Host {
     /// In child processes of a program that calls [`serve_parent`](crate::serve_parent).
     Processes {
-        /// The program.
+        /// The executable.
         program: PathBuf,
-        /// Its arguments.
+        /// The command-line arguments.
         arguments: Vec<OsString>,
     },
     /// In threads, where a loop around slow built-in functions can far exceed the CPU limit.
@@ -46,7 +46,7 @@ pub struct Program {
 }
 
 impl Program {
-    /// Programs with one `id` must have the same name and source.
+    /// Equal `id`s must imply equal names and sources.
     #[must_use]
     pub fn new(id: u64, name: &str, source: Arc<str>) -> Self {
         Self {
@@ -150,7 +150,7 @@ pub struct Engines {
 }
 
 impl Engines {
-    /// Engines start on demand.
+    /// Creates a pool whose engines start on demand.
     #[must_use]
     pub fn new(host: Host, count: usize, limits: Limits) -> Self {
         let all = (0..count.max(1)).map(|_| Slot::Stopped).collect();
@@ -303,7 +303,8 @@ impl Engines {
             self.freed
                 .wait_while_until(&mut slots, |slots| wanted(slots).is_none(), until);
         }
-        // Switching engines costs a cache miss. That pays only to spread commands, since views use any engine.
+        // Wait for a view call to finish: switching engines costs a cache miss, which is worthwhile only to spread
+        // commands.
         if preferred.is_some_and(|it| slots.has_background_call(it)) {
             let is_taken = |slots: &mut Slots| wanted(slots).is_none();
             blocking(|| {

@@ -1,4 +1,4 @@
-//! The messages between a node and its engines. Both are the same program, so the protocol is unversioned.
+//! The messages between a node and its engines. Both are the same binary, so the protocol is unversioned.
 
 use std::borrow::Cow;
 use std::io::{self, Read, Write};
@@ -23,7 +23,7 @@ pub struct Limits {
     pub cpu: Duration,
     /// The heap of one module in one engine.
     pub heap_bytes: usize,
-    /// Prints `console.log` and stack traces, and repeats commands to expose module variables.
+    /// Prints `console.log` and stack traces, and reruns commands to detect mutable module state.
     pub is_development: bool,
 }
 
@@ -83,7 +83,7 @@ pub struct Printed {
     pub level: String,
     /// `file:line` in the source.
     pub location: String,
-    /// Its arguments, shortened.
+    /// The formatted arguments, truncated.
     pub text: String,
 }
 
@@ -95,7 +95,7 @@ pub struct ScriptFailure {
     pub detail: String,
     /// For a fold, the failing event's index.
     pub step: usize,
-    /// For a load, the `api` that was tried.
+    /// If loading failed, the `api` that was tried.
     pub api: Option<u8>,
     /// What the call had printed.
     pub printed: Vec<Printed>,

@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use rand::TryRngCore as _;
 use rand::rngs::OsRng;
 
-/// The system's generator. Development records a call's values, so that its repetition gets the same.
+/// The OS generator. Development mode records values, so that a command's second run gets the same
+/// ones.
 #[derive(Debug, Default)]
 pub(crate) struct Random {
     recorded: RefCell<VecDeque<String>>,
@@ -29,7 +30,7 @@ impl Random {
             return hex;
         }
         let mut bytes = vec![0_u8; usize::from(count)];
-        // The module is not at fault here, so the engine ends.
+        // Not the module's fault, so crash the engine.
         OsRng
             .try_fill_bytes(&mut bytes)
             .expect("the system has random bytes");

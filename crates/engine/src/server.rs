@@ -14,13 +14,13 @@ use crate::instance::{Instance, LoadFailure, cpu_time};
 use crate::protocol::{self, EXIT_CPU_LIMIT, Limits, Loaded, Reply, Request, ScriptFailure};
 
 const STACK_BYTES: usize = 8 << 20;
-/// Loaded versions of one module: the active one, the one before, that of outdated rows, and a candidate.
+/// Versions kept loaded per module: active, previous, one still updating old view rows, and one being deployed.
 const MAX_VERSIONS: usize = 4;
 /// Total loaded modules. An evicted module is reloaded on its next call.
 const MAX_LOADED: usize = 256;
 /// From this size on, the watchdog leaves a call extra time to read its input.
 const LARGE_INPUT_BYTES: usize = 64 << 10;
-/// A batch takes no further command after this CPU time, so that slow commands spread over all engines.
+/// A batch starts no new command after this CPU time, so that slow commands spread over all engines.
 const BATCH_CPU: Duration = Duration::from_millis(2);
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -244,7 +244,8 @@ impl Server {
 
 type Attempt = Result<(Instance, Loaded), LoadFailure>;
 
-/// A module names its `api` only once its top level has run, which may need the globals of that `api`.
+/// Tries `api` 1, then 2: the declaration is known only after the top level has run, which may need that
+/// version's globals.
 fn load_detecting_api(mut load: impl FnMut(u8) -> Attempt) -> Attempt {
     let first = match load(1) {
         Err(first) if !first.is_over_limit && first.declared != Some(1) => first,

@@ -1,4 +1,5 @@
-//! Reads, seals, copies and writes JSON values in Rust, which takes most of a call's time in JavaScript.
+//! Parses, seals (checks and freezes), copies and serializes JSON in Rust. In JavaScript, this would dominate
+//! a call's time.
 //!
 //! Invariant: each result equals that of the JavaScript implementation, which the SDK runs. Unusual values and
 //! all errors fall back to that implementation.
@@ -24,12 +25,12 @@ const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
 /// Must match `runtime/json.js`. It also bounds the recursion here.
 const MAX_DEPTH: usize = 100;
 
-/// The heap that a sealed object takes without its entries.
+/// The heap size of an empty sealed object.
 const OBJECT_BYTES: usize = 128;
 /// The heap per property or element.
 const ENTRY_BYTES: usize = 32;
 
-/// The heap that a string takes at most.
+/// An upper bound on a string's heap size.
 fn string_bytes(length: usize) -> usize {
     32 + 2 * length
 }
@@ -48,7 +49,7 @@ impl Size {
         Self { bytes, height: 0 }
     }
 
-    /// Packs both into one exact integer, because a second field would enlarge every object.
+    /// Packs `bytes` and `height` into one exact integer, because a second field would enlarge every object.
     fn to_mark(self) -> f64 {
         let bytes = (self.bytes as u64).min(MAX_SAFE_INTEGER as u64 >> u8::BITS);
         ((bytes << u8::BITS) | u64::from(self.height)) as f64
@@ -76,7 +77,7 @@ impl From<Error> for Unusual {
 
 type Attempt<T> = std::result::Result<T, Unusual>;
 
-/// The functions are the exports of `runtime/native.js`.
+/// The `Function` fields come from `runtime/native.js`.
 struct Values<'js> {
     ctx: Ctx<'js>,
     keys: Keys<'js>,
@@ -88,7 +89,7 @@ struct Values<'js> {
     shallow_copy: Function<'js>,
     within: Function<'js>,
     prevent_extensions: Function<'js>,
-    /// The name of a private field, which no JavaScript can see. A sealed object has it, with its `Size`.
+    /// The private field, invisible to JavaScript, that stores a sealed object's `Size`.
     mark: Atom<'js>,
     /// The heap of the largest value that the running call has sealed.
     largest_bytes: Cell<usize>,
@@ -110,10 +111,10 @@ impl<'js> Values<'js> {
     }
 }
 
-/// Gives the functions to `runtime/native.js`. They work as long as the returned value lives.
+/// Registers the Rust implementations in `runtime/native.js`. They work as long as the returned value lives.
 ///
-/// The collector cannot see what a Rust closure holds. So JavaScript must not reach that value, or the context
-/// could never be freed.
+/// The garbage collector cannot see what a Rust closure holds. So JavaScript must not reach that value, or the
+/// context could never be freed.
 pub(crate) fn install<'js>(ctx: &Ctx<'js>, exports: &Object<'js>) -> Result<Function<'js>> {
     let marked: Object<'js> = ctx.eval("new class { #sealed }")?;
     let values = Rc::new(Values {

@@ -1,4 +1,5 @@
-//! Time zones for `runtime/intl.js`. They come from the bundled database, because those of hosts differ.
+//! Time zones for `runtime/intl.js`. They come from the bundled database, because hosts' databases
+//! differ.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -29,7 +30,7 @@ impl Zones {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(TimeZone::tzif(name, data).ok()?),
         };
-        // JavaScript has more years than jiff. Only yearly rules apply that far from the present.
+        // Shift by 400-year cycles into jiff's smaller range. Only yearly rules apply that far out.
         let second = time_ms.div_euclid(1000);
         let second = second % CYCLE_SECONDS + (second / CYCLE_SECONDS).clamp(-1, 1) * CYCLE_SECONDS;
         Some(

@@ -1,4 +1,4 @@
-//! Does what `copyRow` of `runtime/rows.js` does. The rows have been parsed or sealed, so they hold only JSON.
+//! Implements `copyRow` of `runtime/rows.js`. The rows have been parsed or sealed, so they hold only JSON.
 
 use rquickjs::{Array, Atom, Object, Value};
 
@@ -36,7 +36,7 @@ impl<'js> Values<'js> {
     }
 
     fn copy_value(&self, value: Value<'js>, sorts: bool, depth: usize) -> Attempt<Value<'js>> {
-        // A row that lacks a column named `constructor` gives a function.
+        // A function appears if a missing column is named `constructor`.
         if !value.is_object() || value.is_function() {
             return Ok(value);
         }

@@ -1,4 +1,4 @@
-//! Property descriptors. Those of rquickjs are not inlined, and cost more than defining the property does.
+//! Property descriptors. rquickjs's own are not inlined, and cost more than defining the property.
 
 use rquickjs::object::{AsProperty, PropertyFlags};
 use rquickjs::{Ctx, Result, Value, qjs};
@@ -12,7 +12,7 @@ const COMPLETE: u32 = qjs::JS_PROP_HAS_VALUE
 pub(super) struct Descriptor<'js>(u32, Value<'js>);
 
 impl<'js> Descriptor<'js> {
-    /// As in a literal. An assignment would run the setter of `__proto__`.
+    /// Defines a property as an object literal does. Assignment would run the `__proto__` setter.
     pub(super) fn writable(value: Value<'js>) -> Self {
         Self(COMPLETE | qjs::JS_PROP_C_W_E, value)
     }

@@ -1,4 +1,4 @@
-//! The texts of recently seen keys. Most objects repeat a few, which are then converted and checked only once.
+//! Caches property keys, so that common ones are converted and checked only once.
 
 use std::cell::{Ref, RefCell};
 use std::hash::{Hash as _, Hasher};

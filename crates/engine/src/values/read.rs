@@ -1,4 +1,5 @@
-//! Parses a request as `JSON.parse` does, and builds its states sealed. The node has checked that it is JSON.
+//! Parses a request as `JSON.parse` does, freezing its states on the way. The node has checked that it is
+//! JSON.
 
 use rquickjs::{Array, Atom, Object, Value};
 
@@ -123,7 +124,7 @@ impl<'a, 'js> Reader<'a, 'js> {
 
     fn key(&mut self) -> Attempt<Atom<'js>> {
         let (ctx, start) = (self.values.ctx.clone(), self.at);
-        // QuickJS would look other bytes up as Latin-1, and take "é" for "Ã©".
+        // ASCII only: QuickJS looks atoms up as Latin-1, confusing "é" with "Ã©".
         if let (text, false) = self.quoted()?
             && text.is_ascii()
         {

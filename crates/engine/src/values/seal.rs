@@ -12,7 +12,7 @@ use super::{
 };
 
 /// Deeper objects are first copied by JavaScript, which checks the depth. The copies count against the heap's limit,
-/// and so bound the entries that a cycle piles up here.
+/// which bounds the memory that a cyclic value uses here.
 const MAX_DIRECT_DEPTH: usize = 6;
 
 impl<'js> Values<'js> {
@@ -45,7 +45,7 @@ impl<'js> Values<'js> {
         }
         let mut source = Object::from_value(value)?;
         let is_ordinary = self.is_ordinary(&source);
-        // Any other object could inherit the mark, or show it to a trap.
+        // Plain objects and arrays only: others could inherit the private field, or leak it to a proxy trap.
         if is_ordinary
             && let Some(mark) = source.get::<_, Value<'js>>(self.mark.clone())?.as_number()
             && let size = Size::from_mark(mark)
@@ -101,7 +101,7 @@ impl<'js> Values<'js> {
         self.finish(copy, size, depth)
     }
 
-    /// Checks a key, which takes no heap if other objects share it. `None` for a symbol, whose value is not checked.
+    /// Validates a key and returns its heap size, 0 if shared. `None` for a symbol, whose value is not checked.
     pub(super) fn key_bytes(&self, key: &Atom<'js>) -> Result<Option<usize>> {
         if self.keys.contains(key) {
             return Ok(Some(0));
@@ -161,7 +161,7 @@ pub(super) fn add_entry<'js>(
     (item, size): Weighed<'js>,
     sum: &mut Size,
 ) -> Result<()> {
-    // A subtree counts each time that it occurs, so the sum can double with each event.
+    // Saturating, because shared subtrees count repeatedly, so the size can double with each event.
     sum.bytes = sum
         .bytes
         .saturating_add(size.bytes)

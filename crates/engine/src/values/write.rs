@@ -8,7 +8,7 @@ use rquickjs::{Array, Atom, Object, Value};
 use super::keys::needs_escapes;
 use super::{Attempt, MAX_DEPTH, Unusual, Values};
 
-/// A longer text is left to QuickJS, where it counts against the heap's limit.
+/// Longer output falls back to QuickJS, where the heap limit applies.
 const MAX_BYTES: usize = 2 << 20;
 
 impl<'js> Values<'js> {
