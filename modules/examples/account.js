@@ -1,7 +1,7 @@
 // The sample account of `crates/domain/src/account.rs` and its two views, for a node with `[modules] samples = false`.
 //
 // It answers as the Rust one does, with two differences. Amounts end at 2^53 - 1 cents. And `account_totals` also
-// lists a row for each account, because a module's view has no private table; `?accounts[gt]=0` leaves those out.
+// lists a row for each account, because this view uses no private table; `?accounts[gt]=0` leaves those out.
 
 /** @typedef {{owner: string, currency: string, balance_cents: number, status: "open" | "closed"}} Account */
 /** @typedef {{type: string, data?: object}[] | {rejection: string, detail: string}} Decision */
@@ -79,7 +79,7 @@ function interest(balance_cents, rate_percent) {
 }
 
 /**
- * Makes a command that only an open account takes.
+ * Defines a command that requires an open account.
  * @param {string} description
  * @param {object} schema
  * @param {(account: Account, body: any, context: {sequence: number}) => Decision} decideOpen
@@ -158,7 +158,7 @@ const aggregate = {
     InterestCredited: {
       schema: object({ rate_percent: rate, amount_cents: cents }),
       evolve: credited,
-      // The rate was agreed upon; what it gives follows from the balance.
+      // Keep the agreed rate, and recompute the amount from the balance.
       reconsider(account, data) {
         const amount_cents = interest(account.balance_cents, data.rate_percent);
         return Number.isSafeInteger(amount_cents) ? { ...data, amount_cents } : data;
@@ -244,7 +244,7 @@ const account_totals = {
     currency: "text",
     accounts: "integer",
     balance_cents: "integer",
-    // An account's currency, which its later events do not say, and what it has added to that total.
+    // An account's currency, which later events omit, and its contribution to that currency's total.
     share: { type: "json", nullable: true, hidden: true },
   },
   on: {

@@ -1,4 +1,4 @@
-// All that a deployed module takes from the SDK. The functions exist for their types, which are in `types/`.
+// The SDK's runtime code: identity functions that exist for their types in `types/`.
 
 /** @type {<T>(aggregate: T) => T} */
 export const defineAggregate = (aggregate) => aggregate;

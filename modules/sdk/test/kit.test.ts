@@ -1,4 +1,4 @@
-// The test kit on a module with zod: what holds passes, and what does not hold fails.
+// Checks that true assertions pass and false ones fail, on a zod module.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -23,7 +23,7 @@ const survey = defineAggregate({
 });
 
 const columns = { id: "text", principal: { type: "text", nullable: true }, occurred: { type: "integer", nullable: true } } as const;
-// A cron timer's time follows the clock, in which a world and a node differ. So a recent time is recorded as 0.
+// Cron times differ between the test world and a node, so recent times are recorded as 0.
 const record = (_: unknown, { id, sequence, time, principal, occurredAt }: Meta, rows: Rows<typeof columns>) =>
   rows.put({ id: `${id}/${sequence}`, principal, occurred: occurredAt !== null && Math.abs(time - occurredAt) < 600_000 ? 0 : occurredAt });
 

@@ -39,7 +39,7 @@ const users = defineModule({
   inboxes: { crm: { id: () => 1, map: () => [{ send: "user", id: "c", command: "Name", body: { names: ["ada"] }, retryable: ["value-taken"] }] } },
 });
 
-// @ts-expect-error A number is no value.
+// @ts-expect-error Unique values must be strings.
 defineAggregate({ initial: { count: 0 }, unique: { count: (state) => state.count } });
 
 function adaAndBob() {

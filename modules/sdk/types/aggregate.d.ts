@@ -15,7 +15,7 @@ export interface Context {
   readonly occurredAt: number | null;
 }
 
-/** What the context of `decide` also has: values from the system's secure generator. */
+/** Secure random values, available in the context of `decide`. */
 export interface Random {
   /** A UUID of version 4. */
   uuid(): string;
@@ -29,7 +29,7 @@ export interface Caller {
   readonly id: string;
   readonly principal: string | null;
   readonly roles: readonly string[];
-  /** The values of the token's claims. Of a JWT, only those that the caller's roles reference as `{claim:NAME}`. */
+  /** The token's claims. For a JWT, only claims that the caller's roles reference as `{claim:NAME}`. */
   readonly claims: { readonly [name: string]: readonly string[] | undefined };
 }
 
@@ -47,7 +47,7 @@ declare const types: unique symbol;
 
 /** What `defineAggregate` returns. */
 export interface Aggregate<T extends AggregateTypes> {
-  /** It exists only as a type. */
+  /** Type-only; absent at run time. */
   readonly [types]: T;
 }
 
@@ -91,7 +91,7 @@ export type AnyBody = { readonly [field: string]: Json | undefined };
 type EffectKind = "timer" | "cancel" | "send" | "claim" | "release" | "erase" | "eraseAt" | "call";
 type Only<Kind extends EffectKind, Value = string> = { [_ in Kind]: Value } & { [_ in Exclude<EffectKind, Kind>]?: never };
 
-/** An effect of an aggregate whose commands have these bodies, other than a call, a cron timer or a transaction: see `DeclaredEffect`. */
+/** Any effect except calls, cron timers and transactions (see `DeclaredEffect`). `Bodies` are the aggregate's command bodies. */
 export type Effect<Bodies = Untyped> =
   | (Only<"timer"> & { at: number; cron?: never; zone?: never } & OneCommand<Bodies>)
   | Only<"cancel">
@@ -116,13 +116,13 @@ export interface SentTransaction {
   command?: never;
 }
 
-/** Every kind of effect but transactions. Separate from `Effect` because programs rely on each timer there having an `at`. */
+/** Any effect except transactions. Separate from `Effect`, whose users rely on every timer having `at`. */
 export type AnyEffect<Bodies = Untyped> =
   | Effect<Bodies>
   | (Only<"timer"> & Cron & OneCommand<Bodies>)
   | (Only<"call"> & { body?: AnyBody } & CallReplies<Bodies>);
 
-/** Every kind of effect. Separate from `AnyEffect` because programs rely on each timer there having a `command`. */
+/** Any effect. Separate from `AnyEffect`, whose users rely on every timer having `command`. */
 export type DeclaredEffect<Bodies = Untyped> =
   | AnyEffect<Bodies>
   | (Only<"timer"> & ({ at: number; cron?: never; zone?: never } | Cron) & SentTransaction)
@@ -168,7 +168,7 @@ interface StoredEvent<Schema> {
 
 interface LiveEvent<S, Data, Effects, Names> {
   evolve: (state: NoInfer<S>, data: NoInfer<Data>) => Returns<Names, S>;
-  /** It gets the state after the event. */
+  /** Receives the state after the event. */
   effects?: (state: NoInfer<S>, data: NoInfer<Data>, context: Context) => Returns<Names, readonly Effects[] | undefined>;
   /** Recomputes the event's data from the preceding state, for what-if queries. */
   reconsider?: (state: NoInfer<S>, data: NoInfer<Data>) => Returns<Names, Data | undefined>;
@@ -201,8 +201,8 @@ export interface Definition<
   state?: StateSchema & (StandardSchema<unknown, unknown> | JsonSchema);
   initial?: StateSchema extends StandardSchema<unknown, unknown> ? NoInfer<Frozen<Output<StateSchema>>> : Initial;
   /**
-   * Pure functions that each give up to 16 values of a state. A command that would give one to a second aggregate of
-   * this type is rejected with `value-taken`. Null and undefined are ignored, also in a list.
+   * Pure functions that each return up to 16 unique values. A command is rejected with `value-taken` if another aggregate of this type
+   * holds one. Null and undefined are ignored, even in a list.
    */
   unique?: Record<UniqueName, (state: NoInfer<Frozen<State<Initial, StateSchema>>>, id: string) => string | readonly (string | null | undefined)[] | null | undefined>;
   /** What a caller sees in place of the state: in fresh reads, `?state=true` and watches. It is pure, and has no clock. */
@@ -212,7 +212,7 @@ export interface Definition<
   ) => Returns<EventName, Presented extends StandardSchema<unknown, unknown> ? Frozen<Input<Presented>> : {} | null>;
   /** Drops undeclared fields from the result of `present`, validates it, and types it in OpenAPI and the clients. */
   presented?: Presented & (StandardSchema<unknown, unknown> | JsonSchema);
-  /** Raise it when the same events give another state. */
+  /** Increase this when the same events produce a different state. */
   stateVersion?: number;
   /** The reasons for reading the state, each with its reads per second. */
   justifications?: Record<string, number | { perSecond: number; description?: string }>;

@@ -35,7 +35,7 @@ export interface CallDefinition<Schema> {
   schema?: Schema & FieldsSchema;
   /** `key` is the same for every attempt, and is sent as `Idempotency-Key`. */
   request: (input: NoInfer<Frozen<Output<Schema>>>, attempt: { readonly key: string }) => CallRequest;
-  /** It does not see the responses that are always retried, such as 429 and 5xx. */
+  /** Not called for responses that are always retried, such as 429 and 5xx. */
   response: (response: CallResponse, input: NoInfer<Frozen<Output<Schema>>>) => CallResult;
 }
 

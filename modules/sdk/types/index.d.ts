@@ -13,8 +13,8 @@ export type { Column, ForeignEvents, ManyRows, Meta, Row, Rows } from "./readers
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
 /**
- * Leave `Defining` out: handlers then take plain `Rows`, so that a test's own rows need no `getMany`. `defineModule`
- * passes `any`, which gives them `ManyRows` and keeps the two forms assignable to each other, also in generic code.
+ * Leave `Defining` unset: handlers then accept plain `Rows`, so test doubles need no `getMany`. `defineModule` passes
+ * `any`, which gives handlers `ManyRows` and keeps both forms mutually assignable, even in generic code.
  */
 export interface Module<
   Aggregates,

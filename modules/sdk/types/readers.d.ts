@@ -61,7 +61,7 @@ export interface Rows<Cs> {
   delete(key: string | number): void;
 }
 
-/** What a view's handlers get. */
+/** The `rows` argument of view handlers. */
 export interface ManyRows<Cs> extends Rows<Cs> {
   /** A row or `null` for each key, in their order. One event may read 1,000 rows. */
   getMany(keys: readonly (string | number)[]): (Row<Cs> | null)[];
@@ -71,7 +71,7 @@ type ManyRowsAndTables<Cs, Tables> = [keyof Tables] extends [never]
   ? ManyRows<Cs>
   : ManyRows<Cs> & { table<Name extends keyof Tables>(name: Name): ManyRows<Tables[Name]> };
 
-/** What a test that calls a handler must pass. `Tables` has the columns of each private table. */
+/** The `rows` argument when a test calls a handler. `Tables` has the columns of each private table. */
 type RowsAndTables<Cs, Tables> = [keyof Tables] extends [never]
   ? Rows<Cs>
   : Rows<Cs> & { table<Name extends keyof Tables>(name: Name): Rows<Tables[Name]> };
@@ -99,13 +99,13 @@ interface ViewWith<From, Cs, HandlerRows> {
   indexes?: NoInfer<readonly (readonly (keyof Cs)[])[]>;
   /** Handlers use only the keys `ID` and `ID/...` of their event's aggregate, and its erasure deletes those rows. */
   scope?: "aggregate";
-  /** Stores no rows: reading one folds its aggregate's events, and the view cannot be listed. It implies the scope. */
+  /** Stores no rows: each read replays the aggregate's events, and the view cannot be listed. Implies `scope: "aggregate"`. */
   onDemand?: boolean;
   /** Keeps the view in the file `views-NAME.sqlite`, or where the nodes' `[stores.NAME]` says. */
   store?: string;
   /** `?page[with]=NAME` adds the row of `view` whose key is in `column`. */
   links?: NoInfer<Record<string, { column: keyof Cs; view: string }>>;
-  /** Shared rows keep an erased aggregate's data until its purge, so they need no `onErased`. */
+  /** Lets rows keep an erased aggregate's data until the purge, making `onErased` optional. */
   keepsErased?: boolean;
   on?: NoInfer<{
     [Type in keyof From]?: {
@@ -125,7 +125,7 @@ interface OfState<Type, State, Cs> {
   row?: (state: State, meta: Meta) => RowOfState<Cs> | null;
 }
 
-/** What a view of a state has in place of handlers. */
+/** The options that replace handlers in a state view. */
 export type StateSource<Aggregates, Cs> =
   | { [Type in keyof Aggregates]: OfState<Type, StateOf<Aggregates[Type]>, Cs> }[keyof Aggregates]
   | OfState<Exclude<keyof ForeignEvents, keyof Aggregates>, any, Cs>

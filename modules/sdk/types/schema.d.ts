@@ -53,12 +53,12 @@ export type OneEvent<Data> = { [Type in keyof Data]: { type: Type } & Fields<"da
 export type Inputs<Schemas> = { [Name in keyof Schemas]: Input<Schemas[Name]> };
 export type Outputs<Schemas> = { [Name in keyof Schemas]: Output<Schemas[Name]> };
 
-/** JSON, where an expected type keeps `"open"` or `1` from widening to `string` or `number`. */
+/** A JSON type that stops literals such as `"open"` or `1` from widening. */
 export type Literals = Literal | readonly Literals[] | { readonly [key: string]: Literals };
 type Literal = "" | (string & {}) | 0 | (number & {}) | boolean | null | undefined;
 
 /**
- * The return type `T`. TypeScript types a function without parameters, and the callback of a `map`, before it has
- * inferred the declared `Names`. Their literals must survive that.
+ * `T` as a return type that preserves literals. TypeScript checks parameterless functions and `map` callbacks before
+ * inferring `Names`, and would otherwise widen them.
  */
 export type Returns<Names, T> = NoInfer<T> | ([Names] extends [never] ? Literals : never);

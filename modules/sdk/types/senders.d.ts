@@ -27,7 +27,7 @@ export interface CloudEvent<Data = any> {
 type Headers = Readonly<Record<string, string>>;
 
 interface Retryable {
-  /** The rejections that are not final, so that the sender repeats the event. */
+  /** Rejection codes that make the sender retry the event. */
   retryable?: readonly string[];
 }
 
@@ -35,7 +35,7 @@ type Mapped<Aggregates> = Retryable & ((Sent<Aggregates> & { id: string | number
 
 export interface Inbox<Aggregates> {
   description?: string;
-  /** Identifies an event, which is applied once; one without an id is refused. Without this function, the inbox takes CloudEvents. */
+  /** Returns the id for deduplication; an event without one is refused. Without this function, the inbox accepts CloudEvents. */
   id?: (body: any, headers: Headers) => string | number | undefined;
   /** Return `[]` to ignore the event. `body` is not validated; give the parameter a type of your own, or `CloudEvent`. */
   map: (body: any, headers: Headers) => Returns<keyof Aggregates, readonly Mapped<Aggregates>[] | { refuse: string }>;
@@ -62,7 +62,7 @@ export interface TransactionDefinition<Aggregates, Schema, Rejections, Participa
   rejections?: Rejections & Record<string, FieldsSchema>;
   /** Declare this before `decide`, whose types are inferred from it. */
   participants: (body: NoInfer<Output<Schema>>) => Participants;
-  /** It gets the states in the order of the participants, and sends commands only to those. */
+  /** Receives the states in participant order, and may send commands only to participants. */
   decide: (
     states: States<Aggregates, Participants>,
     body: NoInfer<Output<Schema>>,
@@ -79,7 +79,7 @@ declare const types: unique symbol;
 
 /** What `defineTransaction` returns. */
 export interface Transaction<T extends TransactionTypes> {
-  /** It exists only as a type. */
+  /** Type-only; absent at run time. */
   readonly [types]: T;
 }
 

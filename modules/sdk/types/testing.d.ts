@@ -8,7 +8,7 @@ import type { Frozen, OneEvent, Outputs } from "./schema.js";
 export { world } from "./world.js";
 export type { Answer, EndpointRequest, EndpointResponse, World } from "./world.js";
 
-/** A stored event. One of an earlier `version` passes through its upcasters. */
+/** A stored event, upcast if its `version` is older. */
 export type Stored<Data> = (OneEvent<Data> & { version?: never }) | { type: keyof Data; version: number; data?: object };
 
 /** One aggregate after some events. It never changes, so tests can share it. */
@@ -36,7 +36,7 @@ export type Identity = Partial<Omit<Caller, "id">>;
 /** By default `now` is 0, and the others are `null`. */
 export type Circumstances = Partial<Pick<Context, "now" | "principal" | "occurredAt">> & FixedRandom;
 
-/** The results of `context.uuid()` and `context.randomHex()`. One that is left out stays random. */
+/** Fixed results for `context.uuid()` and `context.randomHex()`. Omitted ones stay random. */
 export interface FixedRandom {
   uuid?: string | (() => string);
   randomHex?: string | ((bytes: number) => string);
@@ -45,7 +45,7 @@ export interface FixedRandom {
 /** The aggregate after a command. Continuing after a refused command needs `thenRejected` or `thenInvalid` first. */
 export interface Outcome<T extends AggregateTypes> extends Given<T> {
   readonly events: readonly OneEvent<T["events"]>[];
-  /** To read a call, a cron timer or a transaction, assign them to an array of `DeclaredEffect`. */
+  /** Assign this to `readonly DeclaredEffect[]` to read calls, cron timers or transactions. */
   readonly effects: readonly Effect<T["commands"]>[];
   /** The command is accepted with exactly these events. */
   thenEvents(...events: OneEvent<T["events"]>[]): this;

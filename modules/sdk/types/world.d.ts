@@ -19,11 +19,11 @@ export interface Answer<Event, Rejections> {
   /** `null` if it was accepted. */
   readonly rejection: Code<Rejections> | "malformed-body" | null;
   thenAccepted(): this;
-  /** It is accepted with exactly these events. */
+  /** Asserts acceptance with exactly these events. */
   thenEvents(...events: Event[]): this;
   /** `fields` are compared if they are given. */
   thenRejected<C extends Code<Rejections>>(code: C, fields?: Frozen<Member<Rejections, C>>): this;
-  /** The body violates its schema, at this JSON pointer if one is given. Or an inbox refuses it. */
+  /** Asserts a schema violation (at `pointer`, if given) or an inbox's refusal. */
   thenInvalid(pointer?: string): this;
 }
 
@@ -92,7 +92,7 @@ export interface World<M> {
   /** All requests that an endpoint has received, including retries. */
   requests(endpoint: string): EndpointRequest[];
 
-  /** Sends a command as a client does, so not an internal one. */
+  /** Sends a command as a client. Internal commands throw. */
   send<Type extends Types<M>, Name extends keyof Commands<M, Type>>(
     type: Type,
     id: string,
@@ -125,7 +125,7 @@ export interface World<M> {
   isErased(type: Types<M>, id: string): boolean;
   /** Runs the view over the events so far. It throws where a node would make a dead letter. */
   view<Name extends Names<M, "views">>(name: Name): Part<M, "views", Name>;
-  /** What a subscription that keeps up has received. */
+  /** The messages published so far. */
   publication<Name extends Names<M, "publications">>(name: Name): Part<M, "publications", Name>;
 }
 

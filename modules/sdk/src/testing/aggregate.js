@@ -25,7 +25,7 @@ export class Given {
     this.#stream = stream;
   }
 
-  /** What the next step starts from. */
+  /** The aggregate that the next step uses. */
   stream() {
     return this.#stream;
   }

@@ -55,7 +55,7 @@ export function erase(module, stream, circumstances) {
 }
 
 /**
- * A copy that is not frozen, as a node passes it.
+ * Returns an unfrozen copy of the body, as a node does.
  * @param {unknown} body
  * @param {string} name
  * @returns {unknown}

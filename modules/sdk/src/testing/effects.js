@@ -23,12 +23,12 @@ export function checkEffects(module, source, effects) {
     if (!module.has(type)) return;
     const value = field ? { ...JSON.parse(body), [field]: "rejected" } : JSON.parse(body);
     const mismatch = module.mismatch(module.aggregate(type), "commands", name, value);
-    // The field's schema may allow only some codes, or describe the output of a call.
+    // Ignore a mismatch in `field`, which holds only a placeholder for the rejection code or call output.
     if (!mismatch || (field && `${mismatch.pointer}/`.startsWith(`/${field}/`))) return;
     throw new ContractError(`an effect is invalid: \`${name}\` for ${type} ${violation(mismatch)}`);
   };
   for (const { call, timer } of effects.map(({ action }) => action)) {
-    // It throws for an unknown zone.
+    // Throws for an unknown zone.
     if (timer?.cron) nextTime(timer.cron, timer.zone, 0);
     const mismatch = call && module.has(call.name, "calls") && module.bodyMismatch("calls", call.name, JSON.parse(call.body));
     if (mismatch) throw new ContractError(`an effect is invalid: the call \`${call.name}\` ${violation(mismatch)}`);
@@ -55,7 +55,7 @@ function checkTransaction(module, name, body) {
 }
 
 /**
- * The form in which a module writes effects, without empty bodies.
+ * Converts effects back to source form, omitting empty bodies.
  * @param {Effects} effects
  */
 export function asWritten(effects) {

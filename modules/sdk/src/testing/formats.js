@@ -1,4 +1,4 @@
-// The formats of strings, as a node asserts them. `test/parity/edges.ts` has the cases on which the two are compared.
+// Validates JSON Schema string formats like a node. `test/parity/edges.ts` compares the two.
 
 import { isIPv4, isIPv6 } from "node:net";
 import { domainToASCII, URL } from "node:url";

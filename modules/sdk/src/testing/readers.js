@@ -24,7 +24,7 @@ function fieldValue(column, field) {
   return isTimestamp ? Date.parse(field) : field;
 }
 
-/** A reader and the events that it has been given. */
+/** A view or publication under test, with its events. */
 class ReaderTest {
   /**
    * @param {LoadedModule} module
@@ -62,7 +62,7 @@ class ReaderTest {
    * @returns {this}
    */
   #with(type, entries) {
-    // A misspelt type would leave the reader empty.
+    // Throws for a misspelt type, which would otherwise be ignored.
     if (!this.#source(type)) this.module.aggregate(type);
     return Reflect.construct(this.constructor, [this.module, this.reader, [...this.entries, ...entries]]);
   }
@@ -167,7 +167,7 @@ export class ViewTest extends ReaderTest {
   }
 
   /**
-   * As in a node, a handler runs again for each read of rows that it was not given.
+   * Reruns the handler until all rows that it reads are loaded, like a node.
    * @param {Input} input
    */
   #apply({ type, event, meta }) {

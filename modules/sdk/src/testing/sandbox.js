@@ -59,7 +59,7 @@ function swap({ owner, key, descriptor }) {
 }
 
 /**
- * Installs the engine's globals, and undoes each change.
+ * Collects the engine's globals by installing them, then restoring Node's.
  * @param {number} api
  */
 function findEngineProperties(api) {

@@ -112,7 +112,7 @@ export class Table {
 }
 
 /**
- * Only a world or a deployment can check a link's target in another module.
+ * Checks a view's links. Targets in other modules are checked only by `world()` or a deployment.
  * @param {Pick<import("./module.js").LoadedModule, "has" | "described">} module
  * @param {Table} view
  */

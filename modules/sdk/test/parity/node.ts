@@ -42,7 +42,7 @@ async function serve(t: TestContext, provider: Provider): Promise<number> {
   return (server.address() as AddressInfo).port;
 }
 
-/** Sends a request until it has an outcome, and gives the body of that. With a body it is a POST. */
+/** Retries a request until it has an outcome, and returns the response body. POSTs if `body` is given. */
 export type Ask = (path: string, body?: object | string, headers?: Record<string, string>) => Promise<any>;
 
 export async function startNode(t: TestContext, binary: string, provider: Provider): Promise<Ask> {

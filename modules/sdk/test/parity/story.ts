@@ -65,7 +65,7 @@ export const STORY: Step[] = [
   { receive: "provider", body: { id: "refund", member: ada } },
   { erase: ["member", ada] },
   { erase: ["member", ada] },
-  // What reaches an erased aggregate.
+  // Requests to an erased aggregate.
   { send: ["member", ada, "Register"], body: email },
   { send: ["course", yoga, "Invite"], body: { member: ada } },
   { transact: "Enrol", body: { course: yoga, member: ada } },

@@ -63,7 +63,7 @@ export class Agenda {
       this.cancelTimers(pending.source, (name) => name === timer.name);
       const due = timer.cron ? nextTime(timer.cron, timer.zone, this.now) : timer.at;
       if (typeof due !== "number") continue;
-      // A timer that waits, or catches up after an outage, is no loop.
+      // Reset the loop-detection depth for future timers, and those catching up after an outage.
       const startsChain = due > this.now || ((cause.due ?? due) < due && due < this.now);
       this.#setTimer({ ...pending, due, ...(startsChain && { depth: 1 }) });
     }
@@ -85,7 +85,7 @@ export class Agenda {
   *until(end) {
     for (let next; (next = this.#queue.shift() ?? this.#fire(end)); ) {
       if (next.depth > MAX_DEPTH || this.#queue.length > MAX_QUEUED) {
-        const place = `one of ${next.source.type}/${next.source.id} is number ${next.depth} in a row`;
+        const place = `an effect of ${next.source.type}/${next.source.id} is number ${next.depth} in a row`;
         throw new ContractError(`the effects do not end, which looks like a loop: ${place}, and ${this.#queue.length} more are waiting`);
       }
       yield next;

@@ -12,7 +12,7 @@ import { CROSS_PARTITION } from "./transactions.js";
 
 export class Dispatcher {
   /**
-   * The owner of each unique value.
+   * The owner of each claimed value.
    * @type {Map<string, string>}
    */
   #claims = new Map();

@@ -105,7 +105,7 @@ export class Inboxes {
   #once(key, sent, cause) {
     const [transaction, body] = [transactionIn(sent.command), JSON.parse(sent.command.body)];
     const isCommand = transaction === undefined;
-    // A node keeps nothing of a transaction's body.
+    // A node does not compare a repeated transaction's body.
     const request = [sent.command.name, isCommand && body, cause.principal];
     const first = this.#outcomes.get(key);
     if (isCommand && this.#journal.isErased(sent)) return first?.reply.events ? { events: [] } : ERASED;

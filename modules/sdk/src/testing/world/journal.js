@@ -104,7 +104,7 @@ export class Journal {
    * @param {Cause} cause
    */
   #commit(after, { events, effects }, cause) {
-    // The readers of other modules need the state after each event.
+    // Other modules' views and publications need the state after each event.
     let { state } = this.stream(after);
     for (const event of events) {
       state = event === events.at(-1) ? after.state : this.#module(after.type).run((runner) => runner.fold(after.type, state, [event], false));

@@ -10,7 +10,7 @@ export class UniqueValues {
   #holders = new Map();
 
   /**
-   * Gives the resulting states their values, unless one is taken. Then it returns the name of that value's function.
+   * Claims the new states' unique values. If one is taken, claims none and returns its function's name.
    * @param {{after: Target, reply: import("../answer.js").Reply}[]} decisions
    * @returns {string | undefined}
    */

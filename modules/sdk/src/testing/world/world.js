@@ -194,7 +194,7 @@ export class World {
   #request(subject, { principal = null, occurredAt = null }, handle) {
     this.#last?.checkExpected();
     const reply = handle({ now: this.now, principal, occurredAt, depth: 0 });
-    // An endpoint may send a request before it answers. Its effects then wait for their turn.
+    // If an endpoint handler sent this request, the running loop delivers its effects.
     if (!this.#isRunning) this.advance(0);
     this.#last?.checkExpected();
     return (this.#last = new Answer(subject, reply));
@@ -203,7 +203,7 @@ export class World {
 
 /** @param {Time} time */
 function millisecondsOf(time) {
-  // Without an offset, a text would mean another time on each machine.
+  // Without an offset, the time would depend on the machine's zone.
   const isUnambiguous = typeof time !== "string" || /^\d{4}-\d\d-\d\d(T.*(Z|[+-]\d\d:\d\d))?$/.test(time);
   const milliseconds = new Date(time).getTime();
   if (isUnambiguous && !Number.isNaN(milliseconds)) return milliseconds;
