@@ -26,8 +26,8 @@ export interface SendOptions extends WriteOptions {
   /** Runs the command only at this version; else it fails with `sequence-mismatch`, or `position-unknown` after a restore. */
   ifMatch?: Condition | undefined;
   /**
-   * For a command that overwrites its predecessor, as in autosave. It is ordered, and replaces a command with the same name
-   * and this option that waits directly before it. That one fails with `superseded`.
+   * For commands that overwrite each other, as in autosave. Implies `ordered`. A `latest` command of the same name waiting
+   * directly before this one fails with `superseded`.
    */
   latest?: boolean | undefined;
   /** Adds `state`, as of this command, to the result. */
@@ -113,7 +113,7 @@ export class Aggregate<Api, T extends string> extends Handle {
   async read(options: ReadOptions = {}): Promise<AggregateState<State<Api, T>> | undefined> {
     const { session } = this.#transport;
     const { justification, signal } = options;
-    if (justification !== undefined && !/^[ -~]+$/.test(justification)) throw new TypeError("a justification is an ASCII name");
+    if (justification !== undefined && !/^[ -~]+$/.test(justification)) throw new TypeError("a justification must be an ASCII name");
     const after = session.positionOf(this.#name);
     const shardKey = shardKeyOf(this.#address);
     const request = { path: withQuery(this.#path, { after }), shardKey, headers: { "Phalanx-Justification": justification }, expects: "state" };

@@ -10,14 +10,14 @@ import type { Command, Rejection } from "./types.js";
 import { timestamp } from "./url.js";
 import { type Accepted, type CommandReply, type Rejected, bodyOf, keyOf, noteWrite, unaccepted } from "./writes.js";
 
-/** Tell them apart by `status`. The last two have no `ok`, so that an unknown outcome cannot pass for a failure. */
+/** Discriminated by `status`. The last two variants lack `ok`, so an unknown outcome cannot be mistaken for a failure. */
 export type BatchResult<R = Rejection> =
   | (Accepted & CommandReply)
   | Rejected<R>
   | { status: "not_applied"; key: string; error: NotAppliedError }
   | { status: "unknown"; key: string; error: UnknownOutcomeError };
 
-/** What an item of a batch or of the queue may add to its command. */
+/** Per-command options in a batch or the offline queue. */
 export interface ItemOptions {
   key?: string | undefined;
   ifMatch?: Condition | undefined;
@@ -85,7 +85,7 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
   const isInDoubt = (item: Item): boolean => settings.resend === true || transport.session.isInDoubt(item.key);
   const slots = items.map((item): Slot<R> => ({ item, text: itemText(item), isUncertain: isInDoubt(item) }));
   const fail = (slot: Slot<R>, error: PhalanxError): void => {
-    // Under a lasting key these two are stored, so no earlier attempt can succeed after them.
+    // A non-expiring idempotency key stores these outcomes, so no earlier attempt can still succeed.
     const isFinal = settings.lasting && (error.code === "command-rejected" || error.code === "sequence-mismatch");
     const { key } = slot.item;
     const outcome = unaccepted<R>(transport, key, error, !isFinal && (slot.isUncertain || call.isUncertain));
@@ -134,7 +134,7 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
     if (isUnavailable) transport.leave(reply.url);
     const [cause] = again.values();
     open = cause && (await call.pause(cause)) ? [...again.keys()] : [];
-    // Giving up can make the call uncertain.
+    // Classify again: giving up may have set `call.isUncertain`.
     if (open.length === 0) for (const [slot, error] of again) fail(slot, error);
   }
   return slots.flatMap((slot) => slot.result ?? []);

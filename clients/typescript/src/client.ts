@@ -27,7 +27,7 @@ import { Subscription } from "./worker.js";
 import { type Accepted, type CommandReply, type Rejected, type WriteOptions, bodyOf, dryReply, noteWrite, write } from "./writes.js";
 
 export interface BatchOptions extends CallOptions {
-  /** The keys, and the rejections under them, never expire. */
+  /** Makes the idempotency keys permanent, and stores rejections under them. */
   lasting?: boolean | undefined;
   /** Another client or process may have sent these keys, so only an acceptance is certain. */
   resend?: boolean | undefined;
@@ -73,8 +73,8 @@ export class Client<Api = unknown> extends Handle {
   }
 
   /**
-   * Replaces the token, and reconnects all streams with it. Live queries drop their rows at once, unless both tokens
-   * are JWTs of one subject. A write that has begun keeps the token of its user.
+   * Replaces the token, and reconnects all streams with it. Live queries drop their rows at once, unless both tokens are
+   * JWTs of one subject. Writes in flight keep their original user's token.
    */
   setToken(token: string | TokenSource | undefined): void {
     this.#transport.credentials.set(token);
@@ -88,7 +88,7 @@ export class Client<Api = unknown> extends Handle {
     return new View(this.#transport, name, this.#hub);
   }
 
-  /** A subscription without a sink. */
+  /** A pull subscription. */
   subscription(name: string): Subscription {
     return new Subscription(this.#transport, name);
   }

@@ -30,13 +30,13 @@ export class Credentials {
   };
 
   set(source: Token): void {
-    if (source && typeof source !== "string" && typeof source !== "function") throw new TypeError("a token is a string or a function");
+    if (source && typeof source !== "string" && typeof source !== "function") throw new TypeError("a token must be a string or a function");
     if (source === this.#source && typeof source !== "function") return;
     this.#source = source;
     this.#change(typeof source === "function" ? undefined : { token: source });
   }
 
-  /** The token of `source`, which is the current one or that with which a write began. */
+  /** Resolves `source`: the current token source, or the one that a write started with. */
   async tokenOf(source: Token, refresh: boolean): Promise<string | undefined> {
     if (typeof source !== "function") return source;
     const token = await source({ refresh });
@@ -46,7 +46,7 @@ export class Credentials {
     return token;
   }
 
-  /** Looks for a change. A failure of the function is left to the next request, which reports it. */
+  /** Checks for a token change. Errors are left for the next request to report. */
   async check(): Promise<void> {
     await this.tokenOf(this.#source, false).catch(() => {});
   }

@@ -1,6 +1,6 @@
 // The errors of the library. A rejection is a result, not an error.
 
-/** A node's error reply (RFC 9457), or the `error` message of a stream, which has only `code` and `detail` for certain. */
+/** A node's error reply (RFC 9457), or the `error` message of a stream, which guarantees only `code` and `detail`. */
 export interface Problem {
   code: string;
   detail: string;

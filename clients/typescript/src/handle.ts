@@ -1,6 +1,6 @@
 // The base of the objects that an application holds.
 
-/** Private fields cannot be reached through a proxy. Vue does not proxy objects with a custom tag. */
+/** The custom tag stops Vue from wrapping these objects in proxies, which would break private fields. */
 export class Handle {
   /** @internal */
   get [Symbol.toStringTag](): string {

@@ -33,7 +33,7 @@ export function stringify(value: unknown, checksValues = true): string {
   return prefix ? text.replace(new RegExp(`"${prefix}(-?\\d+)"`, "g"), "$1") : text;
 }
 
-/** `member` is what `toJSON` has made of the owner's value. */
+/** `member` is `owner[name]` after `toJSON`. */
 function checkMember(owner: Record<string, unknown>, name: string, member: unknown): void {
   if (typeof member === "number") checkNumber(name, member);
   else if (member === null && kindOf(owner[name]) === "Date") checkDate(name, owner[name] as Date);

@@ -1,24 +1,24 @@
 // Learns from `Phalanx-Route` which of the client's URLs leads an aggregate's shard.
 //
-// A URL is chosen only after it has named its node at `/livez`, so no command is spent on finding out whether it works.
+// A URL is chosen only after a `/livez` probe has identified its node, so commands never serve as probes.
 
 import type { Settings } from "./options.js";
 import { startTimer } from "./time.js";
 
 const MAX_KEYS = 10_000;
 const PROBE_TIMEOUT_MS = 2000;
-/** The least time from a URL's probe or failure to its next probe. */
+/** The minimum delay before probing a URL after a probe or failure. */
 const PROBE_INTERVAL_MS = 10_000;
 
-/** The key of a request whose shard is known only if the cluster has just one. */
+/** The routing key for an unknown shard. It finds a leader only in one-shard clusters. */
 export const ANY_SHARD = "";
 
-/** What decides an aggregate's shard: its type and id. */
+/** An aggregate's routing key. */
 export function shardKeyOf(aggregate: { type: string; id: string } | undefined): string {
   return aggregate ? `${aggregate.type}/${aggregate.id}` : ANY_SHARD;
 }
 
-/** What selects the shard: in a boundary the type; otherwise the partition, or the whole key without one. */
+/** The shard cache keys: the type (for `cluster.boundaries`), and the partition or else the whole key. */
 function partsOf(key: string): [byType: string, byId: string] {
   const type = key.slice(0, key.indexOf("/") + 1);
   return [type, /^[^!]*!/.exec(key.slice(type.length))?.[0] ?? key];
@@ -34,7 +34,7 @@ export class Leaders {
   readonly #nodes = new Map<string, string | undefined>();
   readonly #nextProbeAt = new Map<string, number>();
   #hasOneShard = false;
-  /** The timeline and the number of shards of the latest hint. */
+  /** The last seen timeline and shard count, which identify the cluster. */
   #cluster: string | undefined;
 
   constructor(settings: Settings) {
@@ -48,13 +48,13 @@ export class Leaders {
     return this.#urlOf(shard && this.#leaders.get(shard));
   }
 
-  /** Takes the hint of a successful reply from `url`. */
+  /** Records the `Phalanx-Route` header of a successful reply. */
   learn(key: string | undefined, url: string, response: Response): void {
     const { urls, followLeaders } = this.#settings;
     if (key === undefined || !followLeaders || urls.length === 1) return;
     const { node, leader, shard, shards, by } = hintOf(response);
     if (shards) this.#noteCluster(`${response.headers.get("Phalanx-Timeline") ?? 0} ${shards}`);
-    // A balancer, or a node that was replaced.
+    // Another node answered: a load balancer or a replacement.
     if ((this.#nodes.get(url) ?? node) !== node) return this.avoid(url);
     if (!leader || !shard) return;
     this.#hasOneShard = shards === "1";
@@ -84,7 +84,7 @@ export class Leaders {
     this.#leaders.clear();
   }
 
-  /** Another cluster has its own layout, and its nodes may have refused requests while it was a standby. */
+  /** Resets routing for a new cluster: its layout differs, and its refusals as a standby no longer count. */
   #noteCluster(cluster: string): void {
     if ((this.#cluster ?? cluster) !== cluster) {
       for (const known of [this.#shards, this.#leaders, this.#nodes, this.#nextProbeAt]) known.clear();

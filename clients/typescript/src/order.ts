@@ -10,7 +10,7 @@ export interface Address {
 }
 
 export interface Turn {
-  /** Resolves when the earlier writes have their outcomes, or with the reason not to send this one. Absent if there are none. */
+  /** Resolves once earlier writes finish, or with an error if this one must not be sent. Absent without earlier writes. */
   ready: Promise<PhalanxError | undefined> | undefined;
   end(): void;
 }
@@ -55,7 +55,7 @@ export class Order {
     return { ready: calls.length + queued.length > 0 ? ready : undefined, end: () => ending.abort() };
   }
 
-  /** The calls that a queued command must wait for. It may depend on them, so none is replaced from here on. */
+  /** Returns a promise for the calls before a queued command. It may depend on them, so they can no longer be superseded. */
   follow(aggregate: Address): Promise<unknown> | undefined {
     const tail = this.#tails.get(aggregateOf(aggregate));
     if (tail) tail.series = undefined;

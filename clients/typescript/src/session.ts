@@ -34,7 +34,7 @@ const MAX_KEYS_IN_DOUBT = 10_000;
 const MAX_EXPORTED_AGGREGATE_CHARS = 1200;
 const POSITION = /^\d+:\d+$/;
 
-/** After a change of the number of shards, a position can also be of the wrong shard, which is an invalid query. */
+/** Whether the node refused `after`. A changed shard count can report that as `invalid-query`. */
 export function refusesPositions(error: unknown): boolean {
   return hasCode(error, "position-unknown") || (hasCode(error, "invalid-query") && error.problem?.parameter === "after");
 }
@@ -54,7 +54,7 @@ export class Positions {
     return this;
   }
 
-  /** Whether none in the comma-separated list is higher. */
+  /** Whether all the comma-separated positions have been reached. */
   covers(positions: string): boolean {
     return [...new Positions().add(positions).#numbers].every(([shard, number]) => number <= (this.#numbers.get(shard) ?? 0n));
   }
@@ -74,7 +74,7 @@ export class Session {
   /** By `type/id`, the least recently used first. */
   readonly #aggregates = new Map<string, Known>();
   readonly #rowTimelines = new WeakMap<object, string>();
-  /** The oldest first. An acceptance removes none, because another aggregate may have the same key. */
+  /** Idempotency keys with unknown outcomes, oldest first. Kept after a success, because another aggregate may use the same key. */
   readonly #keysInDoubt = new Set<string>();
 
   get timeline(): string | undefined {
@@ -126,7 +126,7 @@ export class Session {
     return this.#keysInDoubt.has(key);
   }
 
-  /** The `after` of a view. */
+  /** The `after` parameter for view reads. */
   after(): string {
     const all = new Positions();
     for (const positions of this.#positions.values()) all.add(String(positions));
@@ -149,7 +149,7 @@ export class Session {
       return await read();
     } catch (error) {
       if (after && refusesPositions(error)) {
-        // Without an older timeline to blame, this is another cluster or a copied data directory.
+        // If all positions are on the current timeline, this is another cluster or a copied data directory.
         if (timelines.some((timeline) => timeline !== this.#timeline)) this.dropOldPositions();
         else this.#drop(() => true);
       }
@@ -170,10 +170,10 @@ export class Session {
     return { sequenceNumber, timeline: exact ?? this.#timelineOf(aggregate, sequenceNumber) };
   }
 
-  /** The one header for several conditions. If any is from another timeline, the node must refuse them all. */
+  /** The oldest timeline among the conditions, so that the node refuses all if any is outdated. */
   timelineFor(conditions: (Expected | undefined)[]): string | undefined {
     const timelines = conditions.flatMap((expected) => expected?.timeline ?? []);
-    // A restore raises the number, so the lowest is the oldest.
+    // Timeline numbers increase with each restore.
     return timelines.reduce<string | undefined>((a, b) => (a !== undefined && BigInt(a) <= BigInt(b) ? a : b), undefined);
   }
 
@@ -214,7 +214,7 @@ export class Session {
     return session;
   }
 
-  /** A bare number has no timeline, so after a restore it counts as old unless it was returned since. */
+  /** Guesses a bare sequence number's timeline. After a restore, assumes the old one unless the number was returned since. */
   #timelineOf(aggregate: string, sequenceNumber: number): string {
     const current = (this.#timeline ??= "0");
     const given = this.#aggregates.get(aggregate)?.given;

@@ -12,7 +12,7 @@ import { onAbort, onWake, sleep, startTimer } from "./time.js";
 import { Call, type Reply, type Transport } from "./transport.js";
 import { type Query, withQuery } from "./url.js";
 
-/** How long a stream leaves its connection to a request and its preflight. */
+/** How long a stream stays disconnected to let a request and its preflight through. */
 const GIVE_WAY_MS = 500;
 
 export interface StreamOptions extends CallOptions {
@@ -52,7 +52,7 @@ export class ResumingStream<T> extends Handle implements Stream<T> {
 
   constructor(transport: Transport, source: Source<T>, options: StreamOptions) {
     super();
-    if (options.cursor !== undefined && !/^[!-~]+$/.test(options.cursor)) throw new TypeError("cursor must be that of a stream");
+    if (options.cursor !== undefined && !/^[!-~]+$/.test(options.cursor)) throw new TypeError("cursor must come from a stream");
     this.cursor = options.cursor;
     this.#transport = transport;
     this.#source = source;
@@ -178,7 +178,7 @@ export async function* messagesOf(
       }
     }
     if (cause === "wake" || signal.aborted) return;
-    // A node that ends streams at once is at fault, whatever the clock says.
+    // An immediate close is the node's fault, even if the token looks expired.
     const isExpiry = !cause && hasExpired(reply.token) && performance.now() - openedAt > 1000;
     if (isExpiry || cause === "crowding") onRoutineEnd?.();
     else transport.leave(reply.url);

@@ -1,4 +1,4 @@
-// Pauses, cancellation, and the moments at which a page should try again at once.
+// Timers, cancellation, and page wake-up events.
 
 /** The longest delay that `setTimeout` keeps; a longer one would fire at once. */
 const MAX_TIMER_MS = 2 ** 31 - 1;

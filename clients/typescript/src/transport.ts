@@ -21,7 +21,7 @@ export interface Request {
   shardKey?: string;
   /** How long the node is asked to wait; it is added to the timeout. */
   waitMs?: number | undefined;
-  /** A member that the reply must have. It tells a node's answer from a captive portal's. */
+  /** A required field of the reply, to detect captive portals. */
   expects?: string;
   /** The reply is a stream of this media type, and is not read here. */
   streams?: "text/event-stream" | `text/csv${string}`;
@@ -31,7 +31,7 @@ export interface Reply {
   body: unknown;
   response: Response;
   timeline: string;
-  /** The positions of a standby mean nothing to its source. */
+  /** Whether a standby answered. Its positions are invalid on its source cluster. */
   isStandby: boolean;
   url: string;
   token: string | undefined;
@@ -54,16 +54,16 @@ interface Failure {
   retryAfterMs?: number;
 }
 
-/** Node's codes for a connection that was never made. Browsers do not tell. */
+/** Node.js error codes for failing to connect. Browsers expose none. */
 const NOT_CONNECTED = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
-/** Node's codes for a certificate that it does not accept, which ends the connection before the request is written. */
+/** Node.js error codes for a rejected certificate. The request was not sent. */
 const BAD_CERTIFICATE = [
   /^(ERR_TLS_|ERROR_IN_)?(CERT|CRL)_/,
   /^UNABLE_TO_(GET|DECRYPT|DECODE|VERIFY)_(ISSUER|CERT|CRL|LEAF)/,
   /^(DEPTH_ZERO_)?SELF_SIGNED_CERT/,
   /^(INVALID_CA|INVALID_PURPOSE|PATH_LENGTH_EXCEEDED|HOSTNAME_MISMATCH|UNSPECIFIED)$/,
 ];
-/** A cancelled attempt triggers failover if it outlasted its `wait` by this much, as with one-second deadlines. */
+/** Fail over if a cancelled attempt exceeded its `wait` by this much. One-second deadlines qualify. */
 const OVERDUE_MS = 900;
 /** The pause after every URL has answered `standby` or `sealed`. It does not grow, since it adds to a switch's downtime. */
 const SWITCH_PAUSE_MS = 250;
@@ -175,7 +175,7 @@ export class Call {
   async waitFor({ ready }: Turn): Promise<void> {
     if (!ready) return;
     const since = performance.now();
-    // Pins the subject. Any failure recurs in the first attempt.
+    // Pins the JWT subject now. Any error recurs in the first attempt.
     this.#nextToken().catch(() => {});
     this.#refusal = await abortable(ready, this.#settings.signal).catch(() => undefined);
     this.#deadline += performance.now() - since;
@@ -190,7 +190,7 @@ export class Call {
       const url = this.#transport.leaders.urlFor(request.shardKey) ?? this.#transport.url;
       const result = await this.#attempt(url, request);
       if (!("error" in result)) {
-        // A stream stays where it was opened, so it tries the other URLs before it accepts a standby.
+        // A stream stays on its node, so try the other URLs before accepting a standby.
         if (!result.isStandby || request.streams !== "text/event-stream" || ++standbys >= this.#transport.settings.urls.length) return result;
         result.response.body?.cancel().catch(() => {});
         continue;
@@ -227,7 +227,7 @@ export class Call {
   #backoffMs(error: PhalanxError): number {
     const { urls, maxBackoffMs } = this.#transport.settings;
     if (!isNotServing(error)) return backoffMs(++this.#failures, maxBackoffMs);
-    // Otherwise the dead URLs of a lost source would make each turn slower.
+    // Reset the backoff, or a dead source cluster's URLs would slow each round.
     this.#failures = 0;
     return ++this.#notServingAnswers % urls.length === 0 ? backoffMs(Infinity, Math.min(SWITCH_PAUSE_MS, maxBackoffMs)) : 0;
   }
@@ -268,7 +268,7 @@ export class Call {
     }
   }
 
-  /** A browser reports a refusal by CORS as it does an outage. */
+  /** A CORS hint, because browsers report CORS failures like outages. */
   #originHint(url: string): string {
     if (!isCrossOrigin(url) || this.#transport.reached.has(url) || globalThis.navigator?.onLine === false) return "";
     return `; if the node is running, its http.allowed_origins probably lacks ${location.origin}`;
@@ -327,15 +327,15 @@ export class Call {
       const failure = { error: problemError(body, status), isUncertain: body.outcome !== "not_applied" };
       if (isNotServing(body)) return { ...failure, movesOn: true };
       if (isStandby) return { ...failure, movesOn: true, retryAfterMs };
-      // A request refused for its headers gets no timeline, whatever the cluster's is.
+      // A missing header need not mean timeline 0: header validation errors omit it.
       if (named !== null || body.code === "position-unknown") this.#transport.session.observe(timeline, before);
       return { ...failure, movesOn: isGateway, retryAfterMs };
     }
-    // Not from a node. A proxy may have passed the request on, unless it blames the request. Status 0 is a redirect.
+    // Not from a node. Except on a 4xx, a proxy may have forwarded the request. Status 0 is a redirect.
     const movesOn = isGateway || ok;
     const retryable = movesOn || status === 408 || status === 429;
     const what = status === 0 || (status >= 300 && status < 400) ? "a redirect, which is not followed" : `status ${status}`;
-    const message = `${url} answered with ${what}, and not as a Phalanx node does`;
+    const message = `${url} answered with ${what}; this is not a Phalanx response`;
     const error = new PhalanxError("unexpected-response", message, { status, retryable });
     return { error, isUncertain: status < 400 || status >= 500, movesOn, retryAfterMs };
   }

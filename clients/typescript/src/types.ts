@@ -46,10 +46,10 @@ export type Row<Api, V extends string> = Typed<Api, Numbers<Api, Ok<Api, `/v1/vi
 type Parameters<Api, Path> = Numbers<Api, At<Api, [Path, "get", "parameters", "query"]>>;
 type Reserved = "after" | "wait" | "ticket" | `group[${"by" | "select" | "zone"}]` | `walk[${"edge" | "from" | "depth"}]`;
 
-/** An item of a view's parameter that is a list of names. */
+/** One allowed value of a view's list parameter. */
 export type Choice<Api, V extends string, Name> = Typed<Api, At<Parameters<Api, `/v1/views/${V}`>, [Name, number]>, string> & string;
 
-/** Filters, `sort`, `limit`, `cursor` and `page[...]`, under the node's names. */
+/** Filters, `sort`, `limit`, `cursor` and `page[...]`, as in the HTTP API. */
 export type ViewQuery<Api, V extends string> = Typed<
   Api,
   Lenient<Omit<Parameters<Api, `/v1/views/${V}`>, Reserved>>,

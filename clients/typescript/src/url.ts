@@ -4,7 +4,7 @@ import { checkDate, checkNumber } from "./json.js";
 
 type Scalar = string | number | bigint | boolean | Date;
 
-/** Query parameters under the node's own names, such as `"balance_cents[gte]"`. */
+/** Query parameters as in the HTTP API, such as `"balance_cents[gte]"`. */
 export type Query = Record<string, Scalar | readonly Scalar[] | undefined>;
 
 export function segment(name: string | number | bigint): string {

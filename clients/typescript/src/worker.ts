@@ -66,7 +66,7 @@ export class Subscription extends Handle {
         const { events, ack_token } = (await this.#transport.request(pull, { signal })).body as Batch;
         failures = 0;
         if (ack_token === null) {
-          // A node that is stopping answers at once.
+          // Avoid a busy loop: a stopping node answers immediately.
           await this.#transport.pause(0, signal);
           continue;
         }
@@ -83,7 +83,7 @@ export class Subscription extends Handle {
   }
 }
 
-/** Extends itself until it is released. */
+/** A batch's lease, renewed until released. */
 class Lease {
   readonly #transport: Transport;
   readonly #path: string;
@@ -128,7 +128,7 @@ class Lease {
     try {
       await this.#post("ack", refused.length > 0 ? { refused } : {}, {});
     } catch (error) {
-      // Either an earlier attempt was stored, or the batch comes again.
+      // A stale token means that an earlier ack succeeded, or the batch will be redelivered.
       if (!hasCode(error, "stale-ack-token")) throw error;
     }
   }

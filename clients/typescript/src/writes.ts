@@ -12,13 +12,13 @@ import { PROBLEM_MEMBERS, type Rejection } from "./types.js";
 import { type Query, timestamp, withQuery } from "./url.js";
 
 export interface WriteOptions extends CallOptions {
-  /** The idempotency key; random by default. Pass that of an `UnknownOutcomeError` to learn its outcome. */
+  /** The idempotency key; random by default. Reuse an `UnknownOutcomeError`'s key to learn the outcome. */
   key?: string | undefined;
   /** Another client or process may have sent this `key`, so only an acceptance is certain. */
   resend?: boolean | undefined;
   /** Waits for the outcomes of this client's earlier ordered writes to the same aggregates. Default: the client's option. */
   ordered?: boolean | undefined;
-  /** When it happened in the world. */
+  /** The command's business time. */
   occurredAt?: Date | string | undefined;
   /** Waits up to this long for the effects. Once they are `settled`, views reflect every step. */
   waitMs?: number | undefined;
@@ -37,7 +37,7 @@ export interface CommandReply {
   settled?: boolean;
   /** How a settled saga has ended. */
   outcome?: { sequence_number: number; events: { type: string }[]; rejections: string[]; after: string };
-  /** For the `ifMatch` of a later command. It includes what a settled saga has stored. */
+  /** For a later command's `ifMatch`. Includes a finished saga's events. */
   version: Version;
 }
 
@@ -66,7 +66,7 @@ export interface Write {
   body: string;
   query?: Query;
   headers?: Record<string, string | undefined>;
-  /** A member of the reply. */
+  /** A required field of the reply. */
   expects: string;
   /** The aggregates it is known to touch. */
   aggregates: readonly { type: string; id: string }[];
@@ -80,7 +80,7 @@ export function keyOf(key: string | undefined, isResend = false): string {
   if (key === undefined && isResend) throw new TypeError("resend needs the key of the earlier call");
   if (key === undefined) return randomId();
   if (typeof key === "string" && /^[!-~]{1,255}$/.test(key)) return key;
-  throw new TypeError("a key has 1 to 255 visible ASCII characters");
+  throw new TypeError("an idempotency key must have 1 to 255 visible ASCII characters");
 }
 
 export function bodyOf(body: unknown = {}): string {

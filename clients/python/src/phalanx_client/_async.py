@@ -79,7 +79,7 @@ class AsyncClient:
             await self._cluster.io.close()
 
     def export_positions(self) -> str:
-        """The positions of this client's writes, as text for `session` or `connect` in another process."""
+        """The positions of this client's writes, for `session` or `connect` in another process."""
         return self._positions.export()
 
     def session(
@@ -114,7 +114,7 @@ class AsyncClient:
     ) -> list[BatchResult]:
         """Sends up to 1,000 commands, not atomically, and returns a result for each. Check every `ok`.
 
-        With `lasting`, the keys never expire, and rejections are stored under them too. `resend` is as for `send`.
+        With `lasting`, idempotency keys never expire, and store rejections too. `resend` is as for `send`.
         """
         return await _commands.send_batch(self._cluster, self._positions, list(commands), lasting, resend)
 
@@ -238,7 +238,7 @@ class AsyncAggregate:
             return State(reply.body["state"], number, reply.body["position"])
 
         if justification and not re.fullmatch(r"[!-~]+( [!-~]+)*", justification):
-            raise ValueError(f"a justification is an ASCII name, not {justification!r}")
+            raise ValueError(f"a justification must be an ASCII name, not {justification!r}")
         headers = {"Phalanx-Justification": justification} if justification else {}
         request = Request("GET", self._path, headers=headers, shard_key=shard_key_of(self._name))
         after = after or self._positions.of(self._name)

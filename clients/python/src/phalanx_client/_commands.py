@@ -35,7 +35,7 @@ T = TypeVar("T")
 BatchResult: TypeAlias = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
 """The result of one item of a batch. Errors are returned, not raised, since other items may be stored."""
 
-# Under a lasting key these are stored, so no earlier attempt can succeed after them.
+# A non-expiring idempotency key stores these outcomes, so no earlier attempt can still succeed.
 _LASTING_CODES = ("command-rejected", "sequence-mismatch")
 _PROBLEM_MEMBERS = frozenset(
     ("type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection")
@@ -48,12 +48,12 @@ def make_key(given: str | None, resend: bool) -> str:
             raise ValueError("resend needs the key of the earlier call")
         return str(uuid.uuid4())
     if not re.fullmatch(r"[!-~]{1,255}", given):
-        raise ValueError(f"an idempotency key has 1 to 255 visible ASCII characters, not {given!r}")
+        raise ValueError(f"an idempotency key must have 1 to 255 visible ASCII characters, not {given!r}")
     return given
 
 
 def timelines_of(conditions: Iterable[int | str | None]) -> list[int]:
-    """The timelines that guard these conditions. 0 means "does not exist" in every timeline.
+    """The timelines of these `if_match` values, except 0 ("does not exist"), which needs none.
 
     After a planned switch, the cluster accepts several.
     """
@@ -61,7 +61,7 @@ def timelines_of(conditions: Iterable[int | str | None]) -> list[int]:
 
 
 def item_of(item: Command | Condition) -> dict[str, object]:
-    """The members that the items of batches and transactions share."""
+    """The JSON fields common to batch and transaction items."""
     members: dict[str, object] = {"aggregate_type": item.aggregate_type, "aggregate_id": id_of(item.aggregate_id)}
     if isinstance(item, Command):
         members |= {"command": item.command, "body": {} if item.body is None else item.body}
@@ -73,7 +73,7 @@ def item_of(item: Command | Condition) -> dict[str, object]:
 def keyed_request(
     path: str, body: object, key: str | None, resend: bool, wait: float | None, occurred_at: datetime | None
 ) -> Request:
-    """A command or a transaction. Its key is made, and its body serialised, once for all attempts."""
+    """Builds a write request. All attempts share its idempotency key and serialised body."""
     headers = {"Idempotency-Key": make_key(key, resend)}
     if occurred_at is not None:
         headers["Phalanx-Occurred-At"] = timestamp(occurred_at)
@@ -113,7 +113,7 @@ async def _send(
     call.in_doubt = resend or key in cluster.keys_in_doubt
     with _unknown_if_interrupted(cluster, [key], lambda: call.in_doubt):
         async with cluster.turn(aggregates):
-            # A predecessor may have had the same key.
+            # A write that we waited for may have used the same key.
             call.in_doubt |= key in cluster.keys_in_doubt
             result = await call.fetch(request, lambda reply: parse(key, reply))
             if not isinstance(result, Failure):
@@ -166,8 +166,8 @@ def _refused(
 
 
 def _unknown_message(keys: Sequence[str], cause: str) -> str:
-    named = f"the key {keys[0]}" if len(keys) == 1 else f"{len(keys)} keys, from {keys[0]} on,"
-    return f"the outcome under {named} is unknown ({cause}); send the same again to find out"
+    named = f"the key {keys[0]}" if len(keys) == 1 else f"{len(keys)} keys, starting with {keys[0]},"
+    return f"the outcome under {named} is unknown ({cause}); resend the same request to find out"
 
 
 @contextmanager
@@ -245,7 +245,7 @@ async def send_batch(
                     if isinstance(item.result, Failure):
                         is_final = lasting and item.result.code in _LASTING_CODES
                         item.in_doubt = not is_final and (item.in_doubt or item.result.is_unknown)
-                # From here, doubt is tracked per item.
+                # From here, unknown outcomes are tracked per item.
                 call.in_doubt = False
                 if not isinstance(answer, Failure):
                     repeated = _to_repeat(pending)
@@ -255,7 +255,7 @@ async def send_batch(
                     if any(failure.status == 503 for _, failure in repeated):
                         cluster.leave(call.node)
                 elif len(timelines) > 1 and answer.code == "position-unknown" and not is_any_stored():
-                    # Conditions of unrelated histories are a mistake of the call, not of one item.
+                    # Mixing `if_match` values of unrelated timelines fails the whole call.
                     raise answer.error()
                 if not await call.should_retry(request, answer):
                     break

@@ -58,7 +58,7 @@ _ATTRIBUTE = "_phalanx_unknown_outcome"
 
 
 def mark_unknown(interruption: BaseException, unknown: UnknownOutcomeError) -> None:
-    """Attaches an unknown outcome to a cancellation, whose exact type `asyncio.timeout` relies on."""
+    """Attaches an unknown outcome to a cancellation. Wrapping it would break `asyncio.timeout`."""
     setattr(interruption, _ATTRIBUTE, unknown)
     if add_note := getattr(interruption, "add_note", None):
         add_note(str(unknown))
@@ -77,7 +77,7 @@ def unknown_outcome(error: BaseException) -> UnknownOutcomeError | None:
         if isinstance(found, UnknownOutcomeError):
             return found
         if isinstance(current, NotAppliedError):
-            # Its context is an earlier call's exception, during whose handling this call was made.
+            # Stop here: any `__context__` belongs to an earlier call.
             return None
         current = current.__cause__ or current.__context__
     return None

@@ -73,7 +73,7 @@ class Subscriber:
 
 
 class Feed:
-    """Up to 100 queries that began with one token. It ends with the last of them."""
+    """One connection for up to 100 live queries with the same token. Ends when none remain."""
 
     def __init__(self, cluster: Cluster, token: str | None) -> None:
         self.token = token
@@ -132,7 +132,7 @@ class Feed:
         return not self._active() or self.is_ended or self._cluster.io.is_closed
 
     def _should_reopen(self) -> bool:
-        # Waiting for the answers keeps a steady arrival of new queries from starving the others.
+        # Reopen only once all queries are answered, so that new ones cannot starve them.
         return self._is_over() or (self._is_outdated and not self._unanswered)
 
     def _has_user_of(self, call: Call) -> bool:
@@ -190,13 +190,13 @@ class Feed:
         return None
 
     def _deliver(self, frame: Frame, subscribers: dict[str, Subscriber], response: httpx.Response) -> Failure | None:
-        """Returns a failure that needs another node."""
+        """Handles a frame. Returns a failure if failover is needed."""
         if frame.type not in ("result", "status", "error"):
             return None
         data, timeline = decode_object(frame.data or b""), timeline_of(response)
         subscriber = subscribers[data["name"]]
         self._unanswered.discard(data["name"])
-        # The positions of a standby mean nothing to its source.
+        # A standby's cursor is invalid on its source cluster.
         if not is_of_standby(response):
             subscriber.cursor = data.get("cursor") or subscriber.cursor
         if frame.type == "result":
@@ -212,8 +212,8 @@ class Feed:
 
     def _refuse(self, subscriber: Subscriber, failure: Failure) -> None:
         if failure.code in ("position-unknown", "invalid-query") and (subscriber.after or subscriber.cursor):
-            # After a switch, the cursor is invalid, but its positions work as `after`. If that is refused too, they
-            # are from another history. The session keeps its own, so its next read reports lost writes.
+            # A switch to a standby invalidates the cursor, so retry with its positions as `after`. If those are refused
+            # too, drop them. The session keeps its positions, so its next read reports lost writes.
             kept = _positions.parse(subscriber.after, *subscriber.cursor.split("/")) if subscriber.cursor else {}
             subscriber.after, subscriber.cursor, self._is_outdated = _positions.render(kept), None, True
         elif failure.is_retryable or (failure.is_of_token and callable(self._cluster.identity.source)):
@@ -240,8 +240,6 @@ class Feed:
 
 
 class Feeds:
-    """The feeds of one session."""
-
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self._feeds: set[Feed] = set()

@@ -31,7 +31,7 @@ log = logging.getLogger("phalanx_client")
 
 FIRST_BACKOFF_S = 0.05
 _MAX_KEYS_IN_DOUBT = 10_000
-# A cancelled attempt triggers failover if it outlasted its `wait` by this much, as with one-second deadlines.
+# Fail over if a cancelled attempt exceeded its `wait` by this much. One-second deadlines qualify.
 _OVERDUE_S = 0.9
 # The pause after every URL has answered `standby` or `sealed`. It does not grow, since it adds to a switch's downtime.
 _SWITCH_PAUSE_S = 0.25
@@ -69,7 +69,7 @@ class _Choice:
 
 @dataclass
 class Cluster:
-    """The nodes, the one in use, the keys in doubt, and the options of `connect`. Sessions share all but `identity`."""
+    """Connection state and the options of `connect`. Sessions share all but `identity`."""
 
     io: Io
     urls: Sequence[str]
@@ -91,7 +91,7 @@ class Cluster:
         if not self.urls:
             raise ValueError("urls must name at least one node")
         for index, url in enumerate(self.urls):
-            # Not quoted, since it may hold a password.
+            # The error omits the URL, which may hold a password.
             if not _is_base_url(url):
                 raise ValueError(f"urls[{index}] does not have the form http(s)://host[:port][/path]")
         if not self.retry_for >= 0:
@@ -110,7 +110,7 @@ class Cluster:
         """With `ordered`, waits for the earlier writes to these aggregates, and holds up the later ones."""
         if not self.is_ordered:
             return nullcontext()
-        # A parent's writes would never end in a forked child.
+        # Per process, because a forked child would wait forever for its parent's writes.
         return self.orderings.setdefault(os.getpid(), Ordering()).turn(self.io, aggregates)
 
     def leave(self, node: int) -> None:
@@ -123,7 +123,7 @@ class Cluster:
     def doubt(self, key: str) -> None:
         """Notes that an attempt with this key may be stored.
 
-        An acceptance removes no key, because another aggregate may have the same one.
+        Keys stay after a success, because another aggregate may use the same key.
         """
         self.keys_in_doubt[key] = None
         if len(self.keys_in_doubt) > _MAX_KEYS_IN_DOUBT:
@@ -135,7 +135,7 @@ class Cluster:
 
 @dataclass(frozen=True)
 class Request:
-    """What each attempt of a call sends. The node may hold it for `wait` seconds; `timeout` lowers the client's."""
+    """One request. The node may hold it for `wait` seconds; `timeout` caps the client's timeout."""
 
     method: str
     path: str
@@ -278,7 +278,7 @@ class Call:
             timeline_of(exchange.response)
             return exchange
 
-        # An endless stream stays where it was opened, so it tries the other URLs before it accepts a standby.
+        # A stream stays on its node, so try the other URLs before accepting a standby.
         other_urls = len(self._cluster.urls) - 1 if self._is_endless else 0
         while True:
             result = await self._attempt(request, keep)
@@ -298,7 +298,7 @@ class Call:
         return await self._attempt(request, read)
 
     async def should_retry(self, request: Request, failure: Failure) -> bool:
-        """Decides whether another attempt follows, and waits for its time."""
+        """Decides whether to retry, and sleeps for the backoff."""
         cluster = self._cluster
         is_replaced = self._is_endless and self._token_source != cluster.identity.source
         can_renew = failure.is_of_token and (callable(self._token_source) or is_replaced)
@@ -322,7 +322,7 @@ class Call:
         if not failure.is_not_serving:
             self._failures += 1
             return max(failure.retry_after, cluster.backoff(self._failures - 1))
-        # Otherwise the dead URLs of a lost source would make each turn slower.
+        # Reset the backoff, or a dead source cluster's URLs would slow each round.
         self._failures = 0
         self._not_serving_answers += 1
         if self._not_serving_answers % len(cluster.urls):

@@ -1,4 +1,4 @@
-"""A session's token, and the user for whom it stands."""
+"""A session's token and user."""
 
 import base64
 import re
@@ -22,7 +22,7 @@ async def token_of(io: Io, source: Token) -> str:
 
 
 def is_same_user(one: str, other: str) -> bool:
-    """Whether the tokens are equal, or JWTs of one subject. It checks no signature, so it must grant nothing."""
+    """Whether the tokens are equal or share a JWT subject. Unverified, so never use it for authorization."""
     return one == other or _subject(one) == _subject(other)
 
 
@@ -36,7 +36,7 @@ def _subject(token: str) -> object:
 
 
 class Identity:
-    """Where a session gets its token. `generation` counts `set`, and `changes` the changes of user between calls."""
+    """A session's token source. `generation` counts replacements; `changes` counts user changes between calls."""
 
     def __init__(self, source: Token, on_unauthorized: Callable[[], object] | None) -> None:
         self.source = source

@@ -127,7 +127,7 @@ class Io(ABC):
 
     @abstractmethod
     async def resolve(self, value: T | Awaitable[T]) -> T:
-        """The result of one of the application's callbacks."""
+        """Returns a callback's result, awaiting it if needed."""
 
     async def call(self, function: Callable[[T], object], argument: T) -> None:
         """Runs a callback that may block, without holding up what `spawn` has started."""
@@ -150,7 +150,7 @@ class Io(ABC):
 class BlockingIo(Io):
     def __init__(self, factory: Callable[[], httpx.Client] | None) -> None:
         self._factory = factory
-        # A parent's entry stays, so that its sockets are never finalised here.
+        # A forked child keeps its parent's entries, so that it never finalises their sockets.
         self._clients: dict[tuple[int, bool], httpx.Client] = {}
         self._client(is_stream=False)
 

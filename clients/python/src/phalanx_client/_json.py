@@ -44,7 +44,7 @@ def _decimal(number: Decimal) -> str:
 
 
 def _from_pydantic(dumped: Any, original: Any, given: Any) -> object:
-    """Applies this file's rules to a model's JSON, by its Python values and the fields that were given.
+    """Applies this file's encoding rules to a pydantic dump. `given` has the explicitly set fields.
 
     A `None` that was not given is left out, because an optional field need not be nullable.
     """

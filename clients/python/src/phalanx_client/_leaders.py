@@ -1,6 +1,6 @@
 """Learns from `Phalanx-Route` which of the client's URLs leads an aggregate's shard.
 
-A URL is chosen only after it has named its node at `/livez`, so no command is spent on finding out whether it works.
+A URL is chosen only after a `/livez` probe has identified its node, so commands never serve as probes.
 Threads share this without a lock: a lost update costs a forward or a probe.
 """
 
@@ -18,20 +18,20 @@ from ._ordering import AggregateName
 
 _MAX_KEYS = 10_000
 _PROBE_TIMEOUT_S = 2
-# The least time from a URL's probe or failure to its next probe.
+# The minimum delay before probing a URL after a probe or failure.
 _PROBE_INTERVAL_S = 10
 
 ANY_SHARD = ""
-"""The key of a request whose shard is known only if the cluster has just one."""
+"""The routing key for an unknown shard. It finds a leader only in one-shard clusters."""
 
 
 def shard_key_of(aggregate: AggregateName) -> str:
-    """What decides an aggregate's shard: its type and id."""
+    """An aggregate's routing key."""
     return f"{aggregate[0]}/{aggregate[1]}"
 
 
 def _parts_of(key: str) -> tuple[str, str]:
-    """What selects the shard: in a boundary the type; otherwise the partition, or the whole key without one."""
+    """The shard cache keys: the type (for `cluster.boundaries`), and the partition or else the whole key."""
     kind, slash, rest = key.partition("/")
     partition, mark, _ = rest.partition("!")
     return kind + slash, partition + mark if mark else key
@@ -42,7 +42,7 @@ def _hint_of(response: httpx.Response) -> dict[str, str]:
 
 
 class Leaders:
-    """A `node` is an index of `urls`, and a name is what the header calls a node."""
+    """Tracks shard leaders. A `node` is an index into `urls`; node names come from `Phalanx-Route`."""
 
     def __init__(self, io: Io, urls: Sequence[str], is_enabled: bool) -> None:
         self._io = io
@@ -50,12 +50,12 @@ class Leaders:
         self._is_enabled = is_enabled and len(urls) > 1
         # Shards by key part, least recently used first.
         self._shards: OrderedDict[str, str] = OrderedDict()
-        # Names by shard.
+        # Leader names by shard.
         self._leaders: dict[str, str] = {}
         self._names: list[str | None] = [None] * len(urls)
         self._next_probe_at = [-math.inf] * len(urls)
         self._has_one_shard = False
-        # The timeline and the number of shards of the latest hint.
+        # The last seen timeline and shard count, which identify the cluster.
         self._cluster: str | None = None
 
     def node_for(self, key: str | None, fallback: int) -> int:
@@ -67,14 +67,14 @@ class Leaders:
         return next((node for node, name in enumerate(self._names) if name and name == leader), fallback)
 
     def learn(self, key: str | None, node: int, response: httpx.Response) -> None:
-        """Takes the hint of a successful reply from `node`."""
+        """Records the `Phalanx-Route` header of a successful reply."""
         if key is None or not self._is_enabled:
             return
         name, leader, shard, shards, by = map(_hint_of(response).get, ("node", "leader", "shard", "shards", "by"))
         if shards:
             self._note_cluster(f"{response.headers.get('phalanx-timeline')} {shards}")
         if self._names[node] not in (None, name):
-            # A balancer, or a node that was replaced.
+            # Another node answered: a load balancer or a replacement.
             self.avoid(node)
             return
         if not leader or not shard:
@@ -106,7 +106,7 @@ class Leaders:
         self._leaders.clear()
 
     def _note_cluster(self, cluster: str) -> None:
-        """Another cluster has its own layout, and its nodes may have refused requests while it was a standby."""
+        """Resets routing for a new cluster: its layout differs, and its refusals as a standby no longer count."""
         if self._cluster not in (None, cluster):
             self._shards.clear()
             self._leaders.clear()
@@ -130,7 +130,7 @@ class Leaders:
         if self._io.is_closed:
             return
         name, url = None, f"{self._urls[node]}/livez"
-        # The application's HTTP client may raise anything, and so may one that is closed meanwhile.
+        # A custom or concurrently closed HTTP client may raise anything.
         with suppress(Exception):
             exchange = await self._io.send("GET", url, is_stream=False, timeout=_PROBE_TIMEOUT_S)
             await exchange.close()

@@ -16,7 +16,7 @@ _TOKEN_POLL_S = 2
 
 
 class AsyncLiveQuery(Generic[T]):
-    """An endless iterator of a query's snapshots, for one reader. A slow one skips to the newest.
+    """An endless iterator of a query's snapshots, for one reader. A slow reader skips to the newest.
 
     Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again starts anew.
     """
@@ -71,7 +71,7 @@ class AsyncLiveQuery(Generic[T]):
             self._joined[1].is_ended = True
 
     async def close(self) -> None:
-        """Ends the iteration, also one that is waiting in another thread or task."""
+        """Ends the iteration, even if it is waiting in another thread or task."""
         self._is_closed = True
         self._leave()
 
@@ -110,7 +110,7 @@ class AsyncLiveQuery(Generic[T]):
 
 
 def _essence(snapshot: Snapshot[Any]) -> object:
-    """The parts whose change is reported."""
+    """The snapshot fields that are compared to detect a change."""
     lag = snapshot.lag or {}
     result = snapshot.result and replace(snapshot.result, lag={})
     behind = lag if snapshot.status == "behind" else (lag.get("dead_letters"), lag.get("outdated"))

@@ -1,6 +1,6 @@
 """Makes the writes to one aggregate wait for each other, so that no retry overtakes a later command.
 
-Invariant: a write joins the queues of all its aggregates at once, so two writes never wait for each other.
+Invariant: a write joins the queues of all its aggregates at once, so writes cannot deadlock.
 """
 
 import threading

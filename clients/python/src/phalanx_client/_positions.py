@@ -14,7 +14,7 @@ _lock = threading.Lock()
 
 
 def _replace_lock() -> None:
-    # The thread that held it does not exist in a forked child.
+    # The thread that held the lock does not exist in a forked child.
     global _lock
     _lock = threading.Lock()
 
@@ -41,7 +41,7 @@ def render(positions: Mapping[int, int]) -> str:
 
 
 class Positions:
-    """The highest position of each shard, and that of the aggregates written last. Thread-safe."""
+    """The highest position per shard and per recently written aggregate. Thread-safe."""
 
     def __init__(self, exported: str = "") -> None:
         self._shards: dict[int, int] = {}
@@ -52,7 +52,7 @@ class Positions:
             self._add_from_typescript(exported)
 
     def _add_from_typescript(self, exported: str) -> None:
-        """That library exports base64url of its timelines, the positions of each, and its latest aggregates."""
+        """Imports the TypeScript client's export: base64url of timelines, their positions and recent aggregates."""
         try:
             _, _, by_timeline, aggregates, *_ = json.loads(base64.urlsafe_b64decode(exported + "=="))
             for _, positions in by_timeline:
@@ -62,7 +62,7 @@ class Positions:
                     aggregate_type, aggregate_id = name.split("/", 1)
                     self.add_write((aggregate_type, aggregate_id), position)
         except (ValueError, TypeError, AttributeError, RecursionError) as error:
-            raise ValueError("positions are a client's export, or a list of shard:number") from error
+            raise ValueError("positions must come from export_positions(), or be a list of shard:number") from error
 
     def export(self) -> str:
         with _lock:
@@ -89,7 +89,7 @@ class Positions:
         return render(dict([found])) if found else ""
 
     def drop(self, refused: str, timeline: int) -> None:
-        """Drops what a `position-unknown` for the positions `refused` puts in doubt.
+        """Drops the positions that may be lost after `refused` got `position-unknown`.
 
         A timeline's number is the position at which it begins, so writes made since a restore stay. If none of the
         refused positions is older, they are from another cluster or a directory that was copied back.

@@ -11,7 +11,7 @@ from uuid import UUID
 from ._json import timestamp
 
 Where: TypeAlias = Mapping[str, object] | Sequence[Mapping[str, object]]
-"""Filters under the node's names. A row must match all, also those of several mappings that name the same column."""
+"""Filters by query parameter name. A row must match all, even several on one column."""
 
 _PREFIX = re.compile(r"^(and[0-9]+\.)+")
 _PAGING = re.compile(r"sort|limit|cursor|after|wait|page\[(offset|count|fields|with)\]")
@@ -24,7 +24,7 @@ def query_of(where: Where | None, options: Mapping[str, object]) -> list[tuple[s
 
 
 def filters_of(where: Where | None) -> list[tuple[str, str]]:
-    """A node reads a repeated `[in]` as a union, and a name with the prefix `andN.` as a filter of its own."""
+    """Merges filters. Repeats get an `andN.` prefix, because a node reads a repeated `[in]` as a union."""
     merged: dict[str, list[str]] = {}
     for part in where if isinstance(where, Sequence) else [where or {}]:
         for given, value in part.items():
@@ -52,7 +52,7 @@ def _parameters(name: str, value: object) -> Iterator[tuple[str, list[str]]]:
     elif not name.endswith(("[in]", "[any]")):
         raise ValueError(f"the filter {name} takes one value; for several, use {column}[in]")
     elif not texts:
-        # No row matches both.
+        # An empty list matches nothing, so send contradictory filters.
         yield f"{column}[is]", ["null"]
         yield f"{column}[is]", ["notnull"]
     elif name.endswith("[any]") or any("," in text for text in texts):

@@ -29,7 +29,7 @@ class _BinaryFile(Protocol):
 class AsyncView:
     """A read model. A read includes this client's writes and the positions in `after`, or fails with `view-behind`.
 
-    `allow_stale=True` leaves the client's writes out of that. With `max_lag`, a read also fails rather than return an
+    `allow_stale=True` skips waiting for the client's writes. With `max_lag`, a read also fails rather than return an
     answer that may be more than that many seconds old; the other nodes are tried first.
     """
 
@@ -109,7 +109,7 @@ class AsyncView:
     def live(
         self, where: Where | None = None, *, sort: str | None = None, limit: int | None = None
     ) -> AsyncLiveQuery[Page]:
-        """The first page of `list`, again whenever it changes. A session's live queries share a connection."""
+        """Yields the first page of `list` whenever it changes. A session's live queries share a connection."""
         query = query_of(where, {"sort": sort, "limit": limit})
         return AsyncLiveQuery(self._feeds, self._positions, self._path, query, _page)
 
@@ -123,7 +123,7 @@ class AsyncView:
         sort: str | None = None,
         limit: int | Literal["all"] = "all",
     ) -> AsyncLiveQuery[Groups]:
-        """The result of `group`, again whenever it changes."""
+        """Yields the result of `group` whenever it changes."""
         query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "limit": limit})
         return AsyncLiveQuery(self._feeds, self._positions, self._path, query, _groups)
 
@@ -188,7 +188,7 @@ class AsyncView:
         """Writes all matching rows, or with `by` or `select` all groups, to a binary file as CSV in UTF-8.
 
         By default, formulas are escaped. `spreadsheet` also has a byte order mark, and `exact` changes no value.
-        If it raises, the file may hold a part. With `connect_async`, the file's `write` may be `async`.
+        If it raises, the file may be incomplete. With `connect_async`, the file's `write` may be `async`.
         """
 
         async def send(request: Request) -> Exchange | Failure:

@@ -90,7 +90,7 @@ class AsyncStream:
         await self.close()
 
     async def close(self) -> None:
-        """Ends the iteration, also one that is waiting in another thread or task."""
+        """Ends the iteration, even if it is waiting in another thread or task."""
         self._is_closed = True
         if not self._is_reading:
             await self._disconnect()
@@ -170,7 +170,7 @@ class AsyncStream:
         self._token = None
         self._frames.clear()
         if self._is_of_view:
-            # Other rows are visible, and a stream without a cursor begins with a `reset`.
+            # The new user sees different rows, so drop the cursor to get a `reset`.
             self._cursor = None
 
     async def _read(self, exchange: Exchange, parser: Parser) -> None:
@@ -184,7 +184,7 @@ class AsyncStream:
         await self._disconnect()
         if self._parser and not self._is_closed:
             log.info("reconnecting the stream %s: %s", self._path, reason)
-            # A node that is cut off ends its streams, and might accept this one again.
+            # Fail over: an isolated node ends its streams, but might accept a reconnection.
             self._cluster.leave(self._node)
             self._back_off()
 
@@ -221,7 +221,7 @@ class AsyncStream:
         if self._cursor is not None:
             headers["Last-Event-ID"] = self._cursor
             query = [(name, value) for name, value in query if name != "after"]
-            # A watch's id without a checksum is a bare sequence number, which a restore uses again.
+            # A watch's id without a checksum is a bare sequence number, which is ambiguous after a restore.
             if self._is_watch and self._cursor.isdigit():
                 headers["Phalanx-Timeline"] = str(self._timeline)
         return Request("GET", self._path, query, headers)
@@ -235,5 +235,5 @@ class AsyncStream:
 
 
 def _is_checkpoint(frame: Frame) -> bool:
-    """Whether a frame only moves the cursor. So does a kind of message that a later release has added."""
+    """Whether a frame only moves the cursor. Unknown message types count as such."""
     return frame.type not in _KINDS or frame.data is None

@@ -33,7 +33,7 @@ class _Wrapper(Generic[Inner]):
 def _forward(
     method: Callable[Concatenate[Inner, P], T], convert: Callable[[T], U]
 ) -> Callable[Concatenate[_Wrapper[Inner], P], U]:
-    """A method with the parameters and documentation of `method`, which converts its result."""
+    """Wraps `method` to `convert` its result, keeping its parameters and documentation."""
 
     def forwarded(self: _Wrapper[Inner], /, *args: P.args, **kwargs: P.kwargs) -> U:
         return convert(method(self._inner, *args, **kwargs))
@@ -67,13 +67,13 @@ def _iterating(
 
 
 class LiveQuery(_Wrapper[AsyncLiveQuery[T]]):
-    """An endless iterator of a query's snapshots, for one reader. A slow one skips to the newest.
+    """An endless iterator of a query's snapshots, for one reader. A slow reader skips to the newest.
 
     Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again starts anew.
     """
 
     def close(self) -> None:
-        """Ends the iteration, also one that is waiting in another thread."""
+        """Ends the iteration, even if it is waiting in another thread."""
         run_blocking(self._inner.close())
 
     def __iter__(self) -> "LiveQuery[T]":
@@ -141,7 +141,7 @@ class Aggregate(_Wrapper[AsyncAggregate]):
 class View(_Wrapper[AsyncView]):
     """A read model. A read includes this client's writes and the positions in `after`, or fails with `view-behind`.
 
-    `allow_stale=True` leaves the client's writes out of that. With `max_lag`, a read also fails rather than return an
+    `allow_stale=True` skips waiting for the client's writes. With `max_lag`, a read also fails rather than return an
     answer that may be more than that many seconds old; the other nodes are tried first.
     """
 

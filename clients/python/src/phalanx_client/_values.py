@@ -19,7 +19,7 @@ def id_of(given: AggregateId) -> str:
         return given
     if type(given) is int or isinstance(given, UUID):
         return str(given)
-    raise TypeError(f"an id is a str, an int or a UUID, not {type(given).__name__}")
+    raise TypeError(f"an id must be a str, an int or a UUID, not {type(given).__name__}")
 
 
 class SequenceNumber(int):
@@ -37,7 +37,7 @@ class SequenceNumber(int):
 
     @property
     def version(self) -> str:
-        """Both parts as text, for a form or a database. `if_match` takes it."""
+        """The number and timeline as storable text, for `if_match`."""
         return f"{self:d}@{self.timeline}"
 
 
@@ -116,7 +116,7 @@ class Accepted:
 
     @property
     def version(self) -> str:
-        """For a later `if_match`. It includes what a settled saga has stored."""
+        """For a later `if_match`. Includes a finished saga's events."""
         return (self.outcome or self).sequence_number.version
 
 
@@ -186,7 +186,7 @@ class Page:
 
 @dataclass(frozen=True)
 class Group:
-    """The rows with the values in `by`. It has what was selected, by column; a measure of no values is `None`."""
+    """One group's `by` values and selected measures, by column. A measure over no values is `None`."""
 
     by: dict[str, Any]
     count: int | None
@@ -207,7 +207,7 @@ class Groups:
 
 @dataclass(frozen=True)
 class Walk:
-    """Edges with their `_depth`, the nearest first. `truncated`: more lie beyond a numeric `limit`, or depth 32."""
+    """Edges with their `_depth`, nearest first. `truncated` means that `limit` or depth 32 cut them off."""
 
     rows: list[dict[str, Any]]
     truncated: bool

@@ -72,7 +72,7 @@ class AsyncWorker:
                 if not self._is_stopped:
                     raise batch.error()
             elif batch.token is None:
-                # A node that is stopping answers at once.
+                # Avoid a busy loop: a stopping node answers immediately.
                 await self._cluster.io.sleep(self._cluster.backoff(0))
             else:
                 await self._work(batch)
@@ -82,7 +82,7 @@ class AsyncWorker:
         return _Batch(reply.body["ack_token"], reply.body["events"], ends, renew_at)
 
     async def _work(self, batch: _Batch) -> None:
-        # A slow pull may have waited for events, or its answer may have been delayed beyond the lease.
+        # Renew first: a slow pull may mean a delayed reply, whose lease has already run down.
         await self._extend_if_due(batch)
         cancel = self._cluster.io.spawn(self._keep_leased(batch))
         try:

@@ -28,9 +28,9 @@ export interface FeedListener {
 
 /** One view's stream, open while it has listeners. */
 export class Feed {
-  /** What the stream has announced; absent until its first `reset`. */
+  /** The positions received so far; absent until the first `reset`. */
   positions: Positions | undefined;
-  /** Why it is not connected. */
+  /** Why the stream is disconnected. */
   error: PhalanxError | undefined;
   readonly #transport: Transport;
   readonly #source: Source<ViewChange>;

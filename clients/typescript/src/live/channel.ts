@@ -13,7 +13,7 @@ import type { Refetcher } from "./refetch.js";
 /** The statuses with which an older node, or a gateway that allowlists routes, refuses the stream as a whole. */
 const NO_ROUTE = new Set([403, 404, 405, 413, 501]);
 const MAX_ROUTE_CHECK_INTERVAL_MS = 60_000;
-/** After a routine end, the queries stay `live` this long without a stream. */
+/** How long queries stay `live` after an expected disconnect. */
 const GRACE_MS = 2000;
 
 interface LiveMessage {
@@ -26,7 +26,7 @@ interface LiveMessage {
   final?: boolean;
 }
 
-/** An entry on one connection. Its index is its name. */
+/** A query on one connection, identified by its index. */
 interface Slot {
   entry: Entry;
   after: string;
@@ -37,7 +37,7 @@ export class Channel {
   readonly #transport: Transport;
   readonly #floors: Floors;
   readonly #refetcher: Refetcher;
-  /** Empty unless the route is missing. */
+  /** The queries that are refetched because the node lacks `/v1/live`. */
   readonly #refetching = new Map<Entry, AbortController>();
   #entries: Entry[] = [];
   #running: AbortController | undefined;
@@ -48,13 +48,13 @@ export class Channel {
     this.#transport = transport;
     this.#floors = floors;
     this.#refetcher = refetcher;
-    // A standby cannot tell when its rows include a write, and the cluster that took the write can.
+    // Reconnect after a write: a standby cannot tell when its rows include it.
     transport.writeListeners.add(() => {
       if (this.#isOnStandby) this.#restart(this.#entries);
     });
   }
 
-  /** Replaces the entries. Without any, it holds no connection. */
+  /** Replaces the queries. An empty list closes the connection. */
   carry(entries: Entry[]): void {
     if (entries.length === this.#entries.length && entries.every((entry, index) => entry === this.#entries[index])) return;
     this.#restart(entries);
@@ -104,7 +104,7 @@ export class Channel {
     const body = JSON.stringify({ queries, cursors: byName(({ entry }) => entry.cursor) });
     const { timeoutMs, liveSilenceMs, urls } = this.#transport.settings;
     const settings = { signal, timeoutMs: Math.min(timeoutMs, liveSilenceMs) };
-    // An older node fails the preflight, which a page cannot tell from an outage, except that other routes answer.
+    // Older nodes fail the CORS preflight, which looks like an outage unless another route answers.
     const mayBePreflight = (error: unknown): boolean => hasCode(error, "unreachable") && urls.some(isCrossOrigin);
     for (let suspicions = 0; suspicions < 3; suspicions++) {
       const call = new Call(this.#transport, settings);
@@ -150,7 +150,7 @@ export class Channel {
         this.#transport.leave(reply.url);
         return this.#interrupt(problemError(data.problem));
       } else if (data.final && slot.entry.cursor) {
-        // After a switch, only the cursors are void. The next stream sends the same positions as `after`.
+        // A switch to a standby invalidates cursors but not positions, so the next stream uses `after`.
         for (const { entry } of slots) entry.cursor = undefined;
         return this.#interrupt(asRetryable(problemError(data.problem)));
       } else {

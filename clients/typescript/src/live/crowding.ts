@@ -5,16 +5,16 @@ import { startTimer } from "../time.js";
 
 export const IS_BROWSER = "document" in globalThis || "WorkerGlobalScope" in globalThis;
 const CAN_ASK = IS_BROWSER && "BroadcastChannel" in globalThis;
-/** Twice, because a slow preflight can use up the first gap. */
+/** Asks twice, because a slow CORS preflight can outlast the streams' first pause. */
 const ASK_AFTER_MS = [1000, 4000];
 
-/** Asks for a connection unless the returned function is called in time. */
+/** Asks streams to free a connection, unless the returned function is called in time. */
 export function askIfUnanswered(url: string, waitMs: number): () => void {
   const stops = CAN_ASK ? ASK_AFTER_MS.map((ms) => startTimer(waitMs + ms, () => ask(url))) : [];
   return () => stops.forEach((stop) => stop());
 }
 
-/** Calls `action` when a request asks, until the returned function is called. */
+/** Calls `action` when a request needs a connection, until the returned function is called. */
 export function onCrowding(url: string, action: () => void): () => void {
   const channel = CAN_ASK ? channelOf(url) : undefined;
   channel?.addEventListener("message", action);

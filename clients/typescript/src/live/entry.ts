@@ -39,7 +39,7 @@ export function keyOf({ path, query, linked }: Spec): string {
 export class Floors {
   readonly #session: Session;
   readonly #seen = new Map<string, Positions>();
-  /** The client's positions as of the last refusal. They stay in the session, so that the next read reports the loss. */
+  /** The session's positions when a node last refused them. The session keeps them, so its next read reports the loss. */
   #refused: string | undefined;
 
   constructor(session: Session) {
@@ -59,7 +59,7 @@ export class Floors {
     this.#seen.set(view, (this.#seen.get(view) ?? new Positions()).add(positions));
   }
 
-  /** The cluster does not know these positions, as after a restore. */
+  /** Stops sending positions that the cluster has refused, as after a restore. */
   forget(): void {
     this.#refused = this.#session.after();
     this.#seen.clear();
@@ -76,7 +76,7 @@ export class Entry {
   cursor: string | undefined;
   /** The positions that the result includes, or that the first result will. */
   positions: Positions;
-  /** The result's upper bound. It exceeds `positions` only while linked views differ. */
+  /** The highest positions that the result may include. Exceeds `positions` only while linked views are out of step. */
   furthest: Positions | undefined;
   readonly #transport: Transport;
   readonly #floors: Floors;

@@ -1,4 +1,4 @@
-// All live queries of a client. The changes of one task, such as the mounting of a screen, cost one new connection.
+// All live queries of a client. Changes within one tick, such as mounting a screen, share one reconnect.
 
 import { sleep, startTimer } from "../time.js";
 import type { Transport } from "../transport.js";

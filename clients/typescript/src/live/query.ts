@@ -23,14 +23,14 @@ export interface Page<R> {
 interface LiveStatus {
   /**
    * While `live`, the result is as current as its `lag` says; otherwise it may be out of date. A hidden tab is `paused`.
-   * `failed` is a refusal, which only another token, permission or deployment ends.
+   * `failed` lasts until the token, permissions or deployment change.
    */
   status: "loading" | "live" | "reconnecting" | "paused" | "failed";
   /** The cause of `reconnecting` or `failed`. */
   error?: unknown;
 }
 
-/** A new object after each change, and the same one until then. */
+/** Keeps its object identity until something changes. */
 export interface LiveSnapshot<R> extends LiveStatus, Partial<Page<R>> {}
 
 export interface LiveGroupsSnapshot<G> extends LiveStatus {
@@ -47,7 +47,7 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
   readonly key: string;
   /** @internal The positions that the snapshot includes. */
   positions: Positions | undefined;
-  /** @internal The snapshot's upper bound. */
+  /** @internal The highest positions that the snapshot may include. */
   furthest: Positions | undefined;
   readonly #hub: Hub;
   readonly #spec: Spec;
@@ -68,7 +68,7 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
       this.key = keyOf(spec);
       this.#signal = signal;
     } catch (error) {
-      // A filter's value may come from a form, so it fails the query, not the render.
+      // Filter values may be user input, so fail the query instead of the render.
       this.key = String(error);
       this.#signal = AbortSignal.abort(error);
     }
@@ -173,7 +173,7 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
       if (this.#signal?.aborted) return this.#publish("failed", this.#signal.reason);
       if (isHidden) return this.#publish("paused");
       entry = this.#hub.join(this.#spec, show);
-      // A shared entry may have rows, and a listener may need what `subscribe` is about to return.
+      // Deferred: a shared entry may already have rows, and listeners may need the result of `subscribe`.
       queueMicrotask(show);
       this.#publish("loading");
     };

@@ -19,7 +19,7 @@ export class Refetcher {
     this.#floors = floors;
   }
 
-  /** Keeps the entry current until `following` aborts, which a permanent failure does too. */
+  /** Keeps the entry current until `following` aborts. A permanent failure aborts it. */
   follow(entry: Entry, following: AbortController): void {
     const { signal } = following;
     const { spec } = entry;
@@ -64,12 +64,12 @@ export class Refetcher {
     const onChange = (): void => void refresh().catch(fail);
     const onConnection = (): void => {
       showConnection();
-      // A stream that resumes after a 401 announces nothing that would bring the rows back.
+      // Refetch rows that a 401 cleared; the resumed stream will not trigger that.
       if (entry.state.result === null && !entry.state.error) onChange();
     };
 
     for (const feed of feeds) onAbort(signal, feed.listen({ onChange, onConnection, onEnd: fail }));
-    // The stream may hang on a node that the client has left, and then announces no write.
+    // Also refetch after our writes: the stream may be stuck on a failed node.
     this.#transport.writeListeners.add(onChange);
     onAbort(signal, () => this.#transport.writeListeners.delete(onChange));
     showConnection();
@@ -82,7 +82,7 @@ export class Refetcher {
     return feed;
   }
 
-  /** Tries until it has a reply, which it returns with the positions that it includes. `onStart` marks the changes so far as covered. */
+  /** Retries until it can return a reply and its positions. Calls `onStart` before each request. */
   async #fetch(spec: Spec, feeds: Feed[], signal: AbortSignal, onRetry: (error: PhalanxError) => void, onStart: () => void): Promise<[Reply, string]> {
     for (let failures = 0; ; ) {
       signal.throwIfAborted();
@@ -97,7 +97,7 @@ export class Refetcher {
       } catch (error) {
         if (refusesPositions(error)) this.#floors.forget();
         else if (!this.#transport.isTransient(error)) throw error;
-        // If the stream's positions are the lost ones, its `reset` is on the way.
+        // If the refused positions came from the stream, its `reset` will replace them.
         onRetry(error as PhalanxError);
         this.#transport.report(error as PhalanxError);
         await this.#transport.pause(++failures, signal);

@@ -1,7 +1,7 @@
 // Sends the commands of an offline queue in their order.
 //
-// A node runs the aggregates of a batch concurrently, so a batch here holds only consecutive commands of one
-// aggregate. A command leaves the store only once it is accepted; its lasting key makes every repeat harmless.
+// A node runs the aggregates of a batch concurrently, so a batch here holds only consecutive commands of one aggregate.
+// A command leaves the store only once it is accepted; its non-expiring idempotency key makes every repeat harmless.
 
 import { type BatchResult, itemText, sendBatch } from "../batch.js";
 import { PhalanxError } from "../errors.js";
@@ -14,7 +14,7 @@ import type { QueueStore, Receipt, StoredCommand } from "./store.js";
 import type { Transport } from "../transport.js";
 
 const MAX_COMMANDS = 1000;
-/** 1 MiB, less the text around the commands. */
+/** 1 MiB minus the request's JSON envelope. */
 export const MAX_BYTES = (1 << 20) - 64;
 
 export interface Flush {
@@ -53,7 +53,7 @@ export function nextBatch(commands: StoredCommand[], limit: number): StoredComma
     timeline ??= own;
     const fits = batch.length < limit && bytes <= MAX_BYTES && (own ?? timeline) === timeline;
     if (first && !(fits && aggregateOf(first) === aggregateOf(command))) break;
-    // The gate's call may itself wait for this batch's earlier commands.
+    // End the batch: this command waits for a call that may be waiting for the batch.
     if (first && command.hasGate) break;
     batch.push(command);
   }
@@ -113,13 +113,13 @@ function isPermanent(error: PhalanxError): boolean {
   return error.problem?.outcome === "not_applied" && !error.retryable && error.status !== 401 && error.status !== 421;
 }
 
-/** If so, splitting the batch isolates any faulty command. */
+/** Whether the error may apply to the whole batch, which must then be split to find the cause. */
 function mayBeOfWholeBatch(error: PhalanxError): boolean {
   return error.status === 413 || error.code === "position-unknown";
 }
 
 function failureOf(command: StoredCommand, result: Exclude<BatchResult, { status: "accepted" }>): StoredCommand["failure"] {
-  // A rejection and a mismatch are stored under the key. Any other refusal says nothing about an earlier flush.
+  // Rejections and sequence mismatches are final. After other errors, an earlier attempt may still be stored.
   if (result.status === "rejected") return { problem: stringify(result.problem, false), uncertain: false };
   const { problem, code, message } = result.error;
   const uncertain = result.status === "unknown" || (command.isSent === true && code !== "sequence-mismatch");
@@ -138,7 +138,7 @@ function tokenOf(transport: Transport, principal: string, signal: AbortSignal): 
     const actual = (reply.body as { principal: unknown }).principal;
     // A node without authentication names no principal.
     if (actual !== null && actual !== principal) {
-      throw new PhalanxError("wrong-principal", `the queue is that of "${principal}", but the client is signed in as "${actual}"`);
+      throw new PhalanxError("wrong-principal", `the queue belongs to "${principal}", but the client is signed in as "${actual}"`);
     }
     checked = { token };
     return token;

@@ -1,5 +1,5 @@
-// Holds a queued command back until the ordered calls before it have ended. Any tab may send it, so the tab that has
-// made those calls also holds a lock meanwhile, which ends with that tab.
+// Delays a queued command until earlier ordered calls finish. Any tab may send it, so the calling tab holds a Web Lock
+// until then, or until it closes.
 
 import { abortable } from "../time.js";
 import { withLock } from "./lock.js";
@@ -19,6 +19,6 @@ export async function passGate(entryId: string, signal: AbortSignal): Promise<vo
 
 async function holdLock(entryId: string, until: Promise<unknown> | undefined, signal: AbortSignal): Promise<void> {
   if (!globalThis.navigator?.locks) return;
-  // A page that is denied locks keeps the order within its own tab.
+  // Without Web Locks, order is kept only within this tab.
   await withLock(`phalanx-gate ${entryId}`, async () => void (await until), signal).catch(() => {});
 }

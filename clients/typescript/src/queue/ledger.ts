@@ -1,5 +1,5 @@
-// A queue's own commands in a store that users, clusters and tabs share. Every load goes through here, so the client
-// has the position of a command that another tab has sent before anything shows that command as gone.
+// One queue's commands in a store shared by users, clusters and tabs. All loads go through here, so the client learns
+// the position of a command sent by another tab before that command disappears.
 
 import { PhalanxError } from "../errors.js";
 import { aggregateOf } from "../order.js";

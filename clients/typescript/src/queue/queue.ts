@@ -57,7 +57,7 @@ export class Queue<Api = unknown> extends Handle {
   readonly #listeners = new Set<() => void>();
   readonly #stopWatching: (() => void) | undefined;
   #snapshot: readonly QueueEntry<Api>[] = [];
-  /** The tails of two chains: changes by the application keep their order, and flushes never overlap. */
+  /** Two promise chains, which serialize store changes and flushes respectively. */
   #changed: Promise<unknown> = Promise.resolve();
   #flushed: Promise<unknown> = Promise.resolve();
   readonly #refresh = coalesced(() => this.#publish());
@@ -113,12 +113,12 @@ export class Queue<Api = unknown> extends Handle {
   }
 
   /**
-   * Ends the hold of a `rejected` or `failed` entry. `continue` removes it and sends its aggregate's later commands;
-   * `drop` removes those too. `retry` sends a `failed` one again, for example after a permission was granted.
-   * It does nothing if another tab has resolved the entry.
+   * Resolves a `rejected` or `failed` entry. `continue` removes it and sends its aggregate's later commands; `drop`
+   * removes those too. `retry` sends a `failed` one again, for example after a permission was granted. It does nothing
+   * if another tab has resolved the entry.
    */
   async resolve(entry: { entryId: string }, action: "continue" | "drop" | "retry"): Promise<void> {
-    if (!["continue", "drop", "retry"].includes(action)) throw new TypeError("the action is continue, drop or retry");
+    if (!["continue", "drop", "retry"].includes(action)) throw new TypeError("the action must be continue, drop or retry");
     if (typeof entry?.entryId !== "string") throw new TypeError("resolve takes an entry of the queue");
     await this.#change(async () => {
       const commands = await this.#ledger.load();
@@ -245,7 +245,7 @@ export class Queue<Api = unknown> extends Handle {
   }
 }
 
-/** Runs `task` one at a time. Calls during a run lead to one more. */
+/** Prevents overlapping runs of `task`. Calls during a run trigger one rerun. */
 function coalesced(task: () => Promise<void>): () => void {
   let isRunning = false;
   let isDue = false;

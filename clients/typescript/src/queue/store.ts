@@ -18,13 +18,13 @@ export interface StoredCommand {
   key: string;
   occurredAt: string;
   expected?: Expected | undefined;
-  /** Set before the first attempt. From then on, the command may be stored. */
+  /** Set before the first attempt. From then on, the command may have been applied. */
   isSent?: boolean;
   /** `Date.now()` when `isSent` was set. Release 0.3.0 stored none. */
   sentAt?: number | undefined;
-  /** It was added while an ordered call to its aggregate was unfinished. */
+  /** Whether the command must wait for an earlier ordered call to its aggregate. */
   hasGate?: boolean;
-  /** Why it holds back its aggregate. `problem` is JSON text. */
+  /** The failure that blocks the aggregate's later commands. `problem` is JSON text. */
   failure?: { problem: string; uncertain: boolean } | undefined;
 }
 

@@ -13,7 +13,7 @@ export interface UseLiveGroupsOptions {
 }
 
 export interface UseLiveOptions<Api, R> extends UseLiveGroupsOptions {
-  /** Returns the rows as they will be after a command of this client that they do not include yet. It must not change a row. */
+  /** Applies one of this client's commands to rows that do not include it yet. Must not mutate rows. */
   optimistic?: ((rows: R[], command: Command<Api>) => R[]) | undefined;
   /** The view's key column, which matches optimistic rows to real ones. Default `id`. */
   key?: (keyof R & string) | undefined;

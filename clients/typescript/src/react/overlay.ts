@@ -14,7 +14,7 @@ import type { Positions } from "../session.js";
 import { startTimer } from "../time.js";
 import type { Transport } from "../transport.js";
 
-/** Rows that are held for longer are not `live`. By then the client also knows which commands another tab has sent. */
+/** After withholding rows this long, the status becomes `reconnecting`. By then, other tabs' sent commands are known too. */
 const QUIET_HOLD_MS = 1000;
 
 export interface Overlaid<R> {
@@ -28,7 +28,7 @@ interface Base<R> {
   furthest?: Positions | undefined;
 }
 
-/** Whether only some of the base's linked views include the command. */
+/** Whether only some of the result's linked views include the command. */
 function straddles({ positions, furthest }: Base<unknown>, { position }: Pending): boolean {
   return Boolean(position && furthest?.covers(position) && !positions?.covers(position));
 }
@@ -42,7 +42,7 @@ export class Overlay<R> {
   readonly #isOptimistic: boolean;
   #base: Base<R>;
   #held: { base: Base<R>; awaited: Pending[]; stopTimer: () => void } | undefined;
-  /** The commands that the base is not known to include. */
+  /** The commands that `#base` is not known to include. */
   #uncovered: Pending[] = [];
   #snapshot: Overlaid<R>;
 
@@ -103,14 +103,14 @@ export class Overlay<R> {
     }
     const stopTimer = startTimer(QUIET_HOLD_MS, () => {
       held.awaited = shown ? awaited.filter((it) => this.#mayInclude(base, it)) : [];
-      this.#showStatus("reconnecting", new PhalanxError("timeout", "newer rows wait for the reply to a command", { retryable: true }));
+      this.#showStatus("reconnecting", new PhalanxError("timeout", "newer rows are withheld until a pending command is answered", { retryable: true }));
       update();
     });
     const held = { base, awaited, stopTimer };
     this.#held = held;
   }
 
-  /** Keeps the earlier rows, with the new status and lag, while the new ones include a command in part. */
+  /** Shows a new result, but keeps the old rows while only some linked views include a command. */
   #adopt(base: Base<R>): void {
     const { rows } = this.#base.live;
     const isPartial = rows && base.live.rows && this.#uncovered.some((it) => straddles(base, it));
@@ -126,7 +126,7 @@ export class Overlay<R> {
     return !position && sentAt < ((rows && arrivals.get(rows)) ?? this.#createdAt);
   }
 
-  /** Leaves out each command that the base may include, and the later ones of its aggregate. */
+  /** Omits commands that the rows may already include, and their aggregates' later commands. */
   #applicable(commands: Pending[]): Pending[] {
     const unclear = new Set<string>();
     return commands.filter((it) => {
@@ -155,7 +155,7 @@ export function applyCommands<R, C>(rows: R[], commands: readonly Pending[], app
   const distinct = new Map(commands.map(({ command }) => [`${command.type}/${command.id} ${command.key}`, command]));
   return [...distinct.values()].reduce((before, { type, id, command, body }) => {
     const after = apply([...before], { type, id, command, body: parse(body) } as C);
-    if (!Array.isArray(after)) throw new TypeError(`optimistic must return the rows, also for the command ${command}`);
+    if (!Array.isArray(after)) throw new TypeError(`optimistic must return the rows, but did not for the command ${command}`);
     const old = new Set(before);
     const taken = new Set(after.filter((row) => old.has(row)).map((row) => row[key]));
     return after.filter((row) => old.has(row) || row[key] === undefined || !taken.has(row[key]));

@@ -7,7 +7,7 @@ import type { Queue, QueueEntry, QueueOptions } from "../queue/queue.js";
 import { startTimer } from "../time.js";
 import { guardUnload } from "./unload.js";
 
-/** The `store` is that of the component that opens the queue. */
+/** Only the first component's `store` is used. */
 export type UseQueueOptions<Api> = Pick<QueueOptions<Api>, "cluster" | "store" | "onResult">;
 
 export interface UseQueueResult<Api> extends Pick<Queue<Api>, "add" | "resolve"> {
@@ -32,7 +32,7 @@ export function useQueue<Api>(client: Client<Api>, principal: string | undefined
 
   const { subscribe, getSnapshot, add, resolve } = useMemo(() => {
     let subscribed: Queue<Api> | undefined;
-    // A child's effect runs before this component subscribes, and a handler may outlive it.
+    // Acquire per call: a child's effect runs before this component subscribes, and handlers may outlive it.
     const withQueue = async <T>(action: (queue: Queue<Api>) => Promise<T>): Promise<T> => {
       if (principal === undefined) throw new TypeError("the queue is closed, because useQueue has no principal");
       const [queue, release] = acquire(client, { principal, cluster, store: latest.current.store });
@@ -70,7 +70,7 @@ function acquire<Api>(client: Client<Api>, options: QueueOptions<Api>): [Queue<A
   shared.users.add(options);
   const release = (): void => {
     shared.users.delete(options);
-    // StrictMode, or the next screen, reacquires the queue within this task.
+    // Close later, because StrictMode or the next screen may reacquire the queue immediately.
     startTimer(0, () => {
       if (shared.users.size > 0 || queues.get(name) !== shared) return;
       queues.delete(name);

@@ -1,4 +1,4 @@
-// Keeps a page from being closed unnoticed while only its memory holds a command.
+// Warns before a page closes with an unsaved command.
 
 /** Prompts before the page unloads, until `work` has settled. */
 export function guardUnload<T>(work: Promise<T>): Promise<T> {

@@ -1,5 +1,4 @@
-// Merges the parts of a view's query so that every filter holds. A node reads a repeated `[in]` as a union, and a
-// name with the prefix `andN.` as a filter of its own.
+// Merges a view's filters with AND. Repeats get an `andN.` prefix, because a node reads a repeated `[in]` as a union.
 
 import { hidesContent, kindOf } from "../json.js";
 import type { Query } from "../url.js";
@@ -23,10 +22,10 @@ export function filtersOf(...queries: unknown[]): Query {
   return merged;
 }
 
-/** `Object.entries` would find no filter in a collection, and the answer would cover all rows. */
+/** `Object.entries` alone would miss a `Map`'s filters, so all rows would match. */
 function entriesOf(query: unknown): [string, Query[string]][] {
   if (query instanceof URLSearchParams || query instanceof Map) return [...query];
-  if (hidesContent(query)) throw new TypeError(`a query is a plain object, not of the type ${kindOf(query)}`);
+  if (hidesContent(query)) throw new TypeError(`a query must be a plain object, not of the type ${kindOf(query)}`);
   return Object.entries(query ?? {});
 }
 
@@ -34,10 +33,10 @@ function addFilter(query: Query, name: string, value: Query[string]): void {
   if (!Array.isArray(value) || TAKES_SEVERAL.test(name)) return add(query, name, value);
   const column = /^(.*)\[(in|any)\]$/.exec(name)?.[1];
   if (column === undefined) {
-    if (value.length !== 1) throw new TypeError(`the filter ${name} takes one value; for one of several, use [in]`);
+    if (value.length !== 1) throw new TypeError(`the filter ${name} takes one value; to match any of several, use [in]`);
     add(query, name, value);
   } else if (value.length === 0) {
-    // No row matches both.
+    // An empty list matches nothing, so send contradictory filters.
     add(query, `${column}[is]`, "null");
     add(query, `${column}[is]`, "notnull");
   } else {

@@ -1,11 +1,11 @@
-// Groupings, walks and CSV: what they take, and what they return for a view's generated types.
+// Query and result types for groups, graph walks and CSV.
 
 import { filtersOf } from "./filters.js";
 import type { Page } from "../live/query.js";
 import type { Choice, Fields, Numbers, Row, Typed, ViewQuery } from "../types.js";
 import type { Query } from "../url.js";
 
-/** A row must match all filters, also those of an array that name the same column. */
+/** A row must match all filters, even several on one column. */
 export type Where<Api, V extends string> = Filters<Api, V> | readonly Filters<Api, V>[];
 type Filters<Api, V extends string> = Omit<ViewQuery<Api, V>, "sort" | "limit" | "cursor" | `page[${"offset" | "count" | "fields" | "with"}]`>;
 
@@ -17,7 +17,7 @@ type Column<Api, V extends string> = Choice<Api, V, "page[fields]">;
 
 export interface GroupQuery<Api, V extends string, K extends string = GroupKey<Api, V>, M extends string = Measure<Api, V>> {
   where?: Where<Api, V> | undefined;
-  /** Up to three. Without any, there is one total. */
+  /** Up to three grouping columns. Omit for one total. */
   by?: readonly K[] | undefined;
   /** Default `["count"]`. */
   select?: readonly M[] | undefined;
@@ -49,7 +49,7 @@ export interface CsvQuery<Api, V extends string> extends Omit<GroupQuery<Api, V>
 }
 
 type Cell<R, C> = C extends keyof R ? R[C] : never;
-/** A list groups by item, and an empty one under `null`. */
+/** A list column groups by item; empty lists group under `null`. */
 type Item<T> = T extends readonly (infer I)[] ? I | null : T;
 type ColumnOf<K> = K extends `${infer C}:${string}` ? C : K;
 type Measured<M, Verb extends string> = M extends `${Verb}:${infer C}` ? C : never;
@@ -59,7 +59,7 @@ type Measures<Api, R, M extends string> = {
     : { [C in Measured<M, Verb>]: (Verb extends "sum" | "avg" ? Numbers<Api, number> : Cell<R, C>) | null };
 };
 
-/** Has what was selected. A measure of no values is `null`. */
+/** One group with its selected measures. A measure over no values is `null`. */
 export type Group<Api, V extends string, K extends string, M extends string> = Typed<
   Api,
   { by: { [C in ColumnOf<K>]: Item<Cell<Row<Api, V>, C>> } } & Measures<Api, Row<Api, V>, M>,
@@ -74,9 +74,9 @@ export interface Groups<G> {
 }
 
 export interface Walk<R> {
-  /** Each edge once, the nearest first. Those of the start have `_depth` 1. */
+  /** Each edge once, nearest first. Edges leaving `from` have `_depth` 1. */
   rows: (R & { _depth: number })[];
-  /** With a numeric `limit`, or at the greatest `depth` of 32: there are more edges. */
+  /** Whether a numeric `limit` or the maximum `depth` of 32 cut off edges. */
   truncated: boolean;
   lag: Page<unknown>["lag"];
 }

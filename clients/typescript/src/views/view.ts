@@ -26,7 +26,7 @@ export interface ViewOptions extends CallOptions {
   maxLagMs?: number | undefined;
 }
 
-/** A row must match the filters of all parts of an array, also if they name the same column. */
+/** A row must match all filters, even several on one column. */
 type Queries<Api, V extends string> = ViewQuery<Api, V> | readonly ViewQuery<Api, V>[];
 type Expected = Pick<Request, "expects" | "streams">;
 
@@ -116,14 +116,14 @@ export class View<Api, V extends string> extends Handle {
     return download(reply, this.#transport.settings.timeoutMs, options.signal);
   }
 
-  /** One page of rows, again whenever it changes. */
+  /** One page of rows, updated whenever it changes. */
   live(query?: Queries<Api, V>, options: LiveOptions<Api> = {}): LiveQuery<Row<Api, V>> {
     const filters = filtersOf(query);
     const spec = { view: this.#name, linked: options.linked, path: this.#path, query: filters, items: "rows" } as const;
     return new LiveQuery(this.#hub, spec, options.signal);
   }
 
-  /** The result of `group`, again whenever it changes. */
+  /** The result of `group`, updated whenever it changes. */
   liveGroups<K extends GroupKey<Api, V> = never, M extends Measure<Api, V> = "count">(
     query: GroupQuery<Api, V, K, M> = {},
     options: CallOptions = {},
