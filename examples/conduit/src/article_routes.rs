@@ -32,7 +32,7 @@ fn id_in(slug: &str) -> Result<&str> {
 async fn send(s: &Session, slug: &str, command: Command) -> Result<u64> {
     let (user, id, request) = (s.user()?, id_in(slug)?, json!(command));
     let send = s.client.send::<Article>(id, command).by(user);
-    // Unlike `key`, it never takes one user's command for the retry of another's.
+    // Unlike `key`, `key_for` never mistakes one user's command for another's retry.
     Ok(send.key_for(&s.key, &request).await?.sequence_number())
 }
 
@@ -123,7 +123,7 @@ async fn feed(s: Session, Query(q): Query<Listing>) -> Result {
     page(&s, &q, &from, count, &[s.user()?]).await
 }
 
-/// `from` and `count` both take `values`. The specification's lists have no bodies.
+/// `values` are bound to both `from` and `count`. Lists omit article bodies, as specified.
 async fn page(s: &Session, q: &Listing, from: &str, count: &str, values: &[&str]) -> Result {
     let (limit, offset) = (q.limit.unwrap_or(20).min(100), q.offset.unwrap_or(0));
     let ids = format!("select a.id {from} {NEWEST} limit {limit} offset {offset}");
@@ -151,7 +151,7 @@ struct ArticleRow {
     author: Profile,
 }
 
-/// The articles that the statement `ids` selects. Users' text is only ever in `values`.
+/// The articles that the statement `ids` selects. User input goes only into `values`.
 async fn articles(s: &Session, body: &str, ids: &str, values: &[&str]) -> Result<Vec<Value>> {
     let me = s.user().ok();
     let sql = format!(

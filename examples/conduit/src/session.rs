@@ -79,8 +79,8 @@ impl Session {
         encode(&Header::default(), &claims, &self.signing_key).map_err(|e| error(500, "token", e))
     }
 
-    /// A query that sees every write that was answered before, on any node. RealWorld's clients
-    /// bring back no position; for those that do, `after(positions)` alone is cheaper.
+    /// A query that sees every acknowledged write, on any node. RealWorld's clients send no
+    /// positions; if yours do, `after(positions)` alone is cheaper.
     pub async fn sql<T: DeserializeOwned>(&self, statement: &str) -> Result<Sql<'_, T>> {
         let writes = self.client.committed().await?;
         Ok(self.client.sql(statement).after(writes))

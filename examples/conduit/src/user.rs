@@ -35,7 +35,7 @@ pub enum Command {
     Save { changes: Changes },
     /// Adds an author to the feed.
     Follow { user: String },
-    /// Removes one.
+    /// Removes an author from the feed.
     Unfollow { user: String },
 }
 
@@ -54,7 +54,7 @@ pub enum Event {
 #[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rejection {
-    /// Phalanx gives this one. `decide` needs no rejection.
+    /// Raised by Phalanx, not by `decide`.
     #[error("the {unique} is taken")]
     ValueTaken { unique: String },
 }

@@ -1,4 +1,4 @@
-//! Registration, login, the own account and profiles.
+//! Registration, login, the current user and profiles.
 
 use phalanx::axum::routing::{get, post};
 use phalanx::axum::{Json, Router, extract::Path, http::Method, http::StatusCode};
@@ -43,7 +43,7 @@ async fn save(s: &Session, id: &str, form: &Form, is_new: bool) -> Result {
         true => send.if_new(),
         false => send.if_exists(),
     };
-    // A retry has another salt, so it is recognised by its request and not by its command.
+    // The password's salt differs on a retry, so compare the form instead of the command.
     send.key_for(&s.key, &form.0).await?;
     user_reply(s, id, &account(s, id).await?)
 }

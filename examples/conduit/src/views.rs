@@ -86,7 +86,7 @@ fn on_article(event: &Event, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handl
             let row = rows.get("articles", id)?.unwrap_or_default();
             rows.put("articles", with(content, row).with("updated", meta.time))
         }
-        // Its favorites stay, out of reach: they can be more than `delete_where` takes.
+        // Favorites are left orphaned: they may exceed the limit of `delete_where`.
         Event::Deleted { user } => {
             rows.delete("articles", id)?;
             rows.delete_where("comments", "article", id)?;

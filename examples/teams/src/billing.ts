@@ -35,7 +35,7 @@ export const subscription = defineAggregate({
       internal: true,
       decide: (state) => {
         const data = currentBill(state);
-        // A team that began on the first, before 03:00, has paid for this month.
+        // A team created on the 1st before 03:00 was already billed this month.
         return data.month === state.billed ? [] : [{ type: "Billed", data }];
       },
     },
@@ -72,7 +72,7 @@ export const invoice = defineAggregate({
       schema: refund,
       decide: (state, body) => {
         if (state.status === "paid") return [{ type: "Refunded", data: body }];
-        // Only an invoice that is due can still be paid. For any other, the provider would repeat its webhook in vain.
+        // `not-paid` makes the provider retry its webhook, which helps only while the invoice is due.
         return state.status === "due" ? { rejection: "not-paid" } : { rejection: "not-charged" };
       },
     },

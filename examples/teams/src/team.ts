@@ -11,7 +11,7 @@ const founding = z.object({ name: label, owner: slug });
 
 export const team = defineAggregate({
   stateVersion: 2,
-  // `removed` has a person once for each of their removals.
+  // `removed` has one entry per removal.
   initial: { name: "", owner: "", members: [] as string[], removed: [] as string[] },
   rejections: { "team-exists": nothing, "already-member": nothing },
   commands: {
@@ -38,7 +38,7 @@ export const team = defineAggregate({
     Added: {
       schema: onePerson.extend({ isOwner: z.boolean() }),
       evolve: (state, { person }) => ({ ...state, members: [...state.members, person] }),
-      // A person is outside the partition. One who is erased or unregistered loses the seat again.
+      // An effect, because the person is outside the partition. If erased or unregistered, they are removed again.
       effects: (_state, { person }, { id }) => [
         { send: "person", id: person, command: "Join", body: { team: teamOf(id) }, rejected: { command: "Remove", body: { person } } },
       ],

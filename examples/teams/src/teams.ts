@@ -9,7 +9,7 @@ import { person } from "./person.js";
 import { invitation, team } from "./team.js";
 import { CreateTeam, Invite, JoinTeam, SetSeats } from "./transactions.js";
 
-/** The provider reports all that happens in the account, also to charges that another product or a person has made. */
+/** Matches only our refunds: the provider also reports charges made by hand or by other products. */
 const ourRefund = z.object({
   type: z.literal("refund.created"),
   data: z.object({ object: z.looseObject({ metadata: z.object({ invoice: z.string().regex(/^[a-z0-9-]{1,40}![\d-]{1,10}$/) }) }) }),

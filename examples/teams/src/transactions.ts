@@ -1,4 +1,4 @@
-// The rules that span aggregates: joining a team takes a free seat, and an invitation from after the person's last removal.
+// Rules that span aggregates: joining a team needs a free seat, and an invitation newer than the person's last removal.
 
 import { defineTransaction } from "phalanx-sdk";
 import { z } from "zod";

@@ -1,4 +1,4 @@
-// A team's documents. Every change goes through the queue, so it shows at once and outlasts a spell offline.
+// A team's documents. Every change goes through the queue, so it shows at once and survives going offline.
 
 import type { Command, Row } from "phalanx-client";
 import { useLive, useQueue } from "phalanx-client/react";

@@ -1,4 +1,4 @@
-// Amounts and failures, in words for users. An error's own message is for developers, so its status chooses the words.
+// Formats amounts and errors for users. Error messages are for developers, so the text is chosen by HTTP status.
 
 import { PhalanxError, UnknownOutcomeError } from "phalanx-client";
 
