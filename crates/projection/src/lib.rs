@@ -120,13 +120,13 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct ProjectionOptions {
     /// Where the read models are kept.
     pub address: StoreAddress,
-    /// The file with the read models, if they are in one; made when it does not exist.
+    /// The SQLite file, created if missing. Unused with PostgreSQL.
     pub path: PathBuf,
-    /// Names the journal: read models of another one in a file are thrown away.
+    /// Identifies the journal. A SQLite file built from another journal is discarded.
     pub journal: String,
-    /// Names the cluster, in a database that its nodes share.
+    /// The cluster's name in a shared database.
     pub cluster: String,
-    /// Names this node there.
+    /// This node's name in a shared database.
     pub node: String,
     /// How often a shared database's offsets are polled while a query waits.
     pub follow_interval: Duration,
@@ -144,20 +144,20 @@ pub struct ProjectionOptions {
     pub cache_rows: usize,
     /// Connections for queries.
     pub read_connections: u32,
-    /// Whether a file is checked for damage when it is opened.
+    /// Whether the SQLite file is checked for corruption when opened.
     pub check_at_start: bool,
-    /// How often it is checked while it is used; zero for never.
+    /// The interval between scrubs of the SQLite file; zero disables them.
     pub check_interval: Duration,
 }
 
-/// What a node adds to [`ProjectionOptions`], which can get no further field.
+/// Further options, because adding a field to [`ProjectionOptions`] would break its users.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
     /// The name of the store.
     pub store: String,
-    /// A shared database of another timeline is refused. On a standby, it also gives the lag behind the source.
+    /// Used to refuse a shared database of another timeline, and to report a standby cluster's lag.
     pub timeline: Timeline,
-    /// How long views wait for the check at start.
+    /// How long views wait for the startup integrity check.
     pub check_wait: Duration,
     pub password_file: Option<PasswordFile>,
     /// Projectors whose handlers run at once; 0 for one per core.
@@ -166,9 +166,9 @@ pub struct NodeOptions {
     pub max_group_rows: u64,
     /// The memory for the rows of all rebuilds; 0 turns bulk loads off.
     pub rebuild_buffer_bytes: usize,
-    /// The engines that run modules.
+    /// The number of JavaScript engines.
     pub engines: usize,
-    /// Without one, a retry or a skip holds only for one build.
+    /// Logs dead-letter retries and skips. If `None`, each affects only one view build.
     pub recorder: Option<Arc<dyn RetryRecorder>>,
     /// The boundaries of the cluster.
     pub boundaries: Boundaries,
@@ -214,12 +214,12 @@ pub struct Projections {
     /// Runs a file's [`CorruptionRecovery`] or a server's [`WriterElection`]. It starts builds, so it is stopped first.
     caretaker: Option<JoinHandle<()>>,
     tasks: [JoinHandle<()>; 2],
-    /// Carries the connections to PostgreSQL, where they need it.
+    /// Relays connections to PostgreSQL that must trust only `sslrootcert`.
     _relay: Option<TlsRelay>,
 }
 
 impl Projections {
-    /// Opens the store and starts to fill what is registered.
+    /// Opens the store and starts the registered projections.
     ///
     /// # Errors
     /// When the store cannot be opened or an actor cannot be started.
@@ -353,7 +353,7 @@ impl Projections {
         if let Some(alarm) = alarm {
             let checks = options.check_at_start && was_there;
             let recovery = corruption_recovery(shared, alarm, &options, checks, node.check_wait);
-            // No query has run yet.
+            // `begin` withholds the views before any query can run.
             caretaker = Some(tasks.spawn("view-scrub", recovery.begin()));
         }
         shared.fill_all(planned);
@@ -384,7 +384,7 @@ impl Projections {
         &self.views
     }
 
-    /// Stops: projectors first, then the writer, with everything stored that was handed to it.
+    /// Stops the projectors, then the writer once it has stored their batches.
     pub async fn stop(self) {
         if let Some(caretaker) = &self.caretaker {
             caretaker.abort();
@@ -407,7 +407,6 @@ impl Projections {
     }
 }
 
-/// A newly opened store.
 struct Opened {
     store: Store,
     readers: Readers,
@@ -419,11 +418,11 @@ struct Opened {
     /// How to reach a database that nodes share.
     server: Option<Connector>,
     relay: Option<TlsRelay>,
-    /// Where damage of a file is reported.
+    /// Receives reports of SQLite corruption.
     alarm: Option<CorruptionAlarm>,
 }
 
-/// Opens the file and decides what to fill.
+/// Opens the SQLite file and plans the view builds.
 async fn open_file(
     registry: &[Arc<ProjectionDefinition>],
     options: &ProjectionOptions,
@@ -485,7 +484,7 @@ async fn try_file(
     }
 }
 
-/// Prepares for a database that may not be there yet: the node does not wait for it.
+/// Sets up a PostgreSQL store without connecting, so that startup does not wait for it.
 fn open_server(
     registry: &[Arc<ProjectionDefinition>],
     options: &ProjectionOptions,

@@ -26,16 +26,15 @@ use super::purges::Positions;
 use super::sample::Candidates;
 use super::stored::{BuildState, STAGED_TABLE, StoredBuild};
 
-/// Names a build in the store.
 pub(crate) type BuildId = i64;
 
 /// How often to check whether the ends of all shards are known.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a build waits for the comparison of another program's sample, whose streams may be unreadable.
+/// Limits the wait in `awaits_comparison`, since the sampled streams may be unreadable.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// No build has this number.
+/// The id of placeholder builds.
 const UNKNOWN: BuildId = 0;
 
 /// One set of a projection's tables and its progress in each shard.
@@ -43,11 +42,11 @@ pub(crate) struct Build {
     pub(crate) id: BuildId,
     /// The projection's name.
     pub(crate) name: String,
-    /// The version of the projection that began it.
+    /// The projection's version when this build was created.
     pub(crate) version: u32,
-    /// The tables as they were made.
+    /// The table schemas at creation.
     pub(crate) tables: Vec<Table>,
-    /// How to fill it; `None` when the code of its version is gone.
+    /// `None` if this version's handlers are no longer available.
     pub(crate) definition: Option<Arc<ProjectionDefinition>>,
     /// Whether the view's present definition has another version, or other columns.
     is_former: bool,
@@ -61,10 +60,10 @@ pub(crate) struct Build {
     pub(crate) too_new: TooNew,
     pub(crate) bounds: ReadBounds,
     pub(crate) sharing: Sharing,
-    /// As committed. They are loaded with the offsets, before a projector starts.
+    /// The committed notes, loaded with the offsets before a projector starts.
     pub(crate) notes: Mutex<Option<BuildNotes>>,
     pub(crate) candidates: Mutex<Candidates>,
-    /// Empty unless it is outdated.
+    /// Claims computed in memory while this build is outdated.
     pub(crate) overlays: Box<tokio::sync::Mutex<HashMap<ClaimSource, Overlay>>>,
     /// See [`Build::awaits_comparison`].
     awaiting_since: OnceLock<Instant>,
@@ -72,28 +71,28 @@ pub(crate) struct Build {
     pub(crate) beside: AtomicBool,
     /// See [`Build::is_rebuild`].
     pub(crate) rebuild: AtomicBool,
-    /// Its projectors are being stopped, and give up a batch whose handlers are slow.
+    /// Tells stopping projectors to abandon a slow batch.
     pub(crate) is_stopping: AtomicBool,
-    /// It takes no events, because it answers nothing yet and its rebuild will catch up first.
+    /// Halts this build's first fill, because its rebuild will catch up sooner.
     pub(crate) is_suspended: AtomicBool,
-    /// An earlier writer has left staged rows, so its tables may lack events before its offsets.
+    /// An earlier writer left a bulk load half flushed, so the offsets may be ahead of the rows.
     pub(crate) awaits_recovery: AtomicBool,
-    /// Why the flush of its bulk load does not advance.
+    /// Why flushing the bulk load fails.
     pub(crate) flush_failure: Box<Mutex<Option<String>>>,
 }
 
-/// The events that a build lacks because the program that met them was too old to read them.
+/// Events that a view lacks because the binary was too old to read them.
 #[derive(Debug, Default)]
 pub(crate) struct TooNew {
-    /// The dead letters of such events.
+    /// The number of dead letters for such events.
     pub(crate) letters: AtomicU64,
-    /// Whether this process has attempted them.
+    /// Whether this process has retried those dead letters.
     pub(crate) is_retried: AtomicBool,
     /// The event before which a time-ordered build has stopped.
     pub(crate) stop: Mutex<Option<Position>>,
 }
 
-/// What purges ask of a build's readers.
+/// The limits that purges put on a build's log reads.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBounds {
     /// See [`super::purges`]. It is loaded with the offsets, before a reader starts.
@@ -187,28 +186,28 @@ impl Build {
         build
     }
 
-    /// Whether other code than the view's present one has made its rows.
+    /// Whether the rows were written by code other than the view's current code.
     pub(crate) fn is_outdated(&self) -> bool {
         self.is_former || self.is_frozen()
     }
 
-    /// Whether a replay may give other rows. Statuses and answers then call it outdated.
+    /// Whether a replay may give different rows. The API reports this as outdated.
     pub(crate) fn needs_rebuild(&self) -> bool {
         self.is_former || (self.notes.lock().as_ref()).is_some_and(|it| it.needs_rebuild)
     }
 
-    /// Whether it stands still, in at least one shard, until a rebuild replaces it.
+    /// Whether the build has stopped, in at least one shard, until a rebuild replaces it.
     pub(crate) fn is_frozen(&self) -> bool {
         self.definition.is_none() || (self.notes.lock().as_ref()).is_some_and(|it| it.is_frozen)
     }
 
-    /// Whether its definition has the code that made its rows. No other may handle an event for it.
+    /// Whether `definition` has the code that wrote the rows. Only that code may update them.
     pub(crate) fn has_own_code(&self) -> bool {
         self.definition.is_some() && (self.is_former || !self.is_frozen())
     }
 
-    /// Whether it must take no events yet, because another program has made its rows and this one may differ. The
-    /// first call that says so starts the timeout.
+    /// Whether events must wait until rows written by another binary are compared with this binary's output. The
+    /// first `true` starts the timeout.
     pub(crate) fn awaits_comparison(&self, program: u64) -> bool {
         let sample = self.notes.lock().as_ref().and_then(|it| it.sample.clone());
         sample.is_some_and(|it| it.program != program)
@@ -217,17 +216,17 @@ impl Build {
             && self.awaiting_since.get_or_init(Instant::now).elapsed() < COMPARISON_TIMEOUT
     }
 
-    /// Whether it is filled alongside a running live build, so no query needs it yet.
+    /// Whether this is a rebuild that no query needs yet, because the live build still advances.
     pub(crate) fn is_beside(&self) -> bool {
         self.beside.load(Ordering::Relaxed)
     }
 
-    /// Whether it will answer only once it has caught up in every shard.
+    /// Whether the build serves queries only after catching up in every shard.
     pub(crate) fn is_rebuild(&self) -> bool {
         self.rebuild.load(Ordering::Relaxed)
     }
 
-    /// Whether its changes may stay in memory: only this node fills it, and no swap waits for a given position.
+    /// Whether a bulk load is allowed: only this node writes the build, and no swap awaits a position.
     pub(crate) fn may_buffer(&self) -> bool {
         self.is_rebuild()
             && self.paused_limits().is_none()
@@ -235,23 +234,22 @@ impl Build {
             && self.sharing.loan().is_none()
     }
 
-    /// Waits until no rows of an earlier writer are staged.
+    /// Waits until an earlier writer's interrupted bulk load is cleaned up or applied.
     pub(crate) async fn recovered(&self) {
         while self.awaits_recovery.load(Ordering::Relaxed) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Whether it has stopped before an event that this program is too old to read.
+    /// Whether projection has stopped before an event that this binary is too old to read.
     pub(crate) fn has_stopped(&self) -> bool {
         let stop = *self.too_new.stop.lock();
         // In a shared store, another node may have gone on.
         stop.is_some_and(|at| (self.progress(at.shard)).is_some_and(|it| it.reached() < at.number))
     }
 
-    /// Whether it has dead letters of events that were too new.
     pub(crate) fn has_too_new_letters(&self) -> bool {
-        // A node that no longer writes hears only the number of all letters.
+        // After losing the writer lock, a node updates only the total count.
         self.too_new.letters.load(Ordering::Relaxed) > 0 && self.letters.load(Ordering::Relaxed) > 0
     }
 
@@ -264,7 +262,6 @@ impl Build {
         stored_as(self.id, table)
     }
 
-    /// The progress in a shard.
     pub(crate) fn progress(&self, shard: ShardId) -> Option<&Progress> {
         self.shards.get(usize::try_from(shard).ok()?)
     }
@@ -290,7 +287,7 @@ impl Build {
         shards.map(|(shard, it)| (shard, it.reached())).collect()
     }
 
-    /// Its rows hold nothing of the aggregates that are purged up to here, and its readers must not bring them back.
+    /// Aggregates purged up to these positions are absent from the rows, and must not be projected again.
     pub(crate) fn horizon(&self) -> Positions {
         let mut horizon = self.bounds.horizon.lock().clone();
         if let Some(notes) = &*self.notes.lock() {
@@ -299,28 +296,28 @@ impl Build {
         horizon
     }
 
-    /// Lets it read up to these positions although its projection is paused, so that a purge can replace the paused
-    /// rows with rows of the same moment.
+    /// Lets a rebuild read up to `limits` despite a pause, so that a purge can replace the paused rows at the same
+    /// offsets.
     pub(crate) fn read_while_paused(&self, limits: Positions) {
         self.bounds.while_paused.send_replace(Some(limits));
     }
 
-    /// How far it may read while its projection is paused; `None` if a pause stops it.
+    /// How far the build may read during a pause; `None` for not at all.
     pub(crate) fn paused_limits(&self) -> Option<Positions> {
         self.bounds.while_paused.borrow().clone()
     }
 
-    /// Whether a shard, or for `None` any shard, has not reached its limit.
+    /// Whether `shard` (any shard if `None`) is below its limit.
     pub(crate) fn is_below(&self, limits: &Positions, shard: Option<ShardId>) -> bool {
         let mut shards = self.by_shard();
         shards.any(|(at, it)| shard.is_none_or(|own| own == at) && it.reached() < limits.get(at))
     }
 
-    /// Waits until a pause does not hold up a shard, or for `None` all shards.
+    /// Waits until the pause ends, or `shard` (any shard if `None`) may read despite it.
     pub(crate) async fn resumed(&self, paused: &mut watch::Receiver<bool>, shard: Option<ShardId>) {
         let mut limits = self.bounds.while_paused.subscribe();
         let unpaused = async {
-            // Without a sender, no pause is left.
+            // A dropped sender counts as resumed.
             let _gone = paused.wait_for(|paused| !paused).await;
         };
         let allowed = async {
@@ -337,7 +334,6 @@ impl Build {
         }
     }
 
-    /// The shards with their progress.
     pub(crate) fn by_shard(&self) -> impl Iterator<Item = (ShardId, &Progress)> {
         (0..).zip(&self.shards)
     }
@@ -352,9 +348,9 @@ pub(crate) fn stored_as(build: BuildId, table: &str) -> String {
 #[derive(Debug)]
 pub(crate) struct Progress {
     reached: watch::Sender<u64>,
-    /// The last position that a bulk load has taken.
+    /// The last position buffered in a bulk load.
     buffered: AtomicU64,
-    /// How many queries wait for it.
+    /// The number of queries waiting on `reached`.
     waiting: watch::Sender<usize>,
     /// The time of the oldest pending event; 0 if there is none.
     oldest_us: AtomicI64,
@@ -389,7 +385,7 @@ impl Progress {
         self.buffered.store(position, Ordering::Relaxed);
     }
 
-    /// Whether a bulk load has events that the rows lack. Only the writer may advance it then.
+    /// Whether a bulk load has events that the rows lack. Only the writer may call `advance` then.
     pub(crate) fn is_buffered(&self) -> bool {
         self.buffered.load(Ordering::Relaxed) > self.reached()
     }
@@ -431,7 +427,7 @@ impl Progress {
         self.oldest_us.store(time_us, Ordering::Relaxed);
     }
 
-    /// The time of the event after `position`. `read` may block, so a build that stands still calls it once.
+    /// The time of the event after `position`. `read` may block, so its result is cached.
     pub(crate) fn time_after(
         &self,
         position: u64,

@@ -5,10 +5,10 @@
 //! rows. Invariant: for a subscriber that has seen every shard up to the window's floor, all later
 //! changes are in the window.
 //!
-//! A `ChangeCursor` is a position in each shard, so it means the same across restarts and
-//! wherever the same build is filled from the same events. Retrying a dead letter changes rows
-//! without advancing a shard, so retries are counted and the count is stored with their changes. An
-//! *era* is that count plus what this process has noticed besides.
+//! A `ChangeCursor` is a position in each shard, so it means the same across restarts and wherever the same build is
+//! filled from the same events. Retrying a dead letter changes rows without advancing a shard, so retries are counted
+//! and the count is stored with their changes. An *era* combines that count with the number of window resets in this
+//! process.
 //!
 //! For live queries and row filters, it also holds each row's old and new value in the columns that they
 //! filter by. A column is *tracked* from its first such subscriber on, so other views do not pay for it.
@@ -26,13 +26,12 @@ use tokio::sync::watch;
 use super::build::BuildId;
 use super::stored::OffsetMove;
 
-/// Rows that a window holds, at most.
 const MAX_ROWS: usize = 8192;
-/// Bytes of their keys and tracked values, at most, without the bytes of the window itself.
+/// The limit on text bytes in the window's keys and tracked values.
 const MAX_KEY_BYTES: usize = 1 << 20;
 
-/// Eras reserved per dead-letter retry, for offsets moved by transactions unknown to this process. After a restart, a
-/// subscriber that missed such a move is behind the floor anyway.
+/// Eras reserved per dead-letter retry. One is used whenever an offset moves unexpectedly. That needs no storing:
+/// after a restart, a cursor from before the move is too old anyway.
 const ERAS: u64 = 1 << 20;
 
 /// The last change of a row in a transaction.
@@ -42,7 +41,7 @@ pub(crate) struct Noted {
     #[serde(with = "StoredValue")]
     pub(crate) key: Key,
     pub(crate) removed: bool,
-    /// Of the columns that were tracked then. Empty if the stored row was not read.
+    /// One per tracked column. Empty if the old row was not read.
     transitions: Box<[Transition]>,
 }
 
@@ -56,7 +55,7 @@ pub(crate) struct Transition {
     pub(crate) after: Value,
 }
 
-/// A value in a holder's report.
+/// The serialized form of a `Value` in a `Report`.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Value")]
 enum StoredValue {
@@ -75,7 +74,7 @@ pub(crate) enum Visibility {
     Removed,
     /// The row was outside the filter, and still is.
     Hidden,
-    /// The change was noted without the values that would tell.
+    /// The change was recorded without the values of the filter's columns.
     Unknown,
 }
 
@@ -105,7 +104,7 @@ impl Noted {
         self.transitions.iter().find(|it| it.column == column)
     }
 
-    /// Its text bytes, excluding its slot in the window.
+    /// The text bytes of the key and the tracked values.
     fn bytes(&self) -> usize {
         let transitions = self.transitions.iter();
         let values = transitions.map(|it| text_bytes(&it.before) + text_bytes(&it.after));
@@ -116,9 +115,9 @@ impl Noted {
 /// The rows that one event changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowChanges {
-    /// The event: with it as `after`, a query shows what it has changed.
+    /// The event's position. Pass it as `after` to query the changed rows.
     pub position: Position,
-    /// The keys of the rows that it has changed, and whether the row is gone.
+    /// Each changed row's key, and whether the row was deleted.
     pub rows: Vec<(Key, bool)>,
 }
 
@@ -131,10 +130,10 @@ pub(crate) struct ChangeCursor {
     next: u64,
 }
 
-/// The end of a window.
+/// The newest changes in a window.
 #[derive(Debug)]
 pub(crate) struct Recent {
-    /// Tells the numbering of this window and era from any other, on any node.
+    /// Identifies this window and era across nodes. Change numbers are comparable only within an epoch.
     pub(crate) epoch: u64,
     /// The number of the next change.
     pub(crate) next: u64,
@@ -147,7 +146,7 @@ pub(crate) struct Recent {
 pub(crate) struct Changes {
     id: u64,
     window: Mutex<Window>,
-    /// Indexes of the view's columns.
+    /// The columns whose old and new values are recorded.
     tracked: Mutex<Vec<usize>>,
     news: watch::Sender<u64>,
 }
@@ -155,7 +154,7 @@ pub(crate) struct Changes {
 #[derive(Debug)]
 struct Window {
     rows: VecDeque<Noted>,
-    /// The number of the first of them.
+    /// The change number of `rows[0]`.
     first: u64,
     key_bytes: usize,
     /// By shard, the last position no longer in the window.
@@ -198,7 +197,7 @@ impl Changes {
         self.tracked.lock().clone()
     }
 
-    /// Whether the changes that it is given should include the stored rows.
+    /// Whether any column is tracked, so the writer must supply old rows.
     pub(crate) fn is_tracking(&self) -> bool {
         !self.tracked.lock().is_empty()
     }
@@ -214,7 +213,7 @@ impl Changes {
         self.append(build, self.describe(changes), moves);
     }
 
-    /// What the window keeps of these changes.
+    /// Converts changes to window entries.
     pub(crate) fn describe<'a>(&self, changes: impl Iterator<Item = Change<'a>>) -> Vec<Noted> {
         let tracked = self.tracked();
         changes
@@ -222,7 +221,7 @@ impl Changes {
             .collect()
     }
 
-    /// [`Self::note`] for changes that any node has described.
+    /// Like [`Self::note`], for entries from `describe`, possibly on another node.
     pub(crate) fn append(&self, build: BuildId, mut noted: Vec<Noted>, moves: &[OffsetMove]) {
         noted.sort_by_key(|noted| (noted.position.shard, noted.position.number));
         let mut window = self.window.lock();
@@ -234,7 +233,7 @@ impl Changes {
         self.news.send_modify(|news| *news += 1);
     }
 
-    /// Moves the offsets and the floor past changes that were not noted, before the build has subscribers.
+    /// Empties the window and advances its offsets. Only for builds without subscribers.
     pub(crate) fn skip(&self, moves: &[OffsetMove]) {
         let mut window = self.window.lock();
         let era = window.era;
@@ -246,7 +245,7 @@ impl Changes {
         window.era = era;
     }
 
-    /// How many attempts of dead letters have changed rows.
+    /// The number of dead-letter retries that changed rows.
     pub(crate) fn attempts(&self) -> u64 {
         self.window.lock().era / ERAS
     }
@@ -340,7 +339,7 @@ impl Window {
         let Some(reached) = slot.and_then(|slot| self.reached.get_mut(slot)) else {
             return;
         };
-        // Another writer has moved the offset meanwhile, or a commit that seemed to fail did not.
+        // Another writer has moved the offset meanwhile, or a commit that seemed to fail succeeded.
         let unseen = *reached != from;
         *reached = to;
         if unseen {
@@ -444,7 +443,7 @@ impl ChangeCursor {
         }
     }
 
-    /// The era, and what was seen of each shard with something in it: `0/0:17,3:204`.
+    /// Formats the era and each nonzero shard position: `0/0:17,3:204`.
     pub(crate) fn render(&self) -> String {
         let mut text = format!("{}/", self.era);
         let mut comma = "";
@@ -467,8 +466,8 @@ impl ChangeCursor {
         Some((era.parse().ok()?, seen))
     }
 
-    /// The cursor's positions, for `after`. A single position would count as a client's own write, which the rows must
-    /// show, but these events may be dead letters.
+    /// Formats the positions for `after`. Avoids a single position, because a query treats that as the client's own
+    /// write and fails if it is a dead letter.
     pub(crate) fn positions(&self) -> String {
         let text = self.render();
         let list = text.split_once('/').map_or("", |(_, list)| list);

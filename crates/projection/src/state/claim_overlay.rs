@@ -1,4 +1,5 @@
-//! What the aggregates that an outdated build lacks events of grant under the present code. See `query::claims`.
+//! Claims computed with the current code, for aggregates whose rows in an outdated view lack events. See
+//! `query::claims`.
 
 use std::collections::HashMap;
 
@@ -12,25 +13,25 @@ pub(crate) struct Membership {
     pub(crate) values: Vec<String>,
 }
 
-/// Of one claim and one build.
+/// In-memory rows that override one view build's stored rows, for one claim.
 #[derive(Debug, Default)]
 pub(crate) struct Overlay {
-    /// The code that has folded it.
+    /// Identifies the view code that computed the rows.
     pub(crate) code: Option<u64>,
     pub(crate) shards: Vec<ShardOverlay>,
 }
 
-/// Invariant: it has every aggregate with an event between the build's offset and `searched`. That holds at each
-/// `await`, so a lookup goes on where one has timed out.
+/// Invariant: `owners` has every aggregate with an event between the build's offset and `searched`. This holds
+/// at each `await`, so the next lookup can resume after a timeout.
 #[derive(Debug, Default)]
 pub(crate) struct ShardOverlay {
     pub(crate) searched: u64,
-    /// Their rows as of `searched`; `None` until they are folded.
+    /// Each aggregate's rows as of `searched`; `None` until replayed.
     pub(crate) owners: HashMap<StreamName, Option<Vec<Membership>>>,
 }
 
 impl Overlay {
-    /// Whether it takes the place of a stored row.
+    /// Whether the overlay overrides this stored row.
     pub(crate) fn replaces(&self, row: &Membership) -> bool {
         let has = |owner: &StreamName| self.shards.iter().any(|it| it.owners.contains_key(owner));
         row.owner.as_ref().is_some_and(has)

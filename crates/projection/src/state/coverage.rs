@@ -5,17 +5,18 @@ use super::build::Build;
 /// How much of the history the live build of a view is known to cover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Coverage {
-    /// It has not caught up since this node began to use it. It answers nothing.
+    /// The view has not caught up on this node, and serves no queries.
     Partial,
-    /// Its rows are old: paused, of an older version, without an event that was too new, or from before the node
-    /// was cut off. They answer if no member has better ones, but cannot show that a row does not exist.
+    /// The rows are old: the view is paused, outdated or missing an unreadable event, or the node was isolated.
+    /// They are served only as a last resort, and cannot prove a row's absence.
     Stale,
-    /// It has caught up.
+    /// The view has caught up.
     Whole,
 }
 
 impl Coverage {
-    /// Of the first build that a node finds. Rows that cannot advance would otherwise never answer again.
+    /// The coverage at startup. Rows that cannot advance are `Stale`, since as `Partial` they would never be
+    /// served.
     pub(crate) fn at_start(build: &Build, is_paused: bool) -> Self {
         let has_begun = build.shards.iter().any(|progress| progress.reached() > 0);
         if has_begun && (is_paused || build.is_outdated()) {
@@ -25,7 +26,7 @@ impl Coverage {
         }
     }
 
-    /// After `new` has replaced `old`. Offsets that went back mean that the store has lost rows.
+    /// The coverage after `new` has replaced `old`. Offsets that went back mean that the store has lost rows.
     pub(crate) fn after_swap(self, old: &Build, new: &Build, is_paused: bool) -> Self {
         let mut shards = new.shards.iter().zip(&old.shards);
         if old.is_unknown() {

@@ -21,7 +21,7 @@ use crate::query::lookup_batcher::LookupBatcher;
 pub(crate) struct Rebuild {
     pub(crate) build: Arc<Build>,
     pub(crate) since: Instant,
-    /// Its offsets then, by shard.
+    /// The offsets at `since`, by shard.
     pub(crate) from: Vec<u64>,
     /// The task that promotes it, if on this node.
     pub(crate) task: Option<AbortHandle>,
@@ -30,9 +30,9 @@ pub(crate) struct Rebuild {
 /// Why a view answers nothing for now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Withheld {
-    /// Its file is being checked for damage.
+    /// The SQLite file is being checked for corruption.
     Checked,
-    /// Its file was damaged, and the new rows have not caught up.
+    /// The SQLite file was corrupt, and the new rows have not caught up.
     Rebuilt,
 }
 
@@ -61,7 +61,7 @@ impl Entries {
         self.0.borrow().get(name).cloned()
     }
 
-    /// By name.
+    /// Sorted by name.
     pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
         self.0.borrow().values().cloned().collect()
     }
@@ -75,14 +75,14 @@ impl Entries {
             .send_modify(|all| drop(all.insert(entry.name, entry)));
     }
 
-    /// Also ends its change streams.
+    /// Removes a view and ends its change streams.
     pub(crate) fn remove(&self, entry: &Entry) {
         self.0.send_modify(|all| drop(all.remove(entry.name)));
         entry.is_removed.store(true, Ordering::Relaxed);
         entry.live.send_modify(|_| {});
     }
 
-    /// Returns when one is inserted or removed after this call.
+    /// Returns when a view is inserted or removed after this call.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let mut all = self.0.subscribe();
         async move { drop(all.changed().await) }
@@ -99,7 +99,7 @@ pub(crate) struct Entry {
     pub(crate) is_removed: AtomicBool,
     /// See [`crate::control::upkeep`].
     pub(crate) is_in_upkeep: AtomicBool,
-    /// Its own slot for a list; see [`crate::store::sqlite::list_slots`].
+    /// The view's reserved permit for list queries; see [`crate::store::sqlite::list_slots`].
     pub(crate) list_slot: Semaphore,
     live: watch::Sender<Arc<Build>>,
     withheld: watch::Sender<Option<Withheld>>,
@@ -151,7 +151,6 @@ impl Entry {
         }
     }
 
-    /// Why it is withheld, if it is.
     pub(crate) fn withheld(&self) -> Option<Withheld> {
         *self.withheld.borrow()
     }
@@ -160,7 +159,7 @@ impl Entry {
         self.withheld.send_replace(Some(why));
     }
 
-    /// Waits until it is not withheld.
+    /// Waits until the view is no longer withheld.
     pub(crate) async fn released(&self) {
         let mut withheld = self.withheld.subscribe();
         // The sender lives as long as `self`: waiting cannot fail.
@@ -178,11 +177,11 @@ impl Entry {
     pub(crate) fn coverage(&self) -> Coverage {
         let coverage = *self.coverage.borrow();
         let live = self.live();
-        // The rows of an older version may stand still while those of this one are built.
+        // An older version's rows may be frozen during the rebuild.
         let stands_still = || live.is_frozen() && self.rebuild.lock().is_some();
         match coverage {
             Some(_) if live.has_stopped() => Coverage::Stale,
-            // It has frozen since the start, and will never catch up.
+            // The build froze after startup, so it will never catch up.
             Some(Coverage::Partial) if live.definition.is_some() && live.is_frozen() => {
                 Coverage::Stale
             }
@@ -193,7 +192,7 @@ impl Entry {
         }
     }
 
-    /// From now on, builds are whole only when they are marked so.
+    /// From now on, coverage becomes `Whole` only through `mark_whole`.
     pub(crate) fn track_coverage(&self) {
         self.coverage.send_modify(|coverage| {
             *coverage = Some(Coverage::at_start(&self.live(), *self.paused.borrow()));
@@ -209,7 +208,7 @@ impl Entry {
         })
     }
 
-    /// Notes that whole rows may have fallen far behind.
+    /// Downgrades `Whole` coverage to `Stale`.
     pub(crate) fn mark_stale(&self) {
         self.coverage.send_modify(|coverage| {
             if *coverage == Some(Coverage::Whole) {
@@ -218,7 +217,7 @@ impl Entry {
         });
     }
 
-    /// Waits until the live build is not partial.
+    /// Waits until the coverage is not `Partial`.
     pub(crate) async fn covered(&self) {
         let mut coverage = self.coverage.subscribe();
         // The sender lives as long as `self`: waiting cannot fail.
@@ -237,7 +236,7 @@ impl Entry {
         std::iter::once(self.live()).chain(next).collect()
     }
 
-    /// Whether a build is live or next.
+    /// Whether `build` is the live build or its rebuild.
     pub(crate) fn uses(&self, build: BuildId) -> bool {
         self.builds().iter().any(|it| it.id == build)
     }
@@ -251,8 +250,7 @@ impl Entry {
         self.live.subscribe()
     }
 
-    /// Events that were handled since the node started, those of a rebuild included. After a swap it
-    /// begins with those of the new build.
+    /// Events handled since startup by the live build and any rebuild. A swap drops the old build's count.
     pub(crate) fn handled(&self) -> u64 {
         let rebuild = self.rebuild.lock().clone();
         let rebuilt = rebuild.map_or(0, |rebuild| rebuild.build.handled.load(Ordering::Relaxed));
@@ -274,8 +272,8 @@ impl Entry {
         });
     }
 
-    /// [`Self::show`] at a deployment. The same rows keep their coverage, even if the replaced build has heard of later
-    /// offsets while the former code was being loaded.
+    /// [`Self::show`] for a deployment. An unchanged build id keeps its coverage, even if `live` has lower offsets
+    /// because loading the former code took time.
     pub(crate) fn show_redefined(&self, live: Arc<Build>) {
         if live.id != self.live().id {
             return self.show(live);

@@ -45,7 +45,7 @@ pub enum StoreError {
         /// What the offset should be.
         expected: u64,
     },
-    /// Rows that were read are not there afterwards.
+    /// A handler still requests rows that were just loaded.
     #[error("rows are still missing after they were read: {rows}")]
     Unread {
         /// Tables and keys.
@@ -79,7 +79,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether the disk of a file has no room.
+    /// Whether SQLite reported a full disk.
     #[must_use]
     pub fn is_full(&self) -> bool {
         /// `SQLITE_FULL`, without the extended code.
@@ -115,7 +115,7 @@ pub enum ViewError {
         /// How far the view is behind.
         lag: Lag,
     },
-    /// The view does not show an event, for it could not be handled.
+    /// The view does not show an eventbecause of a dead letter.
     #[error(
         "the view does not show the event at {position}: it, or an earlier event of its \
          aggregate or transaction, was set aside as a dead letter. \
@@ -136,18 +136,15 @@ pub enum ViewError {
         lag: Lag,
     },
     /// Some shards have no reachable replica, so the rows may be silently stale.
-    #[error(
-        "no member with a replica of {shards} shards is reachable, so the view cannot answer for \
-         all shards"
-    )]
+    #[error("{shards} shards have no reachable replica, so the view may be incomplete")]
     Incomplete {
-        /// How many.
+        /// The number of such shards.
         shards: usize,
     },
     /// Another node fills the views, and only that one knows which rows change.
     #[error("row changes are served by the node that writes the views: {writer}")]
     Elsewhere {
-        /// Which one, as far as this node knows.
+        /// The writing node, if known.
         writer: String,
     },
     /// Too many queries at once.
@@ -173,7 +170,7 @@ pub enum OperationError {
     /// There is no such dead letter.
     #[error("the projection has no dead letter with this number")]
     NoLetter,
-    /// It is being built already.
+    /// A rebuild is already running.
     #[error("the projection is being rebuilt already")]
     Rebuilding,
     /// The database of read models is unavailable.

@@ -14,13 +14,13 @@ use super::build::Build;
 pub struct Lag {
     /// Committed events that are not in the rows yet, as far as this node has heard of them.
     pub events: u64,
-    /// The age of the oldest of them; on an isolated node, at least the duration of the isolation. In a standby's answers,
-    /// at least its lag behind the source.
+    /// The age of the oldest unapplied event. At least the duration of this node's isolation and, in responses, a
+    /// standby cluster's lag behind its source.
     pub seconds: f64,
 }
 
 impl Lag {
-    /// As an answer shows it.
+    /// The `lag` object of a response.
     #[doc(hidden)]
     #[must_use]
     pub fn to_json(self, dead_letters: u64, is_outdated: bool) -> serde_json::Value {
@@ -57,13 +57,12 @@ impl Reached {
         offset.is_some_and(|offset| *offset >= position.number)
     }
 
-    /// Whether it is at least as far as another in every shard.
+    /// Whether no shard is behind `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.0.len() == other.0.len() && self.0.iter().zip(&other.0).all(|(own, at)| own >= at)
     }
 
-    /// The lag of rows that were read after this was noted. What was committed meanwhile counts, so
-    /// that the rows are never older than this says.
+    /// An upper bound on the lag of rows read after this snapshot. Events committed since count as missing.
     pub(crate) fn lag(&self, build: &Build, feed: &dyn Feed, clock: &dyn Clock) -> Lag {
         let mut events = 0;
         let mut oldest_us: Option<i64> = None;

@@ -40,17 +40,17 @@ impl ViewCode {
     }
 }
 
-/// What a node can fill. A standby repeats it as its heartbeat.
+/// The views that a node can project. Non-writer nodes renew it as their heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
     pub(crate) node: String,
-    /// The shards that it reads from its own disk.
+    /// The shards with a replica on the node.
     pub(crate) replicas: BTreeSet<ShardId>,
-    /// Its scoped views.
+    /// The node's scoped views.
     pub(crate) views: BTreeMap<String, ViewCode>,
 }
 
-/// The shards of one build that standbys fill. The writer fills the others.
+/// The shards of one view build that the writer delegates to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Loan {
     /// The fencing token, which is random.
@@ -74,7 +74,7 @@ impl Loan {
     }
 }
 
-/// A standby's right to commit to a build.
+/// A non-writer node's right to commit to a view build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Borrowed {
     pub(crate) loan: u64,
@@ -85,11 +85,11 @@ pub(crate) struct Borrowed {
 #[derive(Debug, Default)]
 pub(crate) struct Sharing {
     loan: Mutex<Option<Arc<Loan>>>,
-    /// Set in the copy of a build that a standby fills. Queries never use that copy.
+    /// Set in the `Build` that a loan holder's projectors use. Queries use a separate instance.
     pub(crate) borrowed: Option<Borrowed>,
     /// A commit has found that the loan is over.
     pub(crate) is_recalled: AtomicBool,
-    /// The calls to its projectors that are under way, which lending would interrupt.
+    /// The number of in-flight projector calls, which lending would interrupt.
     pub(crate) calls: watch::Sender<usize>,
 }
 
@@ -102,7 +102,7 @@ impl Sharing {
         *self.loan.lock() = loan.map(Arc::new);
     }
 
-    /// On a node that fills the build, whether it does so in this shard.
+    /// Whether `shard` is assigned to this node. Valid only on the writer or a loan holder.
     pub(crate) fn holds(&self, shard: ShardId) -> bool {
         let holder = self
             .loan()
@@ -111,15 +111,15 @@ impl Sharing {
     }
 }
 
-/// What a holder's transaction has done to a build. It is stored in that transaction, for the writer.
+/// Describes a loan holder's transaction to the writer. It is stored in that transaction.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) build: BuildId,
     pub(crate) moves: Vec<OffsetMove>,
     pub(crate) rows: Vec<Noted>,
-    /// How often rows have changed without an offset.
+    /// The number of updates that changed rows without moving an offset.
     pub(crate) out_of_turn: u64,
-    /// By how much the number of dead letters has changed, and that of those whose events were too new.
+    /// Deltas of the dead-letter counts: all, and those for events too new to read.
     pub(crate) letters: [i64; 2],
     pub(crate) notes: Vec<Note>,
     pub(crate) picks: Vec<(Slot, Pick)>,

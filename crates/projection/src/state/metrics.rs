@@ -45,7 +45,6 @@ const CHECKS_TOTAL: &str = "phalanx_projection_checks_total";
 /// `projection`.
 const DIFFERENCES_TOTAL: &str = "phalanx_projection_differences_total";
 
-/// What the writer counts.
 #[derive(Debug)]
 pub(crate) struct WriterMetrics {
     commit_seconds: Histogram,
@@ -96,12 +95,10 @@ impl WriterMetrics {
     }
 }
 
-/// Counts a file that is damaged.
 pub(crate) fn damaged() {
     counter!(DAMAGE_TOTAL).increment(1);
 }
 
-/// Counts a check by its result.
 pub(crate) fn checked(result: &'static str) {
     counter!(CHECKS_TOTAL, "result" => result).increment(1);
 }

@@ -1,8 +1,8 @@
 //! Which purges a store knows of, and which builds may still hold what they remove.
 //!
 //! A build's *horizon* is the last purge record of each shard that the store knew when the build was created. The
-//! build reads only from replicas that have applied it, and these hide what it lists. Invariant: a build holds
-//! nothing of an aggregate whose purge record lies within its horizon.
+//! build reads only from replicas that have applied it, which hide the purged aggregates. Invariant: a build
+//! holds nothing of an aggregate whose purge record lies within its horizon.
 
 use std::collections::BTreeMap;
 
@@ -56,16 +56,16 @@ impl FromIterator<(ShardId, u64)> for Positions {
 /// Positions of purge records. Stored as JSON: never rename a field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Purges {
-    /// The last ones that were read.
+    /// The last purge records read.
     pub(crate) noted: Positions,
-    /// The last ones that list an aggregate of each type.
+    /// By aggregate type, the last purge records affecting it.
     by_type: BTreeMap<String, Positions>,
-    /// The last ones whose aggregates have left the store.
+    /// The last purges completed in this store.
     pub(crate) done: Positions,
 }
 
 impl Purges {
-    /// The purge records among those of a shard.
+    /// Collects the purge records in `records`.
     pub(crate) fn among(shard: ShardId, records: &[Record]) -> Self {
         let mut found = Self::default();
         for record in records {
@@ -106,8 +106,7 @@ impl Purges {
         !self.done.covers(&self.noted)
     }
 
-    /// Whether one beyond `horizon` lists an aggregate of a type that the projection subscribes to. Without a
-    /// definition, that may be any type.
+    /// Whether a purge after `horizon` affects a type that `definition` subscribes to (any type if `None`).
     pub(crate) fn concern(
         &self,
         horizon: &Positions,

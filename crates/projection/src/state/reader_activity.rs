@@ -28,7 +28,7 @@ struct Inner {
     began: Instant,
     /// Milliseconds from `began` to the last read; 0 before the first.
     last_read_ms: AtomicU64,
-    /// The same for the last poll of a live query.
+    /// Like `last_read_ms`, for live queries only.
     polled_ms: AtomicU64,
     /// When a read last ended an idle period. Wakes sleeping projectors.
     returned: watch::Sender<Option<Instant>>,
@@ -43,7 +43,6 @@ pub(crate) struct Attention {
 }
 
 impl ReaderActivity {
-    /// Of this node, or of all nodes that share a database.
     pub(crate) fn new(is_shared: bool) -> Self {
         Self(Arc::new(Inner {
             is_shared,

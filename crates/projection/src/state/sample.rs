@@ -1,5 +1,4 @@
-//! A build's sample: a few early and recent events of each kind, with the digests of the rows that they gave.
-//! See `control::sampling`.
+//! A sample of a view's early and recent events, with digests of the resulting rows. See `control::sampling`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,32 +9,32 @@ use phalanx_actors::projection::CompiledSources;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Each kind of event has so many slots for its first records, and as many for its last ones.
+/// How many early records, and how many recent ones, are sampled per event kind.
 const LANES: u64 = 3;
 
-/// Recent records are sampled after a pause of this multiple of the time that the last sample took, within bounds.
+/// The pause between samples, as a multiple of the last sample's duration.
 const PAUSE_FACTOR: u32 = 1000;
 const MIN_PAUSE: Duration = Duration::from_secs(5);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
-/// One digest of the rows, and two of the private states. They are compared one by one, since any of them may be
-/// unstable.
+/// One digest of the rows, and two of the private states. They are compared separately, since any may be
+/// nondeterministic.
 pub(crate) type Digests = [u64; 3];
 
-/// Stored as JSON, with its parts: never rename a field.
+/// Stored as JSON, nested types included: never rename a field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sample {
-    /// The program that took it, and the view's code then.
+    /// The binary that computed the sample. `code` identifies its view code.
     pub(crate) program: u64,
     pub(crate) code: Option<u64>,
-    /// The view's source types in Rust.
+    /// The view's source aggregate types that are written in Rust.
     pub(crate) types: Vec<String>,
     pub(crate) probes: Vec<Probe>,
-    /// Of all probes together, for shared rows. `None` once one of them is erased.
+    /// The digests of all probes run together, for unscoped views. `None` once a probe's aggregate is erased.
     pub(crate) joint: Option<Digests>,
 }
 
-/// What the start of a stream and one of its records gave.
+/// The digests from projecting a stream's first records, then one picked record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Probe {
     pub(crate) slot: Slot,
@@ -51,14 +50,14 @@ pub(crate) struct Slot {
     is_last: bool,
 }
 
-/// Names a record.
+/// Identifies a sampled record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pick {
     pub(crate) stream: StreamName,
     pub(crate) sequence: u64,
 }
 
-/// The records that are to be sampled. The program's kinds of events bound their number.
+/// The records to sample, bounded by the number of event kinds.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Picks(pub(crate) BTreeMap<Slot, Pick>);
 
@@ -90,13 +89,13 @@ impl Picks {
     }
 }
 
-/// What a build's projectors have picked in this process, and when that is to be sampled.
+/// The records picked for the next sample, and when it is due.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Candidates {
     pub(crate) picks: Picks,
     batches: u64,
     sampled_batches: u64,
-    /// The most slots that were filled at a sample.
+    /// The most picks in any sample so far.
     sampled_slots: usize,
     pause_end: Option<Instant>,
 }
@@ -107,14 +106,14 @@ impl Candidates {
         self.picks.merge(picks);
     }
 
-    /// A new kind of event does not wait for the end of the pause.
+    /// Whether to resample. A new event kind skips the pause.
     pub(crate) fn is_due(&self, sample: &Sample) -> bool {
         let is_stale = self.batches > self.sampled_batches || sample.joint.is_none();
         self.picks.0.len() > self.sampled_slots
             || (is_stale && self.pause_end.is_none_or(|end| end <= Instant::now()))
     }
 
-    /// Notes a sample of `taken`, an earlier copy of these.
+    /// Records that `taken`, an earlier clone of `self`, was sampled.
     pub(crate) fn sampled(&mut self, taken: &Self, took: Duration) {
         self.sampled_batches = taken.batches;
         self.sampled_slots = self.sampled_slots.max(taken.picks.0.len());

@@ -68,7 +68,6 @@ impl StoreStatusCell {
         });
     }
 
-    /// Sets the role and the error.
     pub(crate) fn set_error(&self, state: StoreRole, reason: String) {
         self.change(|stand| {
             stand.state = state;

@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use super::build::BuildId;
 
-/// The table that a build has while a bulk load is flushed.
+/// The temporary table for flushing a bulk load.
 pub(crate) const STAGED_TABLE: &str = "__staged";
 
 /// A build's lifecycle state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BuildState {
-    /// It answers queries.
+    /// Serves queries.
     Live,
-    /// It will take the place of the live one.
+    /// Will replace the live build.
     Building,
-    /// It is obsolete and awaits removal.
+    /// Awaits removal.
     Dropped,
 }
 
@@ -40,7 +40,6 @@ impl BuildState {
     }
 }
 
-/// A build as it is stored.
 #[derive(Debug)]
 pub(crate) struct StoredBuild {
     pub(crate) id: BuildId,
@@ -51,7 +50,8 @@ pub(crate) struct StoredBuild {
 }
 
 impl StoredBuild {
-    /// Whether this definition's handlers are the ones that fill it. They may have gained a scope since.
+    /// Whether `definition` has this build's version and compatible tables. It may have become scoped
+    /// since.
     pub(crate) fn is_filled_by(&self, definition: &ProjectionDefinition) -> bool {
         let lacks_only_scope = || {
             let unscoped: Vec<_> = definition.tables.iter().map(Table::without_scope).collect();
@@ -69,11 +69,11 @@ pub(crate) struct OffsetMove {
     pub(crate) shard: ShardId,
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// The newest record that was read for it.
+    /// The newest record read in this shard.
     pub(crate) last: Option<RecordMark>,
 }
 
-/// Tells a record from the one that another history has in its place.
+/// A record's fingerprint, for detecting a diverged log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct RecordMark {
     /// The position of its first event.
