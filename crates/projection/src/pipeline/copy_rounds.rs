@@ -1,7 +1,7 @@
 //! Waits until all shards of a standby have the same part of the source's history.
 //!
 //! A standby copies in rounds, with one batch for each shard. The batches commit independently, so one shard may
-//! show an event while another lacks an earlier one. The mark that ends a batch tells how far its round goes.
+//! show an event while another lacks an earlier one. Each batch's last record states its round's progress.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -46,7 +46,7 @@ async fn reach(feed: &dyn Feed, shard: ShardId, wanted: u64) -> Option<u64> {
     }
 }
 
-/// The progress of a log that ends at `position`.
+/// The copy progress of a log that ends at `position`.
 async fn progress_at(feed: &dyn Feed, shard: ShardId, mut position: u64) -> Option<u64> {
     while position >= STANDBY_GAP {
         feed.wait_committed(shard, position - 1).await;

@@ -1,10 +1,10 @@
 //! The shards that a projector reads, merged by the times of their events.
 //!
-//! It works in turns. A turn takes in what was committed when it began, and the older events that other members
-//! then tell of, so a shard without new events holds nothing up. The offsets of all shards move in one transaction, so a restart continues the same order.
+//! Each *turn* merges the events committed at its start, plus older ones that peers then report, so idle shards block
+//! nothing. The offsets of all shards move in one transaction, so a restart continues the same order.
 //!
-//! A shard that cannot be read is waited for briefly. If its events then come too late, the build is noted as
-//! needing a rebuild. Invariant: it holds one read of each shard.
+//! A shard that cannot be read is waited for briefly. If its events then come too late, the build is noted as needing a
+//! rebuild. Invariant: at most one read per shard is buffered.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,11 +30,11 @@ use crate::state::notes::Note;
 use crate::state::purges::{Positions, Purges};
 use crate::state::stored::OffsetMove;
 
-/// A turn with an event of this age is catching up, and this node's replicas may be behind too.
+/// An event this old means that the view is catching up, so local replicas may lag too.
 const CATCH_UP_AGE_US: i64 = 2_000_000;
 /// How long a view waits for a shard that cannot be read, before it goes on with the others.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a shard is tried that fails, or that holds up the others.
+/// The retry interval for a shard that fails or blocks the merge.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
@@ -53,34 +53,34 @@ pub(super) struct Inputs {
     turn: Option<Instant>,
     ends: Ends,
     awaits_replicas: bool,
-    /// An event of a shard that was left out is late if it is older than this.
+    /// The event time reached while skipping a shard. That shard's older events are out of order.
     passed_us: Option<i64>,
     /// Whether [`Note::MergedOnStandby`] is stored or in `notes`.
     has_merged_on_standby: bool,
     /// Notes to store with the next offsets.
     notes: Vec<Note>,
-    /// Purge records that a borrowed build has read, stored likewise.
+    /// Purge records read under a loan, to store with the next offsets.
     pub(super) purges: Purges,
 }
 
-/// How well the ends of the shards are known.
+/// How reliably each shard's last position is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ends {
     /// The node may have just started, with replicas that are behind.
     Unknown,
-    /// As this node's replicas show them.
+    /// Taken from the local replicas.
     Assumed,
     /// The other members were asked in this turn.
     Confirmed,
 }
 
-/// Why a shard gives no records.
+/// Tracks a shard that returns no records.
 #[derive(Debug, Default)]
 struct Outage {
     since: Option<Instant>,
     /// After a failed read, when to try the next.
     retry_at: Option<Instant>,
-    /// Set once the view goes on without the shard: whether that may have committed events.
+    /// `Some` once the merge skips the shard; `true` if it may have unread committed events.
     left_out: Option<bool>,
 }
 
@@ -115,7 +115,7 @@ impl Inputs {
             )),
             inputs: shards.clone().zip(&stored).map(input).collect(),
             outages: shards.clone().map(|_| Outage::default()).collect(),
-            // Which shards were left out is not stored.
+            // The skipped shards are not stored, so assume all.
             was_left_out: vec![passed_us.is_some(); count],
             context,
             build,
@@ -140,7 +140,7 @@ impl Inputs {
             .get_mut(shard.checked_sub(self.shards.start)? as usize)
     }
 
-    /// Drops what is read and not taken, which may be of aggregates that the build's horizon hides by now.
+    /// Discards buffered records, whose aggregates may have been purged since.
     pub(super) fn read_again(&mut self) {
         let horizon = self.build.horizon();
         for (shard, input) in self.shards.clone().zip(&mut self.inputs) {
@@ -176,7 +176,7 @@ impl Inputs {
         is_behind
     }
 
-    /// Begins a turn unless one is under way. Returns when that began.
+    /// Begins a turn unless one is under way. Returns its start time.
     pub(super) fn begin_turn(&mut self) -> Instant {
         if self.turn.is_none() {
             for input in &mut self.inputs {
@@ -187,13 +187,13 @@ impl Inputs {
         *self.turn.get_or_insert_with(Instant::now)
     }
 
-    /// Ends the turn if all of it is taken.
+    /// Ends the turn if all its records are consumed.
     pub(super) fn end_turn(&mut self) -> bool {
         if self.inputs.iter().any(Input::is_due) {
             return false;
         }
         self.leave_turn();
-        // After a start, the ends are confirmed only once there is an event.
+        // After startup, `ends` stays `Unknown` until the first event.
         if self.ends == Ends::Assumed {
             let outages = self.outages.iter().zip(&mut self.was_left_out);
             outages.for_each(|(outage, was)| {
@@ -251,7 +251,8 @@ impl Inputs {
             .filter_map(|outage| outage.left_out)
             .max();
         if let Some((newest_us, has_events)) = newest_us.zip(left_out) {
-            // The uncommitted end of a log is concurrent with the last events before it.
+            // If the skipped shards have only uncommitted events, treat those as concurrent with the newest merged
+            // ones.
             let passed_us = Some(newest_us - if has_events { 0 } else { CATCH_UP_AGE_US });
             self.passed_us = self.passed_us.max(passed_us);
             self.notes.push(Note::Passed(self.passed_us));
@@ -337,8 +338,8 @@ impl Inputs {
         })
     }
 
-    /// Extends the turn to what the replicas here have yet to receive or to apply: after a downtime each of
-    /// them catches up at its own pace. `false` while the end of a shard is unknown and worth waiting for.
+    /// Extends the turn to events that local replicas have yet to receive or apply, since they catch up independently.
+    /// Returns `false` while the end of a shard is unknown and worth waiting for.
     ///
     /// On a standby, it always waits for uncommitted batches, which may hold older events. It does not wait for
     /// events that the source has not shipped, so it marks the build for a rebuild after the promotion.
@@ -372,7 +373,7 @@ impl Inputs {
         is_known
     }
 
-    /// Whether the turn waits for a shard that gives no records. Those that are not waited for leave the turn.
+    /// Whether the merge must wait for a shard that returns no records. Skips shards no longer worth waiting for.
     fn is_held_up(&mut self) -> bool {
         let (is_alone, mut is_held_up) = (self.count() == 1, false);
         for (input, outage) in self.inputs.iter_mut().zip(&mut self.outages) {
@@ -403,7 +404,7 @@ impl Inputs {
         moves.filter(|moved| moved.to > moved.from).collect()
     }
 
-    /// Returns the notes to store with [`Self::moves`], and counts those as stored.
+    /// Returns the notes to store with [`Self::moves`], and treats those offsets as stored.
     pub(super) fn storing(&mut self) -> Vec<Note> {
         self.stored = self.inputs.iter().map(Input::taken).collect();
         std::mem::take(&mut self.notes)
@@ -423,7 +424,7 @@ impl Inputs {
         }
     }
 
-    /// Ends when a shard may have more records: within a turn, one of those that hold it up.
+    /// Resolves when a shard may have more records. During a turn, only shards blocking the merge count.
     pub(super) fn readable(&self) -> impl Future<Output = ()> + Send + use<> {
         let awaited = |(input, outage): (&Input, &Outage)| {
             (self.turn.is_none() || (input.needs_read() && outage.since.is_some()))
@@ -450,8 +451,8 @@ impl Inputs {
 }
 
 impl Outage {
-    /// Whether the other shards wait for this one. A rebuild cannot end without the events that it has, so it
-    /// waits as long as that takes, and keeps the order.
+    /// Whether the merge waits for this shard. A rebuild needs its events anyway, so it waits indefinitely to preserve
+    /// their order.
     fn is_awaited(&mut self, build: &Build, shard: ShardId, has_events: bool) -> bool {
         let is_recent = self.since.is_some_and(|at| at.elapsed() < SHARD_TIMEOUT);
         if is_recent || (has_events && build.is_rebuild()) {
@@ -461,7 +462,7 @@ impl Outage {
             phalanx_base::warn!(
                 projection = build.name,
                 shard,
-                "a view continues without a shard that cannot be read; it is rebuilt if its events then come too late"
+                "a view continues without a shard that cannot be read; it is rebuilt if this puts events out of order"
             );
         }
         self.left_out = self.left_out.max(Some(has_events));

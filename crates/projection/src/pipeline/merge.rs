@@ -17,22 +17,24 @@ use crate::state::stored::RecordMark;
 #[derive(Debug)]
 pub(super) struct Input {
     pub(super) reader: ShardReader,
-    /// The wanted records of the last read that are not taken yet.
+    /// Relevant records that are read but not yet merged.
     records: VecDeque<Record>,
     /// The grouping of `records`.
     units: VecDeque<Unit>,
     /// The merge ends at this position. Later records may have causes that other shards do not show yet.
     pub(super) goal: u64,
-    /// Records after this position are taken only where they are older than one that is due in another shard.
+    /// The merge must reach this position. It goes further only for records older than one that another shard
+    /// must still deliver.
     pub(super) due: u64,
     /// The newest record that was read, wanted or not.
     pub(super) last: Option<RecordMark>,
 }
 
-/// What is taken at once: a record, or the wanted records of a group.
+/// Merged atomically: one record, or a transaction's relevant records.
 #[derive(Debug)]
 struct Unit {
-    /// For a group, its header's position. A reader that started after the header would not recognize the group.
+    /// For a transaction, its header's position. A reader resuming after the header would not recognize the
+    /// transaction.
     first_position: u64,
     time_us: i64,
     /// At least one.
@@ -75,7 +77,7 @@ impl Input {
         }
     }
 
-    /// Skips the next record or group.
+    /// Skips the next `Unit`.
     pub(super) fn pass(&mut self) {
         let count = self.units.pop_front().map_or(0, |next| next.records);
         self.records.drain(..count);
@@ -91,7 +93,7 @@ impl Input {
         self.taken() < self.due.min(self.goal)
     }
 
-    /// The position up to which all wanted records are taken.
+    /// The position up to which all relevant records are merged.
     pub(super) fn taken(&self) -> u64 {
         match self.units.front() {
             Some(next) => next.first_position.saturating_sub(1),
@@ -99,7 +101,7 @@ impl Input {
         }
     }
 
-    /// There is more to take once the feed has records after this position.
+    /// The merge can continue once the feed has records after this position.
     pub(super) fn awaited(&self) -> u64 {
         if self.units.is_empty() {
             self.reader.fetched()
@@ -120,8 +122,8 @@ impl Input {
     }
 }
 
-/// Takes records, oldest first, until a shard must be read or none is due. `take` gets one record,
-/// or all wanted ones of a group. What it refuses stays the next of its shard.
+/// Passes each `Unit`'s records to `take`, oldest first, until a shard needs a read or none is due. If `take`
+/// fails, those records stay queued.
 pub(super) fn take_oldest<E>(
     inputs: &mut [Input],
     mut take: impl FnMut(ShardId, &[Record]) -> Result<(), E>,

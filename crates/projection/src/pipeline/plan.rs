@@ -12,18 +12,17 @@ use crate::state::stored::{BuildState, STAGED_TABLE, StoredBuild};
 use crate::store::Store;
 use crate::store::terms::variants::lacks_variants;
 
-/// The planned builds of one projection.
 #[derive(Debug)]
 pub(crate) struct Planned {
     pub(crate) definition: Arc<ProjectionDefinition>,
     /// The build that serves queries.
     pub(crate) live: Arc<Build>,
-    /// The build that is to take its place.
+    /// The rebuild that will replace `live`.
     pub(crate) next: Option<Arc<Build>>,
     pub(crate) paused: bool,
 }
 
-/// Decides which builds answer and which are to be filled beside them.
+/// Chooses each view's live build and any rebuild.
 pub(crate) async fn plan<'d>(
     store: &mut Store,
     definitions: impl IntoIterator<Item = &'d Arc<ProjectionDefinition>>,
@@ -32,8 +31,8 @@ pub(crate) async fn plan<'d>(
     plan_builds(store, stored, definitions).await
 }
 
-/// Plans only some views, while queries may be using any build of the others. `served` names those that were served
-/// until now.
+/// Plans only `definitions`, since queries may be using other views' builds. `served` names the views that the
+/// deployment has stopped.
 pub(crate) async fn plan_some(
     store: &mut Store,
     definitions: &[Arc<ProjectionDefinition>],
@@ -91,9 +90,9 @@ async fn plan_builds<'d>(
             Some(build) => store.load(build, definition).await?,
             None => store.create(definition, BuildState::Live).await?,
         };
-        // The last writer may have deferred this, or the view was added again.
+        // Create the SQL view, which the last writer may have deferred or removed.
         store.ensure_shown(&live).await?;
-        // One that only lacks a search, its variants, a link or a scope is filled until the next one takes over.
+        // A build that only lacks a search, search variants, a link or a scope keeps advancing during the rebuild.
         let outdated = live.is_outdated() || live.tables != definition.tables;
         let (mut next, mut was_rebuilding) = (None, false);
         for build in own {
@@ -105,7 +104,8 @@ async fn plan_builds<'d>(
                     .eq(&definition.tables);
             let is_rebuild = build.state == BuildState::Building && fits;
             was_rebuilding |= is_rebuild;
-            // A writer of release 0.4.0 begins such a build, and meanwhile leaves the live one's variants behind.
+            // Release 0.4.0 rebuilds without search variants, and meanwhile lets the live build's variants go
+            // stale.
             was_rebuilding |= build.state == BuildState::Building && lacks_variants(&build.tables);
             if is_rebuild && next.is_none() && can_resume(store, &build, definition).await? {
                 next = Some(store.load(build, definition).await?);
@@ -136,8 +136,8 @@ async fn plan_builds<'d>(
     Ok(planned)
 }
 
-/// The rebuild of a view in Rust starts over in another program, whose handlers may differ. A module's goes on if a
-/// sample can show whether its sources in Rust have changed.
+/// Whether an interrupted rebuild can continue. A Rust view restarts under another binary, whose handlers may
+/// differ. A module's view continues if a sample can reveal changes in its Rust sources.
 async fn can_resume(
     store: &mut Store,
     build: &StoredBuild,

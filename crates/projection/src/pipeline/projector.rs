@@ -48,10 +48,10 @@ const UNSTORED: u64 = 2_000;
 /// How often to recheck for free disk space, or for the end of a suspension.
 const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often to recheck whether another program's sample is compared.
+/// How often to recheck `Build::awaits_comparison`.
 const COMPARISON_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A batch takes no further events after this time, or after one read of each of so many shards.
+/// A batch ends after this time, or after about `MAX_BATCH_READS` full reads.
 const BATCH_TIME: Duration = Duration::from_millis(50);
 const MAX_BATCH_READS: usize = 32;
 
@@ -59,7 +59,6 @@ const MAX_BATCH_READS: usize = 32;
 const FIRST_CHUNK_EVENTS: usize = 16;
 const MAX_CHUNK_EVENTS: usize = 1024;
 
-/// A projector's messages.
 #[derive(Debug)]
 pub(crate) enum ProjectorMessage {
     /// There may be something to do.
@@ -71,13 +70,13 @@ pub(crate) enum ProjectorMessage {
         skip: bool,
         reply: Reply<Option<Retried>>,
     },
-    /// Deletes the rows of purged aggregates, which are all that the shard lists up to `through`.
+    /// Deletes the rows of `streams`: the shard's remaining aggregates purged up to `through`.
     Erase {
         streams: Vec<StreamName>,
         through: Position,
         reply: Reply<()>,
     },
-    /// Stores notes of the build.
+    /// Updates the stored `BuildNotes`.
     Note { notes: Vec<Note>, reply: Reply<()> },
     /// Replies once the current batch is stored.
     Flush { reply: Reply<()> },
@@ -110,7 +109,7 @@ pub(crate) struct ProjectorContext {
     pub(crate) recorder: Option<Arc<dyn RetryRecorder>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timeline: Timeline,
-    /// How much a file may grow.
+    /// Limits the SQLite file's growth.
     pub(crate) room: Arc<DiskQuota>,
     pub(crate) writer: WriterHandle,
     pub(crate) workers: Workers,
@@ -120,17 +119,16 @@ pub(crate) struct ProjectorContext {
     /// The number of shards whose events are currently unavailable.
     pub(crate) missing_shards: Arc<AtomicUsize>,
     pub(crate) standing: StoreStatusCell,
-    /// Whether the rows lie on a server, which other nodes read as well.
+    /// Whether the store is PostgreSQL, which other nodes read too.
     pub(crate) is_shared: bool,
     /// The minimum time between turns while no query waits.
     pub(crate) interval: Duration,
     /// The interval while views have no readers.
     pub(crate) unread_interval: Duration,
-    /// Whether views have readers.
     pub(crate) reader_activity: ReaderActivity,
-    /// Stands for the code of the views in Rust.
+    /// Identifies this binary, and thus the code of its Rust views.
     pub(crate) program: u64,
-    /// Begins the upkeep before its next round.
+    /// Triggers `control::upkeep` early.
     pub(crate) upkeep_due: Arc<Notify>,
     pub(crate) tasks: Tasks,
 }
@@ -140,7 +138,7 @@ pub(crate) struct Projector;
 
 #[derive(Debug)]
 pub(crate) struct ProjectorState {
-    /// `None` for all.
+    /// `None` for all shards.
     shard: Option<ShardId>,
     paused: watch::Receiver<bool>,
     inputs: Inputs,
@@ -156,30 +154,30 @@ pub(crate) struct ProjectorState {
 /// What the actor does next.
 enum Next {
     Continue,
-    /// Waits for the shards that hold up the turn.
+    /// Waits for the shards that block the merge.
     AwaitShards,
     /// Waits for more events; the last turn began at this time.
     AwaitEvents(Instant),
     /// The build is suspended, or the disk is short of space.
     Blocked,
     AwaitComparison,
-    /// Nothing: this process will never read the next event.
+    /// This process can never handle the next event.
     Stop,
 }
 
-/// Why no further record joins a chunk.
+/// Why a chunk of events ends.
 enum Cut {
     Full,
-    /// The next one, at this position, is a retry of this view.
+    /// The next record is a dead-letter retry for this view.
     Retry(Retry, Position),
-    /// It needs newer code than made these rows, or a newer build and would come out of order later.
+    /// The next event is too new to decode, and the view is outdated or must preserve time order.
     TooNew(Position, String),
 }
 
 impl Actor for Projector {
     type Msg = ProjectorMessage;
     type State = ProjectorState;
-    /// With the stored offsets of all shards.
+    /// The vector holds every shard's stored offset.
     type Arguments = (ProjectorContext, Job, Vec<u64>);
 
     async fn pre_start(
@@ -249,7 +247,7 @@ impl Drop for ProjectorState {
 }
 
 impl ProjectorState {
-    /// Takes in one batch.
+    /// Projects one batch.
     async fn advance(&mut self) -> Result<Next, ProjectorError> {
         let (build, is_paused) = (&self.set.build, *self.paused.borrow());
         let limits = is_paused.then(|| build.paused_limits().unwrap_or_default());
@@ -263,7 +261,7 @@ impl ProjectorState {
             self.set.context.upkeep_due.notify_one();
             return Ok(Next::AwaitComparison);
         }
-        // Second, since the comparison may end between the two checks.
+        // Checked after `awaits_comparison`, because a comparison that ends in between may freeze the build.
         if !build.has_own_code() {
             return Ok(Next::Stop);
         }
@@ -273,7 +271,7 @@ impl ProjectorState {
         let (began, mut until) = (self.inputs.begin_turn(), Instant::now() + BATCH_TIME);
         let max_rows = max_rows(&self.set.context.reader_activity);
         let deadlines = self.pacing();
-        // A paced batch should hold the whole interval, even of a single shard.
+        // Let a paced batch read a full interval's events, even from a single shard.
         let reads = deadlines.map_or(self.inputs.count().min(MAX_BATCH_READS), |_| {
             MAX_BATCH_READS
         });
@@ -331,7 +329,7 @@ impl ProjectorState {
         is_paced.then(|| Deadlines::within(context.unread_interval))
     }
 
-    /// Decodes and handles the oldest events that are read.
+    /// Decodes and handles the oldest buffered events.
     async fn handle_chunk(&mut self) -> Result<Option<Cut>, ProjectorError> {
         let (mut events, most, definition) = (Vec::new(), self.chunk_events, &*self.set.definition);
         let is_outdated = self.set.build.is_outdated();
@@ -355,10 +353,10 @@ impl ProjectorState {
         Ok(taken.err())
     }
 
-    /// Stores what is handled, and moves each shard's offset past what is taken.
+    /// Stores the batch's changes and advances the offsets.
     async fn commit(&mut self, is_urgent: bool) -> Result<(), ProjectorError> {
         let moves = self.inputs.moves();
-        // Other nodes see only stored offsets, and a bulk load's own offsets decide when it ends.
+        // Store every offset move if other nodes depend on it, or a bulk load needs it to detect its end.
         let is_buffered = moves.iter().any(|it| {
             self.set
                 .build
@@ -395,7 +393,7 @@ impl ProjectorState {
         let stream = retry.stream;
         if (self.set.parked_among(std::iter::once(&stream)).await?).contains(&stream) {
             self.commit(true).await?;
-            // A letter without attempts remains from a crash during this same retry.
+            // Zero attempts means that a crash interrupted this same retry.
             let letter = self.set.letter_of(&stream).await?;
             if let Some(letter) =
                 letter.filter(|it| it.sequence_number == retry.sequence || it.attempts == 0)
@@ -464,7 +462,7 @@ impl ProjectorState {
             self.store_notes(vec![Note::Frozen]).await?;
             phalanx_base::info!(projection = build.name, %position, reason, "an outdated view is frozen");
         } else {
-            phalanx_base::warn!(projection = build.name, %position, reason, "a view waits for a newer build");
+            phalanx_base::warn!(projection = build.name, %position, reason, "a view is stopped at an event that only newer code can read");
         }
         *build.too_new.stop.lock() = Some(position);
         if let Some(progress) = build.progress(position.shard) {
@@ -503,7 +501,7 @@ impl ProjectorState {
     }
 }
 
-/// Appends the wanted events of one record or group, or none of them.
+/// Appends the relevant events of one record or transaction, or nothing on error.
 fn decode(
     definition: &ProjectionDefinition,
     is_outdated: bool,
@@ -524,10 +522,12 @@ fn decode(
             let (stream, sequence) = (&record.stream, record.first_sequence);
             let reason = match is_outdated {
                 true => format!(
-                    "its rows wait for the rebuild, because their code cannot read event {sequence} of {stream}"
+                    "the view is frozen until rebuilt, because its old code cannot read event {sequence} of {stream}"
                 ),
                 false => {
-                    format!("it waits for a build that reads event {sequence} of {stream}: {error}")
+                    format!(
+                        "the view waits for a build of the application that can read event {sequence} of {stream}: {error}"
+                    )
                 }
             };
             events.truncate(before);

@@ -1,7 +1,7 @@
 //! Reads one shard's committed records for a projector.
 //!
-//! A feed may end a read anywhere: pages from another node are cut by size. Invariant: what is handed out never ends
-//! inside the group of records that a transaction stored, so neither does a commit of a view.
+//! A feed may end a read anywhere: pages from another node are cut by size. Invariant: the returned records never
+//! end inside a transaction, so neither does a view's commit.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 
 use super::shared_pass::PassReader;
 
-/// The pause while the feed has not reached the horizon.
+/// How often to check whether the feed has applied the purges up to `horizon`.
 const HORIZON_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A place in a shard, outside any group.
+/// A cursor in a shard that never stops inside a transaction.
 #[derive(Debug)]
 pub(super) struct ShardReader {
     cursor: FeedCursor,
-    /// The beginning of a group whose end has not been fetched yet.
+    /// The records of a partly fetched transaction.
     held: Vec<Record>,
-    /// The build's horizon in this shard: no record is taken from a source that is behind it.
+    /// Reads only from replicas that have applied the purges up to this position.
     horizon: u64,
 }
 
@@ -51,8 +51,8 @@ impl ShardReader {
         self.cursor.position()
     }
 
-    /// The next records: about `max_bytes`, or one group that is larger. None while they are on their way from
-    /// another node, or might not be hidden yet. Those of other types may be left out.
+    /// Reads about `max_bytes`, or one larger transaction. Returns nothing while a remote fetch is pending, or the
+    /// feed may still show purged aggregates. May omit records outside `types`.
     pub(super) async fn read(
         &mut self,
         feed: &dyn Feed,
@@ -62,7 +62,7 @@ impl ShardReader {
     ) -> Result<Vec<Record>, JournalError> {
         loop {
             if self.fetched() < self.horizon && !feed.hides_through(self.shard(), self.horizon) {
-                // The feed has records, so the caller's own wait would end at once.
+                // Sleep here, or the caller would spin: the feed does have records.
                 tokio::time::sleep(HORIZON_POLL_INTERVAL).await;
                 return Ok(Vec::new());
             }

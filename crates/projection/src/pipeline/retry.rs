@@ -45,7 +45,7 @@ pub struct Retried {
 
 /// Writes retries into the cluster's log.
 pub trait RetryRecorder: Debug + Send + Sync {
-    /// `false` where it records nothing, because a member may run a release that cannot read it.
+    /// Returns `false` without recording if a member's release may be too old to read the record.
     fn record<'a>(&'a self, retry: &'a Retry) -> BoxFuture<'a, Result<bool, Failure>>;
 }
 
@@ -53,7 +53,7 @@ pub trait RetryRecorder: Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct StreamPage {
     pub(crate) records: Vec<Record>,
-    /// The sequence number after them.
+    /// The sequence number after `records`.
     pub(crate) next_sequence: u64,
     /// Whether no records follow.
     pub(crate) is_last: bool,
@@ -93,22 +93,22 @@ impl StreamPage {
     }
 }
 
-/// An attempt of one dead letter.
+/// One retry of a dead letter.
 pub(super) struct Attempt<'a> {
     set: &'a mut WorkingSet,
     retry: Retry,
     letter: StoredDeadLetter,
-    /// The position up to which the aggregate's events were passed over.
+    /// The position up to which the aggregate's events were skipped.
     until: u64,
     /// Whether the retry is in the log; `None` until recording is tried.
     is_recorded: Option<bool>,
-    /// The next event.
+    /// The next event's sequence number.
     sequence: u64,
     handled: u64,
 }
 
 impl<'a> Attempt<'a> {
-    /// With `skip`, without the event that the letter names. The working set must have nothing to store.
+    /// `skip` omits the failed event. `set` must have no pending changes.
     pub(super) fn new(
         set: &'a mut WorkingSet,
         (stream, letter): (StreamName, StoredDeadLetter),
@@ -153,7 +153,7 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// Handles the events that wait, a page in each transaction. Gives the reason if one is refused.
+    /// Handles the blocked events, one page per transaction. Returns the reason if one fails.
     async fn replay(&mut self) -> Result<Option<String>, ProjectorError> {
         loop {
             let (page, events) = self.next_page().await?;
@@ -178,7 +178,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Brings a state up to date, in one transaction. Only its last row counts.
+    /// Replays a state view's aggregate in one transaction. Only the final state must give a valid row.
     async fn refold(&mut self) -> Result<Option<String>, ProjectorError> {
         self.sequence = 1;
         let mut refused = None;
@@ -228,7 +228,7 @@ impl<'a> Attempt<'a> {
         Ok(reason)
     }
 
-    /// Stores the changes of `done` events, and what is left of the letter.
+    /// Stores the changes of `done` events, and updates or deletes the dead letter.
     async fn commit(
         &mut self,
         done: usize,
@@ -243,7 +243,7 @@ impl<'a> Attempt<'a> {
                 None => false,
             });
         }
-        // The order of a scoped view's events is the same as without a letter.
+        // In a scoped view, a late retry gives the same rows unless it skips an event.
         let differs = self.retry.is_skip || !self.set.definition.is_scoped();
         let update = &mut self.set.update;
         if has_moved && differs && self.is_recorded == Some(true) {

@@ -3,7 +3,8 @@
 //! A *pass* caches one shard's most recently read pages. The first reader at its end fetches the next page, after a
 //! bounded wait for readers that still need the oldest. A reader that finds no suitable page begins another pass.
 //!
-//! Invariant: a reader gets only pages that have all records of its types, and were read under its horizon or a later one.
+//! Invariant: a reader gets only pages that have all records of its types, and were read under its purge horizon or a
+//! later one.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,20 +20,20 @@ use tokio::time::Instant;
 
 use crate::state::build::Build;
 
-/// A pass's cache size, summed over all shards.
+/// The size of one `Pass` per shard, in total.
 const WINDOW_BYTES: usize = 16 << 20;
-/// A projector's longest wait for others. It earns that time back while it does not wait.
+/// A projector's longest wait for slower readers. The allowance refills while it is not waiting.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Readers do not join at an older page, which may show aggregates erased since.
+/// New readers do not start at older cached pages, which may show aggregates erased since.
 const MAX_JOIN_AGE: Duration = Duration::from_secs(2);
 
-/// The passes of a store.
+/// A store's shared caches of log pages.
 #[derive(Debug)]
 pub(crate) struct Passes {
     by_shard: Mutex<HashMap<ShardId, Vec<Weak<Pass>>>>,
     max_pages: usize,
-    /// A reader at most this many events behind in a shard reads alone.
+    /// A reader at most this many events behind in a shard bypasses the cache.
     min_lag: u64,
 }
 
@@ -52,7 +53,6 @@ struct Member {
     position: AtomicU64,
 }
 
-/// What a reader asks for.
 #[derive(Debug)]
 struct Request {
     after: u64,
@@ -93,7 +93,7 @@ impl Page {
     }
 
     fn read(&self, request: &Request, cursor: &mut FeedCursor) -> Vec<Record> {
-        // A cursor's selection holds for one list of types.
+        // Cursors cache index lookups by type, so copy one only if the types match.
         match self.end.next_index() {
             _ if self.request.types == request.types => cursor.clone_from(&self.end),
             Some(index) => cursor.advance(self.end.position(), index),
@@ -117,7 +117,7 @@ impl Pass {
         }
     }
 
-    /// Whether a page after `position` would evict one that a member needs.
+    /// Whether a page after `position` would evict one that another reader needs.
     fn is_full_at(&self, position: u64, max_pages: usize) -> bool {
         let (pages, members) = (self.pages.lock(), self.members.lock());
         let mut members = members.iter().filter_map(Weak::upgrade);
@@ -177,7 +177,7 @@ impl Passes {
     }
 }
 
-/// One projector's access to the passes.
+/// One projector's access to the shared page caches.
 #[derive(Debug)]
 pub(super) struct PassReader {
     passes: Arc<Passes>,
@@ -205,7 +205,7 @@ impl PassReader {
                 > self.passes.min_lag
     }
 
-    /// [`Feed::fetch_types`], from a feed that hides what is purged up to `horizon`.
+    /// [`Feed::fetch_types`] through the cache. `feed` must have applied the purges up to `horizon`.
     pub(super) async fn fetch(
         &mut self,
         feed: &dyn Feed,
@@ -250,7 +250,7 @@ impl PassReader {
                 }
             };
             member.position.store(cursor.position(), Ordering::Relaxed);
-            // The pages are freed with the last member.
+            // Leave the `Pass` near the log's end: its last reader frees the pages.
             if self.shares(feed, cursor) {
                 self.joined.insert(shard, Arc::clone(&member));
             }

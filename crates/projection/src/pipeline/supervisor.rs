@@ -4,7 +4,7 @@
 //! never gives up, since the cause (a full disk, a corrupt shard) may be fixed while the node runs.
 //!
 //! Invariant: no build has two projectors for one shard, nor one for a shard that another node holds. A loan is
-//! recalled before its build is left, and before a message goes to one of its shards.
+//! recalled when its build is stopped, and before a message goes to one of its shards.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -30,13 +30,12 @@ const TASK: &str = "projector-supervisor";
 /// The longest pause before a restart; also the pause while the store cannot be read.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
-/// How long a build is not lent after it was recalled for a message: more are likely to follow.
+/// After recalling a loan to deliver a message, wait this long to lend again: more messages are likely.
 const LEND_DELAY: Duration = Duration::from_secs(3);
 
-/// The supervisor's messages.
 #[derive(Debug)]
 pub(crate) enum SupervisorMessage {
-    /// Fill a build.
+    /// Start a build's projectors.
     Fill {
         build: Arc<Build>,
         paused: watch::Receiver<bool>,
@@ -47,7 +46,7 @@ pub(crate) enum SupervisorMessage {
         shard: ShardId,
         message: ProjectorMessage,
     },
-    /// Recall a build's loan, and make this one unless the build is needed here.
+    /// Recall a build's current loan, then grant `loan` unless this node needs the projectors.
     Lend {
         build: BuildId,
         loan: Option<Loan>,
@@ -69,7 +68,7 @@ pub(crate) enum SupervisorMessage {
 pub(crate) struct Job {
     pub(super) build: Arc<Build>,
     pub(super) definition: Arc<ProjectionDefinition>,
-    /// `None` for all.
+    /// `None` for all shards.
     pub(super) shard: Option<ShardId>,
     pub(super) paused: watch::Receiver<bool>,
     /// The workers that the build's projectors share.
@@ -88,7 +87,7 @@ impl Job {
         shards.filter_map(move |(shard, progress)| is_own(shard).then_some(progress))
     }
 
-    /// Grows with every event that is taken in.
+    /// The sum of the handled positions, for detecting progress.
     fn reached(&self) -> u64 {
         let reached = self.progress().map(Progress::handled);
         reached.fold(0, u64::saturating_add)
@@ -111,13 +110,13 @@ struct Running {
 pub(crate) struct SupervisorState {
     context: ProjectorContext,
     running: HashMap<ActorId, Running>,
-    /// Builds that are filled. One that was left and loaded again is another one.
+    /// The builds being projected. A reloaded `Build` counts as different, despite its id.
     filled: Vec<Filled>,
 }
 
 #[derive(Debug)]
 struct Filled {
-    /// For all shards.
+    /// The template for each shard's job.
     job: Job,
     lend_after: Instant,
 }
@@ -233,7 +232,7 @@ impl SupervisorState {
                 let _gone = reply.send(());
             }
             SupervisorMessage::LeaveAll { reply } => {
-                // Holders go on until the next writer recalls their loans.
+                // Loan holders continue until the next writer recalls their loans.
                 self.filled.clear();
                 self.stop(|_| true).await;
                 let _gone = reply.send(());
@@ -277,8 +276,7 @@ impl SupervisorState {
             .any(|filled| Arc::ptr_eq(&filled.job.build, build))
     }
 
-    /// Whether there is a projector for a job. While one waited to be started again, its build may have been
-    /// left and filled anew.
+    /// Whether `job` has a projector. The entire build may have been restarted during a backoff.
     fn runs(&self, job: &Job) -> bool {
         let same = |running: &Running| {
             Arc::ptr_eq(&running.job.build, &job.build) && running.job.shard == job.shard
@@ -332,7 +330,7 @@ impl SupervisorState {
         self.start_all(myself, &job).await
     }
 
-    /// Returns whether this node had lent the build. A recall that fails costs it the writer lock.
+    /// Returns whether this node had lent the build. A failed recall releases the writer lock.
     async fn recall(&self, build: &Arc<Build>) -> bool {
         let is_lent = build.sharing.borrowed.is_none() && build.sharing.loan().is_some();
         if is_lent {
@@ -419,7 +417,7 @@ impl SupervisorState {
             }
         };
         set_stopping(true);
-        // Each stores or abandons its current batch. An error means that it has ended already.
+        // Each projector stores or abandons its current batch. An error means that it has ended already.
         let _ended = join_all(
             left.iter()
                 .map(|(_, it)| it.actor.stop_and_wait(None, None)),

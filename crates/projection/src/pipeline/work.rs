@@ -24,8 +24,8 @@ use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::server::{ShardEnd, WriterLock};
 use crate::store::purges::Inventory;
 
-/// A projector ends a batch at this many changed rows, and the writer a transaction: a query may be waiting for
-/// the next one. Without readers, larger ones write a hot row less often.
+/// The row limit of batches and transactions, so that queries wait only briefly. It is higher without readers,
+/// so hot rows are written less often.
 pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
     if reader_activity.is_gone() {
         16_384
@@ -45,23 +45,23 @@ pub(crate) fn far_behind_events(buffer_bytes: usize) -> u64 {
 /// What is stored together for one build.
 #[derive(Debug, Default)]
 pub(crate) struct Update {
-    /// For each shard of its events, the stored offset that they begin at and the one that they lead to.
+    /// The offset move for each shard that advanced.
     pub(crate) moves: Vec<OffsetMove>,
     /// Holds the changed rows. The reply returns it.
     pub(crate) workspace: Option<Box<Workspace>>,
-    /// The dead letters of these aggregates are stored or deleted, in this order.
+    /// Dead letters to store, or delete if `None`, in order.
     pub(crate) letters: Vec<(StreamName, Option<StoredDeadLetter>)>,
     pub(crate) notes: Vec<Note>,
-    /// Of a borrowed build, for its report.
+    /// Sample candidates for a loan holder's `Report`.
     pub(crate) picks: Picks,
     pub(crate) purges: Purges,
-    /// The events that were handled.
+    /// The number of events handled.
     pub(crate) events: u64,
-    /// Rows change without an offset, as in the retry of a dead letter.
+    /// Rows change without moving an offset, as in the retry of a dead letter.
     pub(crate) is_out_of_turn: bool,
-    /// Its sender has more to do, so it does not wait for other batches.
+    /// Commit without waiting for other batches, because the projector has more work.
     pub(crate) is_urgent: bool,
-    /// Nobody waits for it, so the writer may pause in its transaction until then.
+    /// If set, the view has no readers, and the writer may throttle the transaction until then.
     pub(crate) paced_until: Option<tokio::time::Instant>,
 }
 
@@ -82,18 +82,18 @@ impl Batch {
     }
 }
 
-/// The rows of keys, and those of each scan.
+/// The rows found by key, and by each scan.
 pub(crate) type Found = (Vec<Loaded>, Vec<Vec<Loaded>>);
 
-/// What a projector reads. The writer's own connection is the only one that is sure to see the last commit.
+/// A projector's read. It goes through the writer, since only that connection is sure to see the last commit.
 pub(crate) enum Read {
-    /// The rows of these keys, and those of the first scans.
+    /// Reads `keys`, and as many of `scans` as the prefetch limit allows.
     Rows {
         keys: Vec<(usize, Key)>,
         scans: Vec<Scan>,
         reply: oneshot::Sender<Outcome<Found>>,
     },
-    /// Those of the aggregates that have a dead letter.
+    /// Finds which of `streams` have a dead letter.
     Parked {
         streams: HashSet<StreamName>,
         reply: oneshot::Sender<Outcome<HashSet<StreamName>>>,
@@ -104,7 +104,7 @@ pub(crate) enum Read {
     },
 }
 
-/// What else the writer does, each in a transaction of its own.
+/// The writer's control operations, each in its own transaction.
 pub(crate) enum Control {
     /// Creates the next build: empty, or in PostgreSQL a copy.
     Create {
@@ -121,7 +121,7 @@ pub(crate) enum Control {
     Drop {
         build: Arc<Build>,
     },
-    /// Reads a build's stored offsets. Also loads its horizon and notes.
+    /// Reads a build's stored offsets. Also loads its purge horizon and notes.
     Offsets {
         build: Arc<Build>,
         reply: oneshot::Sender<Result<Vec<u64>, StoreError>>,
@@ -131,7 +131,7 @@ pub(crate) enum Control {
         paused: bool,
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// Plans the builds of views that a deployment has added or changed. `stopped` are filled no further.
+    /// Plans the builds of views that a deployment has added or changed. `stopped` no longer have projectors.
     Plan {
         stopped: Vec<Arc<Build>>,
         definitions: Vec<Arc<ProjectionDefinition>>,
@@ -170,16 +170,15 @@ pub(crate) enum Control {
     },
     Purge(PurgeWork),
     Loans(LoanWork),
-    /// The final request: `builds` will not be filled any further.
+    /// The final request. The projectors of `builds` have stopped.
     Close {
         builds: Vec<Arc<Build>>,
         reply: oneshot::Sender<()>,
     },
 }
 
-/// What the writer does for a purge.
 pub(crate) enum PurgeWork {
-    /// Adds to the purges that are known, or done.
+    /// Records purges as seen or completed.
     Note {
         purges: Purges,
         reply: oneshot::Sender<Result<(), StoreError>>,
@@ -187,22 +186,22 @@ pub(crate) enum PurgeWork {
     Inventory {
         reply: oneshot::Sender<Result<Inventory, StoreError>>,
     },
-    /// Removes a build that no projection uses, and `with_view` the view for SQL tools of its name.
+    /// Drops an unused build, and its SQL view if `with_view` is set.
     Drop {
         build: StoredBuild,
         with_view: bool,
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// Rewrites what may hold deleted rows, for as long as `wanted` lives.
+    /// Compacts storage to remove deleted rows' bytes. Dropping the `Arc` behind `wanted` cancels it.
     Compact {
         wanted: Weak<()>,
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
 }
 
-/// What the writer does for loans. After a failure it drops the reply.
+/// Requests for sharing shards between nodes. On failure, the writer drops `reply`.
 pub(crate) enum LoanWork {
-    /// Renews a standby's offer, and forgets the builds that are not `filled`.
+    /// Renews this node's offer, and drops cached state for builds not in `filled`.
     Offer {
         offer: Offer,
         filled: Vec<BuildId>,
@@ -217,12 +216,12 @@ pub(crate) enum LoanWork {
         loan: Loan,
         reply: oneshot::Sender<()>,
     },
-    /// Afterwards the build shows all that its holders have committed.
+    /// Ends the loan, and publishes everything that its holders committed.
     Recall {
         build: Arc<Build>,
         reply: oneshot::Sender<()>,
     },
-    /// Takes reports, and says whether there may be more.
+    /// Consumes loan holders' reports; replies whether more may remain.
     Collect { reply: oneshot::Sender<bool> },
 }
 
@@ -305,7 +304,6 @@ impl WriterHandle {
         answer.await.ok()
     }
 
-    /// Hands over a step of a purge and waits for its result.
     pub(crate) async fn purge<T>(
         &self,
         work: impl FnOnce(oneshot::Sender<Result<T, StoreError>>) -> PurgeWork,
@@ -314,7 +312,7 @@ impl WriterHandle {
         done.unwrap_or(Err(StoreError::Stopping))
     }
 
-    /// Hands over work on loans and waits for its result; `None` if it failed.
+    /// Sends `work` and awaits its result; `None` on failure.
     pub(crate) async fn loans<T>(
         &self,
         work: impl FnOnce(oneshot::Sender<T>) -> LoanWork,
@@ -322,7 +320,7 @@ impl WriterHandle {
         self.ask(|reply| Control::Loans(work(reply))).await
     }
 
-    /// Stores the purge records among those of a shard. A reader calls it before its offset passes them.
+    /// Stores any purge records in `records`. Call it before the offset passes them.
     pub(crate) async fn note_purges(
         &self,
         shard: ShardId,
@@ -346,7 +344,7 @@ impl WriterHandle {
 
     /// Queues a build for removal.
     pub(crate) async fn drop_build(&self, build: Arc<Build>) {
-        // A writer that is gone leaves it to the next start.
+        // If the writer is gone, the next startup drops the build.
         let _gone = self
             .sender
             .send(Work::Control(Control::Drop { build }))

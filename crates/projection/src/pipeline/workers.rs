@@ -1,7 +1,7 @@
 //! Shares the processor among the projectors whose handlers take long.
 //!
-//! Handlers run in turns, on blocking threads. No one build takes all workers, nor do all rebuilds together, so a
-//! live view and commands find a worker and a module's engine free.
+//! Handlers run in turns, on blocking threads. Neither one view build nor all rebuilds together may occupy every
+//! worker. That leaves a worker for live views, and a JavaScript engine for commands.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use phalanx_actors::projection::{DecodedEvent, Slice, Workspace};
 use phalanx_base::util::blocking;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// No further event is begun in a turn after this time.
+/// The time slice, checked between events.
 const TURN_TIME: Duration = Duration::from_millis(10);
 
 /// The workers of a node. Cheap to clone.
@@ -56,7 +56,7 @@ impl Workers {
     }
 }
 
-/// The use of a worker.
+/// A time slice on a worker.
 #[derive(Debug)]
 pub(crate) struct Turn {
     until: Instant,
@@ -86,9 +86,9 @@ pub(crate) struct Job {
     pub(crate) events: Vec<DecodedEvent>,
     /// The index of the next event.
     pub(crate) next: usize,
-    /// Aggregates with a dead letter, whose events are passed over.
+    /// Aggregates with a dead letter, whose events are skipped.
     pub(crate) parked: HashSet<StreamName>,
-    /// The time that its handlers have taken.
+    /// Time spent in handlers.
     pub(crate) busy: Duration,
 }
 

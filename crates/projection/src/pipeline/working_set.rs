@@ -36,9 +36,9 @@ pub(super) struct WorkingSet {
     /// The workers that the build's projectors share.
     share: Arc<Semaphore>,
     cache_rows: usize,
-    /// What is not stored yet. Its workspace is missing while that is empty or in use.
+    /// The pending changes. `workspace` is `None` while the cache is empty or in use.
     pub(super) update: Update,
-    /// The time that the handlers of the last events have taken.
+    /// Time spent in handlers for the last chunk.
     pub(super) busy: Duration,
 }
 
@@ -65,7 +65,7 @@ impl WorkingSet {
         }
     }
 
-    /// An upper bound on the rows and letters that are not stored.
+    /// An upper bound on pending rows and dead letters.
     pub(super) fn changed(&self) -> usize {
         let rows = self.update.workspace.as_ref().map_or(0, |it| it.changed());
         rows + self.update.letters.len()
@@ -117,7 +117,7 @@ impl WorkingSet {
                 }
             }
             if let Some((event, reason)) = job.events.get(job.next).zip(refusal) {
-                // The letter of an erasure is a new one.
+                // A failed erasure gets a fresh dead letter, so delete the old one.
                 if !job.parked.insert(event.stream.clone()) && event.is_erasure() {
                     self.update.letters.push((event.stream.clone(), None));
                 }
@@ -150,7 +150,7 @@ impl WorkingSet {
         Ok((if refused.is_some() { job.next } else { count }, refused))
     }
 
-    /// Runs a job to its end, or to an event that is refused for the reason given.
+    /// Runs a job until it ends or an event fails. Returns any failure's reason.
     async fn run(&self, mut job: Job) -> Result<(Job, Option<String>), ProjectorError> {
         let is_slow = self.busy > QUICK_TIME || job.left() > QUICK_EVENTS;
         let mut turn: Option<Turn> = None;
@@ -186,7 +186,7 @@ impl WorkingSet {
             wanted = wants.clone();
             let (keys, scans) = wants;
             if self.build.is_rebuild() {
-                // The read may wait for the flush of a bulk load.
+                // Release the worker: the read may wait for a bulk load's flush.
                 drop(turn.take());
             }
             let read =
@@ -202,7 +202,7 @@ impl WorkingSet {
         Ok((job, None))
     }
 
-    /// Those of the aggregates that have a dead letter, stored or not.
+    /// Finds which of `streams` have a dead letter, stored or pending.
     pub(super) async fn parked_among(
         &self,
         streams: impl Iterator<Item = &StreamName>,
@@ -235,7 +235,7 @@ impl WorkingSet {
         .await
     }
 
-    /// Stores the update, and waits until it is.
+    /// Waits until the writer has stored or buffered the update.
     pub(super) async fn commit(&mut self) -> Outcome<()> {
         let update = std::mem::take(&mut self.update);
         self.update.workspace = self.context.writer.store(&self.build, update).await?;

@@ -45,26 +45,24 @@ use crate::store::sqlite::disk_quota::DiskQuota;
 
 /// The maximum number of requests received between two commits.
 const MAX_GROUP: usize = 256;
-/// Rows of a small batch, at most.
+/// The most rows in a small batch.
 const SMALL_ROWS: usize = 256;
 
 /// The longest wait for batches from projectors that woke together.
 const BATCH_WINDOW: Duration = Duration::from_millis(50);
 
-/// Without waiting queries or subscribers, SQLite commits are spaced by this multiple of their duration ...
+/// Without waiting queries or subscribers, SQLite commits are spaced by this multiple of their duration.
 const TIME_PER_COMMIT_TIME: u32 = 16;
-/// ... but are at most so many intervals apart, and no further than this unless the interval is.
+/// Caps on commit spacing, in commit intervals and in time. Spacing is never below one interval.
 const MAX_INTERVALS: u32 = 4;
 const MAX_SPACING: Duration = Duration::from_millis(60);
 
-/// How the writer works.
 #[derive(Debug, Clone)]
 pub(crate) struct WriterOptions {
     /// The minimum time between commits while no query waits.
     pub(crate) interval: Duration,
-    /// Whether views have readers.
     pub(crate) reader_activity: ReaderActivity,
-    /// The memory of all bulk loads; 0 for none.
+    /// The memory budget of all bulk loads; 0 disables them.
     pub(crate) buffer_bytes: usize,
     pub(crate) feed: Arc<dyn Feed>,
     pub(crate) room: Arc<DiskQuota>,
@@ -79,7 +77,7 @@ struct Commit {
 }
 
 impl Commit {
-    /// The time from its start to that of the next. A commit writes each changed page, so under load fewer
+    /// The time from this commit's start to the next one's. A commit writes each changed page, so under load fewer
     /// and larger ones cost much less.
     fn spacing(&self, interval: Duration) -> Duration {
         let wanted = (self.ended - self.began) * TIME_PER_COMMIT_TIME;
@@ -95,9 +93,9 @@ pub(crate) struct Writer {
     ledgers: HashMap<BuildId, Ledger>,
     /// At most one for each build. Unlike ledgers, they outlive a failed transaction.
     loads: Vec<BulkLoad>,
-    /// Their flushes pause until this time.
+    /// No bulk load is flushed before this time.
     flush_at: Instant,
-    /// The builds whose reports this node takes.
+    /// The builds with shards lent to other nodes.
     lent: HashMap<BuildId, Arc<Build>>,
     /// See [`WriterHandle::take_purge_notice`].
     purge_notice: Arc<AtomicBool>,
@@ -110,7 +108,7 @@ pub(crate) struct Writer {
     waiting: watch::Receiver<usize>,
     options: WriterOptions,
     metrics: WriterMetrics,
-    /// A handler may fail for millions of aggregates.
+    /// Throttled, since a handler may fail for millions of aggregates.
     letter_log: LogThrottle,
 }
 
@@ -209,7 +207,7 @@ impl Writer {
             Some(last) if self.options.reader_activity.is_gone() && now - last.ended > together => {
                 now + together
             }
-            // Neither queries at other nodes nor change subscribers can hurry it.
+            // Use the minimum interval: remote queries and change subscribers cannot request an early commit.
             Some(last) if self.store.is_shared() || self.options.reader_activity.is_followed() => {
                 last.began + self.options.interval
             }
@@ -219,7 +217,7 @@ impl Writer {
         self.pending.push(batch);
     }
 
-    /// Commits all small batches, or some of the others: first that of the build which has waited longest.
+    /// Alternates between committing all small batches and some large ones, starting with the longest-waiting build.
     async fn commit_next(&mut self) {
         let is_small = |batch: &Batch| batch.rows() <= SMALL_ROWS;
         let served = |batch: &Batch| {
@@ -272,13 +270,13 @@ impl Writer {
         while !self.pending.is_empty() {
             self.commit_next().await;
         }
-        // In a database that nodes share, no offset is ever behind.
+        // A shared database already stores every offset move.
         if self.store.is_shared() {
             return;
         }
         let mut batches = Vec::new();
         for build in builds.into_iter().filter(|build| !build.is_unknown()) {
-            // After an error they are read again, which costs time and nothing else.
+            // On error, the events are merely reread later.
             let Ok((ledger, _)) = self.ledger(&build).await else {
                 continue;
             };
@@ -350,7 +348,7 @@ impl Writer {
         let mut builds: Vec<BuildId> = batches.iter().map(|batch| batch.build.id).collect();
         builds.sort_unstable();
         builds.dedup();
-        // A node stops the projectors of one kind before it starts those of the other.
+        // Own and borrowed builds never mix: a node stops one kind before starting the other.
         let committed = if batches.iter().any(|it| it.build.sharing.borrowed.is_some()) {
             Box::pin(self.try_commit_borrowed(&mut batches)).await
         } else {
@@ -381,7 +379,7 @@ impl Writer {
             }
             build.handled.fetch_add(update.events, Ordering::Relaxed);
             self.metrics.handled(&build.name, update.events);
-            // A projector that is gone will begin where the offset is.
+            // If the projector is gone, its successor starts from the stored offset.
             let _gone = reply.send(Ok(update.workspace));
         }
     }
@@ -413,7 +411,7 @@ impl Writer {
         Ok((ledger, &mut self.store))
     }
 
-    /// Writes all of a build's batches but their offsets.
+    /// Writes a build's batches, except for their offsets.
     async fn write(&mut self, build: &Build, batches: &mut [Batch]) -> Result<(), StoreError> {
         let (ledger, store) = self.ledger(build).await?;
         let before = ledger.parked.digest.rows;
@@ -423,13 +421,13 @@ impl Writer {
             .iter()
             .flat_map(|batch| &batch.update.letters)
             .filter(|_| letters > before);
-        // Without the reason: it may quote the event, and no purge reaches a log.
+        // Omit the reason: it may quote the event, and log output cannot be purged.
         if let Some((stream, Some(letter))) = new.find(|(_, letter)| letter.is_some())
             && self.letter_log.is_news(&build.name)
         {
             phalanx_base::error!(
                 projection = build.name, %stream, event = letter.sequence_number, dead_letters = letters,
-                "set aside as a dead letter, which says why; this is logged at most once a minute"
+                "an event was set aside as a dead letter; list the dead letters for the reason (logged at most once a minute)"
             );
         }
         Ok(())
@@ -466,7 +464,7 @@ impl Writer {
     }
 }
 
-/// The batches of one build share statements, which matters where each of its shards has brought a few rows.
+/// Groups batches by build, so that small batches from many shards share SQL statements.
 fn by_build(batches: &mut [Batch]) -> Vec<&mut [Batch]> {
     batches.sort_by_key(|batch| batch.build.id);
     batches

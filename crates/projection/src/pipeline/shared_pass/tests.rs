@@ -46,7 +46,7 @@ impl Feed for Counting {
     }
 }
 
-/// A type, a horizon, and the milliseconds that each page takes.
+/// An aggregate type, a purge horizon, and the milliseconds per page.
 type View = (&'static str, u64, u64);
 
 async fn rebuild(passes: &Arc<Passes>, feed: &Counting, (kind, horizon, ms): View) {

@@ -1,7 +1,7 @@
 //! Divides the memory budget among bulk loads.
 //!
-//! Loads that do not fit together take turns. Run concurrently, each would be flushed many times, in transactions
-//! cut short by the others' reads.
+//! Bulk loads that do not fit together take turns. Run concurrently, each would be flushed many times, in
+//! transactions cut short by the others' reads.
 
 use super::bulk_load::{BulkLoad, Phase};
 
@@ -9,7 +9,7 @@ pub(super) fn used(loads: &[BulkLoad]) -> usize {
     loads.iter().map(BulkLoad::bytes).sum()
 }
 
-/// Starts flushing the largest load when memory is nearly full. The headroom lets the others continue until it
+/// Starts flushing the largest bulk load when memory is nearly full. The headroom lets the others continue until it
 /// is staged.
 pub(super) fn evict(loads: &mut [BulkLoad], budget: usize) {
     let is_staging = loads.iter().any(|it| matches!(it.phase, Phase::Staging(_)));
@@ -27,8 +27,8 @@ pub(super) fn evict(loads: &mut [BulkLoad], budget: usize) {
     }
 }
 
-/// The index of the load whose flush continues next. Once staged, an evicted load waits while the others need much of
-/// the memory, unless a request needs its stored rows.
+/// The index of the bulk load to flush next. An evicted one waits after staging while memory is contended, unless a
+/// request needs its stored rows.
 pub(super) fn next_flush(loads: &[BulkLoad], budget: usize) -> Option<usize> {
     let is_contended = used(loads) > budget / 4;
     loads.iter().position(|load| match load.phase {

@@ -1,7 +1,7 @@
 //! The writer's part in bulk loads: when one begins and ends, and how its flush takes turns with other work.
 //!
-//! Invariant: while a build has a load, nothing else changes its rows, offsets or dead letters, and it is neither
-//! swapped in nor lent.
+//! Invariant: while a build has a bulk load, nothing else changes its rows, offsets or dead letters, and it is
+//! neither swapped in nor lent.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,28 +19,28 @@ use crate::state::error::StoreError;
 use crate::state::notes::Note;
 use crate::store::sqlite::commit_digest;
 
-/// A transaction of a flush takes no further slice after this time, or once other work waits.
+/// A flush commits its transaction after this time, or once other work waits.
 const TRANSACTION_TIME: Duration = Duration::from_millis(250);
-/// The same while views have no readers. Each commit rewrites most pages of an index with scattered values.
+/// Longer while views have no readers, because each commit rewrites most pages of an index on scattered values.
 const UNREAD_TRANSACTION_TIME: Duration = Duration::from_secs(4);
-/// The longest pause for other work, in which a live projector can read and then commit.
+/// The longest pause between flush transactions, which lets live projectors read and commit.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
-/// How often an idle writer checks whether a load is due.
+/// How often an idle writer checks for bulk loads to flush.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a build is not buffered after it has needed its stored rows: it is likely to need them again.
+/// After a request forces a flush, delay the next bulk load this long: more such requests are likely.
 const COOLDOWN: Duration = Duration::from_secs(5);
 /// The time limit for staging at shutdown.
 const STAGING_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a request needs of its build's load.
+/// Whether a request can use the bulk load's buffer, or must flush it first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
     Buffer,
     Flush,
 }
 
-/// `None` if no load concerns it.
+/// `None` if `work` is independent of bulk loads.
 fn need(work: &Work) -> Option<(&Arc<Build>, Need)> {
     let (build, is_plain) = match work {
         Work::Batch(batch) => {
@@ -69,7 +69,7 @@ impl Writer {
         self.loads.iter_mut().find(|it| it.build.id == build.id)
     }
 
-    /// Returns the request, unless a load has absorbed it or holds it.
+    /// Returns `work`, unless a bulk load buffers it or defers it until flushed.
     pub(super) async fn divert(&mut self, work: Work) -> Option<Work> {
         if self.store.may_write().is_err() {
             self.loads.clear();
@@ -108,7 +108,7 @@ impl Writer {
         None
     }
 
-    /// Begins a load if the build has none and is far behind.
+    /// Begins a bulk load if the build has none and is far behind.
     async fn begin_load(&mut self, build: &Arc<Build>) {
         let cooldown = self
             .ledgers
@@ -175,7 +175,7 @@ impl Writer {
                 load.begin_flush();
             }
             if load.build.is_stopping.load(Ordering::Relaxed) {
-                // The supervisor waits for these projectors, which give up their batches.
+                // Fail the deferred requests, since the supervisor is waiting for their projectors to stop.
                 load.held.retain(|work| matches!(work, Work::Control(_)));
             }
         }
@@ -200,7 +200,7 @@ impl Writer {
         load.held
     }
 
-    /// Ends all loads. What is buffered is staged if time allows, and left for the next writer to apply.
+    /// Ends all bulk loads. If time allows, stages their rows for the next writer to apply.
     pub(super) async fn stage_loads(&mut self) {
         let deadline = Instant::now() + STAGING_TIMEOUT;
         while let Some(mut load) = self.loads.pop() {
@@ -230,7 +230,7 @@ impl Writer {
             false => self.options.room.lack(&load.build),
         };
         if failure.is_none() {
-            // The memory that staging has freed holds the transaction's pages, so that each is written once.
+            // Give unused buffer memory to SQLite's page cache, so that each page is written once.
             let used = load.bytes() + budget::used(&self.loads);
             let free = self.options.buffer_bytes.saturating_sub(used);
             Box::pin(self.store.set_extra_cache(free)).await;

@@ -27,7 +27,7 @@ use crate::store::staged::{SEAL, StagedTable};
 /// Bounds the work lost in a crash. Long, because each flush may rewrite all rows.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
-/// The memory of a note, with its stream's name.
+/// The estimated size of a `Note`, including its stream name.
 const NOTE_BYTES: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,19 +44,19 @@ pub(super) struct BulkLoad {
     /// The last committed phase.
     pub(super) phase: Phase,
     pub(super) rows: RowBuffer,
-    /// By shard, from the stored offset to the buffered one. Empty if an earlier writer began the load.
+    /// By shard, from the stored offset to the buffered one. Empty if an earlier writer began the bulk load.
     pub(super) moves: Vec<OffsetMove>,
     /// The build's requests that wait for the end of the flush.
     pub(super) held: Vec<Work>,
-    /// Whether a request has needed the stored rows.
+    /// Whether a request has forced the flush.
     pub(super) is_cut_short: bool,
     /// Whether it is flushed to free its memory.
     pub(super) is_evicted: bool,
     pub(super) table: StagedTable,
     notes: Vec<Note>,
-    /// Slices that have left `rows`, until they are committed.
+    /// Slices removed from `rows`, retained until their staging commits.
     slices: Vec<String>,
-    /// Each shard's end when the load began.
+    /// Each shard's commit position when the bulk load began.
     ends: Vec<u64>,
     began: Instant,
 }
@@ -124,7 +124,7 @@ impl BulkLoad {
             || self.began.elapsed() >= MAX_AGE
     }
 
-    /// Takes all of an update, or nothing.
+    /// Buffers an update atomically.
     pub(super) fn absorb(&mut self, update: &mut Update) -> Result<(), StoreError> {
         for moved in &update.moves {
             if self.moves[moved.shard as usize].to != moved.from {
@@ -186,7 +186,7 @@ impl BulkLoad {
         Ok(Phase::Applying)
     }
 
-    /// Notes that the steps up to `phase` are committed, and after the last one tells the build's readers.
+    /// Records a commit that reached `phase`. At `Done`, publishes the new offsets.
     pub(super) fn committed(&mut self, phase: Phase) {
         match (self.phase, phase) {
             (Phase::Staging(before), Phase::Staging(now)) => {

@@ -50,7 +50,7 @@ impl Writer {
                 self.loads.retain(|it| it.build.id != build.id);
                 if let Err(error) = self.drop_build(&build).await {
                     self.store.roll_back().await;
-                    phalanx_base::warn!(%error, "failed to remove an old build; the next start will");
+                    phalanx_base::warn!(%error, "failed to drop a view's old tables; retrying at the next start");
                 }
             }
             Control::Offsets { build, reply } => {
@@ -108,7 +108,7 @@ impl Writer {
         }
     }
 
-    /// Gives the build what its projectors need, and returns the offsets at which they begin.
+    /// Loads the build's metadata, and returns its projectors' starting offsets.
     async fn load_offsets(&mut self, build: &Arc<Build>) -> Result<Vec<u64>, StoreError> {
         if build.awaits_recovery.load(Ordering::Relaxed)
             && build.sharing.borrowed.is_none()
@@ -130,7 +130,7 @@ impl Writer {
         Ok(offsets)
     }
 
-    /// Begins with a new file.
+    /// Replaces the SQLite file with an empty one.
     async fn start_over(
         &mut self,
         definitions: &[Arc<ProjectionDefinition>],

@@ -1,7 +1,7 @@
 //! The writer's in-memory state of a build: its statements, offsets, notes and digests.
 //!
 //! Invariant: it equals the stored state plus the changes of the open transaction, and is discarded if that
-//! transaction fails. Under a loan that holds for the shards that this node fills.
+//! transaction fails. If nodes share the build, this applies only to this node's shards.
 
 use std::collections::HashMap;
 
@@ -26,7 +26,6 @@ use crate::store::terms::Terms;
 /// Prefetching for later events stops after this many scanned rows.
 pub(super) const MAX_PREFETCHED_ROWS: usize = 10_000;
 
-/// What the writer knows of a build.
 pub(super) struct Ledger {
     sql: Vec<TableSql>,
     terms: Vec<Terms>,
@@ -34,13 +33,13 @@ pub(super) struct Ledger {
     pub(super) offsets: Vec<u64>,
     pub(super) horizon: Positions,
     pub(super) notes: BuildNotes,
-    /// The loan under which it was loaded.
+    /// The loan that this node held when loading the ledger.
     pub(super) borrowed: Option<Borrowed>,
     /// When its last batch was stored.
     pub(super) committed: Option<Instant>,
-    /// In a file, the digest of the stored rows.
+    /// SQLite only: the digest of the stored rows.
     pub(super) tally: TableDigest,
-    /// In a file, the checksum of the build's metadata.
+    /// SQLite only: the checksum of the build's metadata.
     pub(super) what: u64,
     /// No bulk load begins before this time.
     pub(super) unbuffered_until: Option<Instant>,
@@ -83,7 +82,7 @@ impl Ledger {
         }
     }
 
-    /// The rows of the first scan, and of as many more as are worth keeping in memory.
+    /// Runs scans in order until `MAX_PREFETCHED_ROWS` is reached.
     pub(super) async fn scan(
         &self,
         store: &mut Store,
@@ -105,7 +104,7 @@ impl Ledger {
         Ok(found)
     }
 
-    /// Reads rows, which come sorted by table.
+    /// Reads rows by key. `rows` is sorted by table.
     pub(super) async fn read(
         &self,
         store: &mut Store,
@@ -125,14 +124,14 @@ impl Ledger {
         Ok(loaded)
     }
 
-    /// Writes all of these batches but their offsets. No two of them change the same row.
+    /// Writes the batches, except for their offsets. No two change the same row.
     pub(super) async fn write(
         &mut self,
         store: &mut Store,
         build: &Build,
         batches: &mut [Batch],
     ) -> Result<(), StoreError> {
-        // Removing old checksums and terms requires the old rows.
+        // Removing old checksums and search terms requires the old rows.
         let needs_old_rows =
             !store.is_shared() || !self.terms.is_empty() || build.changes.is_tracking();
         let (mut notes, mut out_of_turn) = (self.notes.clone(), 0);
@@ -159,7 +158,7 @@ impl Ledger {
                 .for_each(|note| notes.apply(note.clone()));
             out_of_turn += u64::from(update.is_out_of_turn);
         }
-        // A holder reports these instead.
+        // A loan holder sends these to the writer in its `Report` instead.
         if notes != self.notes && self.borrowed.is_none() {
             store.set_build_notes(build.id, &notes).await?;
             self.notes = notes;
@@ -235,7 +234,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Tells the build's readers of what a holder has committed.
+    /// Publishes a loan holder's commit to queries and subscribers.
     pub(super) fn publish_report(&mut self, build: &Build, report: Report) {
         self.parked.count(report.letters);
         self.parked.publish(build);
@@ -258,7 +257,7 @@ impl Ledger {
             .add(Picks(report.picks.into_iter().collect()));
     }
 
-    /// Tells the build's readers of an update that is committed.
+    /// Publishes a committed update to queries and subscribers.
     pub(super) fn publish(&mut self, build: &Build, update: &mut Update) {
         self.committed = Some(Instant::now());
         self.parked.publish(build);

@@ -1,5 +1,5 @@
-//! The writer task's part in loans: on the writing node it lends, recalls and takes reports, and on a standby it
-//! commits the batches of borrowed builds.
+//! Shard loans in the writer task. The writing node lends, recalls and collects reports; other nodes commit
+//! batches for borrowed shards.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,10 +23,12 @@ impl Writer {
                 reply,
             } => {
                 self.ledgers.retain(|build, _| filled.contains(build));
-                // The election finds out whether the session is broken.
+                // `WriterElection` detects a broken session.
                 match self.store.offer(&offer).await {
                     Ok(session) => drop(reply.send(session)),
-                    Err(error) => phalanx_base::debug!(%error, "failed to offer to fill views"),
+                    Err(error) => {
+                        phalanx_base::debug!(%error, "failed to offer to run projectors")
+                    }
                 }
             }
             _ if self.store.may_write().is_err() => {}
@@ -80,7 +82,7 @@ impl Writer {
         self.store.recall(Some(build.id)).await?;
         while self.collect().await? {}
         self.lent.remove(&build.id);
-        // The ledger does not know which aggregates got a dead letter from a holder.
+        // The cached ledger lacks the dead letters that loan holders stored.
         self.ledgers.remove(&build.id);
         build.sharing.set_loan(None);
         Ok(())
@@ -93,7 +95,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Tells this node's readers what holders have committed. Returns whether there may be more.
+    /// Publishes loan holders' commits. Returns whether more may remain.
     async fn collect(&mut self) -> Result<bool, StoreError> {
         let reports = Box::pin(self.store.take_reports()).await?;
         let has_more = reports.len() == PAGE_REPORTS;
@@ -112,7 +114,7 @@ impl Writer {
         Ok(has_more)
     }
 
-    /// Commits the batches of borrowed builds. Those whose loan is over are refused and taken out.
+    /// Commits the batches of borrowed builds. Fails and removes any batch whose loan has ended.
     pub(super) async fn try_commit_borrowed(
         &mut self,
         batches: &mut Vec<Batch>,

@@ -15,7 +15,7 @@ use crate::store::Store;
 use crate::store::dead_letters::{self, StoredDeadLetter};
 use crate::store::sqlite::checksums::TableDigest;
 
-/// 32 KiB: with 1,000 letters, one other aggregate in 260 is looked up in vain.
+/// 32 KiB: with 1,000 dead letters, the false positive rate is 1 in 260.
 const WORDS: usize = 4096;
 
 /// The dead letters of a build, as of the open transaction.
@@ -23,9 +23,9 @@ const WORDS: usize = 4096;
 pub(crate) struct Parked {
     build: BuildId,
     bitmap: Vec<u64>,
-    /// Their number, and in a file the sum of their checksums.
+    /// The number of dead letters and, in SQLite, the sum of their checksums.
     pub(crate) digest: TableDigest,
-    /// Those of events that were too new to be read.
+    /// How many are for events too new to read.
     too_new: u64,
 }
 
@@ -47,7 +47,7 @@ impl Parked {
         Ok(Self { digest, ..parked })
     }
 
-    /// Stores or deletes the letter of an aggregate. One that is replaced keeps its number and its age.
+    /// Stores or deletes an aggregate's dead letter. A replacement keeps the id and `parked_us`.
     pub(super) async fn set(
         &mut self,
         store: &mut Store,
@@ -58,7 +58,7 @@ impl Parked {
             true => store.letter_of(self.build, stream).await?,
             false => None,
         };
-        // Its bit stays, for others may share it.
+        // Leave the bitmap alone: other aggregates may share the bit.
         if let Some(old) = &old {
             self.digest.take(old.sum());
             self.too_new = self.too_new.saturating_sub(old.is_too_new().into());
@@ -76,24 +76,24 @@ impl Parked {
         }
     }
 
-    /// The number of all letters, and of those whose events were too new.
+    /// The dead-letter counts: all, and those for events too new to read.
     pub(super) fn counts(&self) -> [i64; 2] {
         [self.digest.rows, self.too_new].map(u64::cast_signed)
     }
 
-    /// Adds a holder's changes to [`Self::counts`].
+    /// Adds a loan holder's deltas to [`Self::counts`].
     pub(super) fn count(&mut self, [all, too_new]: [i64; 2]) {
         self.digest.rows = self.digest.rows.saturating_add_signed(all);
         self.too_new = self.too_new.saturating_add_signed(too_new);
     }
 
-    /// Tells the build's readers how many letters are committed.
+    /// Publishes the committed dead-letter counts.
     pub(crate) fn publish(&self, build: &Build) {
         build.letters.store(self.digest.rows, Ordering::Relaxed);
         build.too_new.letters.store(self.too_new, Ordering::Relaxed);
     }
 
-    /// Those of the aggregates that have a letter.
+    /// Finds which of `streams` have a dead letter.
     pub(super) async fn among(
         &self,
         store: &mut Store,

@@ -43,7 +43,8 @@ pub(super) struct RowBuffer {
     tables: Vec<BTreeMap<SortKey, Box<str>>>,
     /// An estimate of its memory.
     pub(super) bytes: usize,
-    /// Whether the build's tables may have had rows when the load began. If not, they need not be read.
+    /// Whether the build's tables may have had rows when the bulk load began. If not, they need not be
+    /// read.
     pub(super) has_stored_rows: bool,
 }
 
@@ -87,7 +88,7 @@ impl RowBuffer {
         Some(slice)
     }
 
-    /// Answers a projector's read, whose scans must be by owner.
+    /// Serves a projector's read. Scans must select by owning aggregate.
     pub(super) async fn read(
         &self,
         ledger: &Ledger,
@@ -137,7 +138,7 @@ impl RowBuffer {
         Ok((loaded, scanned))
     }
 
-    /// The buffered rows of an aggregate, with the removed ones.
+    /// An aggregate's buffered rows, including deletions.
     fn owned(&self, scan: &Scan) -> Result<Vec<Loaded>, StoreError> {
         let (table, id) = (scan.table, text_of(&scan.value));
         // `0` follows `/` in ASCII.

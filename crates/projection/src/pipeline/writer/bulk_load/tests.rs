@@ -14,7 +14,7 @@ use crate::store::sqlite::disk_quota::DiskQuota;
 use crate::store::staged::change;
 use crate::tests::kit::World;
 
-/// Two slices.
+/// Enough for two staged slices.
 const ROWS: u64 = 1100;
 
 fn filled(build: &Arc<Build>) -> BulkLoad {
@@ -79,7 +79,7 @@ async fn a_flush_is_all_or_nothing_wherever_it_fails_or_is_killed() {
         while load.phase != Phase::Done {
             Box::pin(step(&mut load, &mut store, true)).await;
         }
-        // The third commit seals the slices. Each row has one term.
+        // The third commit completes staging. Each row has one search term.
         let rows = if commits < 3 { 0 } else { ROWS };
         assert_eq!(Box::pin(check(&path)).await.unwrap(), 2 * rows);
         assert_eq!(store.offsets(build.id).await.unwrap(), [rows]);
