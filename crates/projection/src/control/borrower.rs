@@ -1,6 +1,7 @@
-//! Offers a standby to the [writer](super::lender), and fills the shards that it lends.
+//! Offers this node's help to the [writer](super::lender), and projects the shards that the writer
+//! lends it.
 //!
-//! Nothing here needs to be timely: each commit checks its loan.
+//! Delays are harmless: each commit checks its loan.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -29,7 +30,7 @@ pub(super) struct Borrower {
 struct Filled {
     /// The build that queries use. A deployment that stops the projectors replaces it.
     shown: Weak<Build>,
-    /// The one that projectors use.
+    /// The instance that projectors use.
     copy: Arc<Build>,
 }
 
@@ -67,9 +68,9 @@ impl Borrower {
         }
     }
 
-    /// Starts and stops projectors as the loans say.
+    /// Starts and stops projectors to match the loans.
     pub(super) async fn follow(&mut self, shared: &Shared, seen: &Seen) {
-        // Queries wait for the next poll, so a deployment must not block it.
+        // Do not wait for a deployment: that would delay the next poll, which queries await.
         let Ok(_alone) = shared.planning.try_lock() else {
             return;
         };
@@ -105,12 +106,12 @@ impl Borrower {
         }
     }
 
-    /// The builds of which this session holds shards, under the code that this node has.
+    /// The builds with shards lent to this session, if this node has matching view code.
     fn lent(&self, shared: &Shared, seen: &Seen) -> Vec<(Arc<Entry>, Arc<Build>, Loan, Borrowed)> {
         let mut lent = Vec::new();
         for entry in shared.entries.all() {
             let mut builds = entry.builds();
-            // A rebuild that has just taken over may be noted as both.
+            // A just-promoted rebuild may be listed twice.
             builds.dedup_by_key(|build| build.id);
             for build in builds {
                 if let Some((session, loan)) = self.session.zip(seen.loan(build.id))
@@ -130,7 +131,6 @@ impl Borrower {
         lent
     }
 
-    /// Stops all of its projectors.
     pub(super) async fn stop(&mut self, shared: &Shared) {
         for filled in std::mem::take(&mut self.filled) {
             shared.leave(filled.copy.id).await;

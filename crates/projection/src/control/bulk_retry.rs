@@ -16,7 +16,7 @@ const TIME_BUDGET: Duration = Duration::from_secs(10);
 /// Dead letters per read.
 const PAGE_LETTERS: u32 = 256;
 
-/// The ids that a pass has yet to attempt.
+/// The range of dead-letter ids left to retry.
 #[derive(Debug, Clone, Copy)]
 pub struct RetryCursor {
     after: i64,
@@ -39,22 +39,22 @@ impl fmt::Display for RetryCursor {
     }
 }
 
-/// What one call has done.
+/// The result of one `retry_all` call.
 #[derive(Debug, Default)]
 pub struct RetriedAll {
     pub attempted: u64,
-    /// The attempted letters that are still there.
+    /// The number of retried dead letters that remain.
     pub failed: u64,
     /// Events that were handled.
     pub handled: u64,
     /// The reason for the first failure.
     pub reason: Option<String>,
-    /// `None` when the pass is complete.
+    /// `None` when nothing is left to retry.
     pub next: Option<RetryCursor>,
 }
 
 impl Views {
-    /// Begins or continues a pass, for at most `limit` letters.
+    /// Retries or skips up to `limit` dead letters, resuming at `cursor`.
     #[doc(hidden)]
     pub async fn retry_all(
         &self,
@@ -82,7 +82,7 @@ impl Views {
         Ok(all)
     }
 
-    /// Returns whether the pass is complete.
+    /// Returns whether `cursor` is exhausted.
     async fn continue_pass(
         &self,
         name: &str,

@@ -1,7 +1,7 @@
 //! Holds each view back until it has caught up with the ends of all shards.
 //!
-//! The rule does not ask why rows are missing. A build that this node finds at its start, or that replaces one
-//! with higher offsets, is whole once it has reached what was committed then. From there on it only lags.
+//! This applies at startup, and whenever a view's offsets move backwards, whatever the cause. The view becomes
+//! `Whole` on reaching the commit positions of that moment. Later lag does not hold it back.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use crate::state::build::Build;
 use crate::state::coverage::Coverage;
 use crate::state::entry::Entry;
 
-/// A build that takes in its backlog within this time has only the usual lag left.
+/// A view that clears its backlog within this time has caught up.
 const SHORT_ROUND: Duration = Duration::from_secs(1);
 
 impl Views {
@@ -38,7 +38,7 @@ impl Views {
         }
     }
 
-    /// Notes that this node may have missed any number of events. Others have kept a shared store up to date.
+    /// Marks views stale after this node may have missed events. Other nodes keep a shared store current.
     #[doc(hidden)]
     pub fn mark_stale(&self) {
         if !self.is_shared() {
@@ -50,7 +50,7 @@ impl Views {
         }
     }
 
-    /// Releases each build that reaches `ends`, given by shard, until the future is dropped.
+    /// Lets each view serve queries once it reaches `ends` (by shard). Runs until dropped.
     #[doc(hidden)]
     pub async fn catch_up_with(&self, ends: &[u64]) {
         self.0.on_demand.require(Some(ends));
@@ -87,8 +87,8 @@ impl Views {
         for (progress, end) in build.shards.iter().zip(ends) {
             progress.wait(*end).await;
         }
-        // Hours of catching up leave a backlog of their own. A round that is no shorter than the one before means
-        // that the projection cannot keep up, and would then never answer.
+        // New events arrive while catching up, so repeat. Stop once rounds no longer shrink, or a view that
+        // cannot keep up would never answer.
         let mut before = Duration::MAX;
         loop {
             let round = Instant::now();

@@ -4,8 +4,8 @@
 //! untrustworthy is never partly repaired. Invariant: views serve nothing from the moment
 //! corruption is detected until the new rows have caught up.
 //!
-//! The check at start holds views back only briefly. After that they answer as between two scrubs: each row
-//! is verified when read, and a missing or outdated one is found when the check ends.
+//! The check at start holds views back only briefly. After that they serve queries as usual: each row is
+//! verified when read, and a missing or outdated one is found when the check ends.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -47,9 +47,9 @@ pub(crate) struct CorruptionRecovery {
     pub(crate) path: PathBuf,
     /// Whether the file is to be checked at the start.
     pub(crate) checks: bool,
-    /// How long views wait for that check.
+    /// How long views wait for the startup check.
     pub(crate) check_wait: Duration,
-    /// How often it is checked from then on; zero for never.
+    /// The interval between later checks; zero disables them.
     pub(crate) interval: Duration,
 }
 
@@ -253,7 +253,7 @@ impl CorruptionRecovery {
     }
 }
 
-/// Lets a test make the check at start last as long as that of a large file.
+/// Lets a test prolong the startup check.
 fn is_check_held() -> bool {
     phalanx_base::util::failpoints::fail_point!("projection::hold_check", |_| true);
     false

@@ -31,7 +31,7 @@ impl Shared {
     pub(super) fn needs_bulk_fill(&self, entry: &Entry) -> bool {
         let live = entry.live();
         let first_code = live.notes.lock().as_ref().map(|it| it.first_code);
-        // A deployment may have asked to keep the rows of earlier code.
+        // A rebuild would discard rows from earlier code, which a deployment may have asked to keep.
         first_code == Some(entry.definition().code())
             && entry.coverage() == Coverage::Partial
             && entry.builds().len() == 1
@@ -52,7 +52,7 @@ impl Shared {
         live.is_suspended
             .store(replacement.is_some(), Ordering::Relaxed);
         if let Some(next) = replacement {
-            // Queries wait for it.
+            // Queries now wait for the rebuild.
             next.beside.store(false, Ordering::Relaxed);
         }
     }

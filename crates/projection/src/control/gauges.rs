@@ -16,7 +16,6 @@ use crate::state::metrics::{
     REBUILD_RATIO, REBUILD_SECONDS, show_store, show_whole,
 };
 
-/// How often the gauges are set.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sets the gauges and begins the upkeep that is due, until the task is aborted.
@@ -57,7 +56,7 @@ pub(crate) async fn run(views: Views, store: String, upkeep_due: Arc<Notify>) {
 
 pub(crate) fn show_all(views: &Views, store: &str) {
     for status in views.statuses() {
-        // A view that moves is in two stores, and the new one reports it.
+        // A view moving between stores exists in both; only the destination reports it.
         let entry = views.0.entries.get(status.name);
         if entry.is_none_or(|it| it.definition().store() != store) {
             continue;
@@ -69,7 +68,6 @@ pub(crate) fn show_all(views: &Views, store: &str) {
     show_store(store, views.standing().state);
 }
 
-/// Sets the gauges of one projection.
 #[expect(
     clippy::cast_precision_loss,
     reason = "a gauge is a float, and nobody minds the last digits"

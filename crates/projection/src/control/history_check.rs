@@ -1,7 +1,7 @@
 //! Decides whether a node that does not write may serve the rows of a shared database.
 //!
 //! The writer is usually a moment ahead of this node's replicas, and a node that is cut off keeps answering. So
-//! each shard's rows are found in this node's history once before they are served, and again every few seconds.
+//! rows are checked against this node's log before they are first served, and then only every few seconds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::state::error::StoreError;
 use crate::store::postgres::history::{Sources, unconfirmed};
 use crate::store::postgres::server::ahead;
 
-/// By then a node has heard of an event that its own cluster has committed, or knows that it is cut off.
+/// Long enough for a node to learn of a commit, or to notice that it is isolated.
 const RECHECK_DELAY: Duration = Duration::from_secs(3);
 
-/// Tracks which of the rows' sources match this node's history.
+/// Tracks the shards in which the stored rows match this node's log.
 #[derive(Debug, Default)]
 pub(super) struct HistoryCheck {
     /// The shards whose rows may be served.
@@ -29,7 +29,7 @@ pub(super) struct HistoryCheck {
 }
 
 impl HistoryCheck {
-    /// Gives a shard that is not confirmed yet, if there is one.
+    /// Returns an unconfirmed shard, if any.
     ///
     /// # Errors
     /// [`StoreError::Foreign`] if the rows are from another history.

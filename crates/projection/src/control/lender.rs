@@ -4,8 +4,9 @@
 //! standby --offer--> writer --loan--> standby, now a holder --rows, offsets and a report--> database --report--> writer
 //! ```
 //!
-//! Holders only take in events. Before anything else happens to a build, the supervisor recalls its loan, so swaps,
-//! purges, retries and deployments work as they do with one node. This module then lends it again.
+//! A *standby* here is any non-writer node. Holders only project events. Before anything else happens to a build, the
+//! supervisor recalls its loan, so swaps, purges, retries and deployments work as they do with one node. This module
+//! then lends it again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -25,11 +26,11 @@ use crate::state::store_status::StoreRole;
 
 /// The time between two rounds, which compare the loans with the offers.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// How often reports are taken while a lent shard is behind and no query waits.
+/// How often reports are collected while a lent shard is behind and no query waits.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(25);
 
-/// A holder that leaves a shard behind and unmoved for so many rounds gets none of that view for a while. A failure
-/// that all nodes have thus ends up at the writer, whose status shows it.
+/// A node whose borrowed shard stalls for this many rounds is temporarily excluded from the view. A failure common to
+/// all nodes thus reaches the writer, whose status shows it.
 const STALL_ROUNDS: u32 = 20;
 const EXCLUSION_TIME: Duration = Duration::from_secs(300);
 
@@ -45,7 +46,7 @@ pub(super) struct Lender {
 type Stalls = HashMap<(BuildId, ShardId, u64), HashMap<String, u32>>;
 
 impl Lender {
-    /// Works until it is dropped. `interval` is the time between two collections while a query waits.
+    /// Runs until dropped. While a query waits, reports are collected every `interval`.
     pub(super) async fn run(shared: Arc<Shared>, node: String, interval: Duration) {
         let mut lender = Self {
             shared: Arc::clone(&shared),
@@ -68,7 +69,7 @@ impl Lender {
         if !shared.standing.is(StoreRole::Writing) || shared.offer(&self.node).views.is_empty() {
             return;
         }
-        // The rest of a retry moves no offset, so `collect` does not expect its report.
+        // A dead-letter retry can commit without moving an offset, so `collect` would miss its report.
         shared
             .writer
             .loans(|reply| LoanWork::Collect { reply })
@@ -152,7 +153,7 @@ impl Lender {
         {
             return None;
         }
-        // Holders run the present code, which must be known to have made the rows.
+        // Loan holders run the current code, so lend only rows known to come from it.
         let has_notes = build.notes.lock().is_some();
         if !has_notes || build.awaits_comparison(self.shared.program) || build.is_outdated() {
             return None;
@@ -186,9 +187,8 @@ impl Lender {
     }
 }
 
-/// Divides the shards evenly among nodes with these replicas. They choose in turn, each a shard of its own if one is
-/// left, and of those one that few others have. The first node is the writer: it gets shard 0, whose projector stores
-/// the build's notes.
+/// Divides the shards evenly. Nodes pick in turn, preferring shards that they replicate and few others do. The first
+/// node is the writer: it gets shard 0, whose projector stores `BuildNotes`.
 fn assign(shards: u32, replicas: &[&BTreeSet<ShardId>]) -> Vec<BTreeSet<ShardId>> {
     let mut shares = vec![BTreeSet::new(); replicas.len()];
     shares[0].insert(0);
@@ -240,7 +240,6 @@ async fn collect(shared: &Shared, interval: Duration) {
 }
 
 impl Shared {
-    /// What this node can fill.
     pub(super) fn offer(&self, node: &str) -> Offer {
         let entries = self.entries.all().into_iter();
         let definitions = entries
@@ -257,7 +256,8 @@ impl Shared {
         }
     }
 
-    /// Recalls a build's loan, and makes this one unless the build is needed here. The caller holds `planning`.
+    /// Recalls a build's current loan, then grants `loan` unless this node needs the projectors. The caller holds
+    /// `planning`.
     pub(super) async fn lend(&self, build: BuildId, loan: Option<Loan>) {
         let (reply, done) = tokio::sync::oneshot::channel();
         // A supervisor that is gone drops the reply.

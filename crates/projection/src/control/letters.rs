@@ -1,4 +1,4 @@
-//! Lists dead letters, and has their projectors attempt them.
+//! Lists and retries dead letters.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::store::dead_letters::{self, StoredDeadLetter};
 /// An event that was set aside, and with it all later ones of its aggregate.
 #[derive(Debug, Clone, Serialize)]
 pub struct DeadLetter {
-    /// Its number.
+    /// The dead letter's id.
     pub id: i64,
     /// The type of the aggregate.
     pub aggregate_type: String,
@@ -25,7 +25,7 @@ pub struct DeadLetter {
     pub aggregate_id: String,
     /// The event's place in its stream.
     pub sequence_number: u64,
-    /// Its place in the shard.
+    /// The event's position in its shard.
     pub position: String,
     /// The event type; `None` if the event is unreadable.
     pub event_type: Option<String>,
@@ -109,7 +109,7 @@ impl Views {
         self.0.begin_to_write().await?;
         let build = entry.live();
         if !build.has_own_code() {
-            // Its code is gone, and the build with the new one handles the events anyway.
+            // The old handlers are gone, and the rebuild handles these events anyway.
             return Err(OperationError::Rebuilding);
         }
         let next = self.0.letters(&build, id.saturating_sub(1), 1).await;
@@ -150,7 +150,7 @@ impl Shared {
         dead_letters::list(reader.connection(), build.id, after, limit).await
     }
 
-    /// `None` if the letter is gone.
+    /// Retries a dead letter; `None` if it is gone.
     pub(super) async fn attempt(
         &self,
         build: &Build,

@@ -35,7 +35,8 @@ impl Views {
         self.0.entries.get(name).ok_or(OperationError::Unknown)
     }
 
-    /// Looks up a projection to modify. Fails while the store is refused, since it may be another cluster's.
+    /// Looks up a projection to modify. Fails while the store is unavailable with an error, since it may be another
+    /// cluster's.
     fn changed(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
         let entry = self.operated(name)?;
         match self.standing() {
@@ -64,7 +65,7 @@ impl Views {
         stored.map_err(|error| self.operation_error(error))?;
         entry.paused.send_replace(paused);
         if paused && entry.live().sharing.loan().is_some() {
-            // Holders would notice only at their next poll.
+            // Recall the loan: its holders would notice the pause only at their next poll.
             let _alone = self.0.planning.lock().await;
             self.0.lend(entry.live().id, None).await;
         }
@@ -80,8 +81,7 @@ impl Views {
         self.replace(&self.changed(name)?, None, false).await
     }
 
-    /// Starts the next build, either empty or as a copy of the live one. It refuses if the `stale` build that is
-    /// the reason for it has been replaced meanwhile.
+    /// Starts the next build, empty or as a copy of the live one. Fails if the build `stale` was already replaced.
     pub(crate) async fn replace(
         &self,
         entry: &Arc<Entry>,
@@ -100,7 +100,7 @@ impl Views {
         let original = Some(entry.live())
             .filter(|live| is_copy && !live.is_outdated() && live.tables == definition.tables);
         if let Some(original) = &original {
-            // Its rows must stand still while they are copied.
+            // Recall any loan, so that the rows do not change during the copy.
             self.0.lend(original.id, None).await;
         }
         let made = self.0.writer.ask(|reply| Control::Create {
@@ -111,7 +111,7 @@ impl Views {
         let made = made.await.unwrap_or(Err(StoreError::Stopping));
         let build = Arc::new(made.map_err(|error| self.operation_error(error))?);
         if !self.0.standing.is(StoreRole::Writing) {
-            // The writing node finds it in the database.
+            // The writing node finds the new build in the database.
             Shared::note_rebuild(entry, build);
             return Ok(());
         }
@@ -151,7 +151,7 @@ impl Views {
     }
 }
 
-/// Returns when a build that may read during a pause has come as far as the paused one.
+/// Waits until a rebuild that may run during a pause reaches the paused build's offsets.
 async fn reach_paused_rows(entry: &Entry, build: &Build) {
     while !(entry.is_paused()
         && build.paused_limits().is_some()
@@ -254,13 +254,13 @@ impl Shared {
         }
     }
 
-    /// Has projectors fill a build, unless its code is gone.
+    /// Starts a build's projectors, unless its handlers are gone.
     pub(crate) fn fill(&self, entry: &Entry, build: &Arc<Build>) {
         let fill = SupervisorMessage::Fill {
             build: Arc::clone(build),
             paused: entry.paused.subscribe(),
         };
-        // A supervisor that is gone means that the node stops.
+        // Fails only during shutdown.
         let _gone = self.supervisor.send_message(fill);
     }
 
@@ -286,7 +286,7 @@ impl Shared {
     /// it. `false` if the promotion must be retried.
     pub(crate) async fn promote(self: &Arc<Self>, entry: &Arc<Entry>, new: &Arc<Build>) -> bool {
         let old = entry.live();
-        // From now on the view waits for it.
+        // From now on, queries depend on the new build's progress.
         new.beside.store(false, Ordering::Relaxed);
         new.rebuild.store(false, Ordering::Relaxed);
         // The old build keeps running while the new one flushes its last bulk load and catches up again.
@@ -301,7 +301,7 @@ impl Shared {
         for (new, old) in new.shards.iter().zip(&old.shards) {
             new.wait(old.reached()).await;
         }
-        // A deployment must not abort this between the swap in the store and that of the entry.
+        // Keep deployments from aborting this task between the stored swap and the in-memory one.
         let alone = self.planning.lock().await;
         let swapped = self.writer.ask(|reply| Control::Swap {
             new: Arc::clone(new),

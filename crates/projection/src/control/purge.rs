@@ -6,9 +6,9 @@
 //! ```
 //!
 //! Handlers may have copied an event anywhere, so only a rebuild is sure to remove it. A scoped view needs none: its
-//! projectors delete the rows of the listed aggregates, and in PostgreSQL a copy then takes its place. What is left to do follows
-//! from the stored purges and horizons, so a round starts again after a crash or with another writer. A round keeps
-//! the purges that it began with, or frequent ones would never let it end.
+//! projectors delete the rows of the listed aggregates, and in PostgreSQL a copy then takes its place. What is left to
+//! do follows from the stored purges and horizons, so a round starts again after a crash or with another writer. Later
+//! purges wait for the next round, so that each round ends.
 //!
 //! Invariant: a purge is noted as done only when no build that it concerns is left.
 
@@ -38,15 +38,15 @@ use crate::state::store_status::StoreRole;
 use crate::state::stored::StoredBuild;
 use crate::store::purges::{self, Inventory};
 
-/// The time between two steps without a purge, and during one.
+/// The intervals between steps when idle and when purging.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A round begins when no shard has added a purge record for this long, or the first one is this old.
+/// Purging starts after this long without a new purge record, or after `MAX_DELAY`.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 const MAX_DELAY: Duration = Duration::from_secs(30);
 
-/// How long a replaced build is left to the queries that still use it.
+/// How long running queries may still use a replaced build.
 const UNUSED_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// How long one step searches the feed for purge records, and how much it reads at once.
@@ -73,14 +73,14 @@ enum PurgeError {
     LogInUse,
 }
 
-/// Purges the store step by step. A new one is needed whenever the store or its writer has changed.
+/// Purges the store step by step. Recreate it whenever the store or its writer has changed.
 #[derive(Debug)]
 pub(crate) struct Purger {
     /// Whether the store may have a pending purge.
     is_due: bool,
     gathering: Option<Gathering>,
     round: Option<Round>,
-    /// Up to where [`Self::scan`] has noted the purge records.
+    /// How far [`Self::scan`] has searched for purge records.
     scanned: Positions,
     retry_at: Instant,
     backoff: Backoff,
@@ -91,7 +91,7 @@ pub(crate) struct Purger {
 #[derive(Debug)]
 struct Gathering {
     since: Instant,
-    /// The commit positions at `since`. A store that catches up meets many old purges, which share one round.
+    /// The commit positions at `since`. Waiting for them lets a lagging store handle all old purges in one round.
     ends: Positions,
     noted: Positions,
     changed: Instant,
@@ -147,13 +147,13 @@ impl Purger {
             Err(error) => {
                 self.retry_at = Instant::now() + self.backoff.next();
                 if self.round.is_some() && self.log.is_news("waits") {
-                    phalanx_base::warn!(%error, "the purge of the read models waits; retrying");
+                    phalanx_base::warn!(%error, "the purge of the read models is blocked; retrying");
                 }
             }
         }
     }
 
-    /// Projectors note the purge records that they pass. While none runs, this reads the feed in their place.
+    /// Searches the feed for purge records while no projector runs to find them.
     async fn scan(&mut self, shared: &Shared) -> Result<(), StoreError> {
         let is_halted = |entry: &Arc<Entry>| entry.is_paused() || entry.live().has_stopped();
         if !shared.entries.all().iter().all(is_halted) {
@@ -283,7 +283,7 @@ impl Round {
                     is_clean = false;
                     continue;
                 }
-                // The file is rewritten as a whole.
+                // SQLite needs no table copy: compaction rewrites the entire file.
                 if shared.lock_demand.is_none() {
                     continue;
                 }
@@ -353,20 +353,20 @@ fn concurrent_rebuilds(shared: &Shared, used_bytes: u64) -> usize {
     }
 }
 
-/// Whether a build can be purged by key: it was made with a scope, and the present `definition` fills it.
+/// Whether a build can be purged by key: its tables are scoped, and match the current `definition`.
 fn has_scoped_rows(tables: &[Table], definition: Option<&ProjectionDefinition>) -> bool {
     definition.is_some() && tables.first().is_some_and(Table::is_scoped)
 }
 
-/// Has a scoped build delete the rows of the aggregates that are purged up to `through`, for as long as a step may
-/// take. Returns whether it has.
+/// Deletes a scoped build's rows for aggregates purged up to `through`. Returns whether it finished within the time
+/// limit.
 async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bool, PurgeError> {
     let (horizon, deadline) = (build.horizon(), Instant::now() + SCAN_TIME);
     for (shard, progress) in build
         .by_shard()
         .filter(|(it, _)| horizon.get(*it) < through.get(*it))
     {
-        // It has met the erasures before its offset, and a purge record follows those that it lists.
+        // Start at the offset: earlier purge records list only erasures that the projector has already handled.
         let mut cursor = FeedCursor::after(shard, progress.reached().max(horizon.get(shard)));
         let (mut streams, mut has_read) = (Vec::new(), false);
         while cursor.position() < through.get(shard) && !(has_read && Instant::now() >= deadline) {
@@ -401,8 +401,8 @@ async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bo
     Ok(build.horizon().covers(through))
 }
 
-/// Starts a rebuild or copy unless one is running. A rebuild that began too early finishes first, and another follows
-/// it.
+/// Starts a rebuild or copy unless one is running. A rebuild that predates the purge finishes first, and another
+/// follows it.
 async fn rebuild(
     shared: &Arc<Shared>,
     entry: &Arc<Entry>,
@@ -435,15 +435,14 @@ impl Views {
         !self.is_shared() && !self.0.reader_activity.is_gone()
     }
 
-    /// By shard, the position of the last purge record whose aggregates have left the store; 0 if there is none, or
-    /// the store cannot be asked.
+    /// Each shard's last purge completed in this store; 0 if none, or if the store is unavailable.
     #[doc(hidden)]
     pub async fn purged_through(&self) -> Vec<u64> {
         let done = self.known_purges().await.done;
         (0..self.0.shards).map(|shard| done.get(shard)).collect()
     }
 
-    /// The views that a pending purge must still rebuild. Only the store's writer names them.
+    /// The views that a pending purge must still rebuild. Empty on non-writer nodes.
     #[doc(hidden)]
     pub async fn awaiting_purge_rebuild(&self) -> Vec<String> {
         if !self.0.standing.is(StoreRole::Writing) {
@@ -457,7 +456,7 @@ impl Views {
                 .definition
                 .as_deref()
                 .filter(|_| live.version == version);
-            // A build without a projector has not loaded its horizon.
+            // A build without a projector has not loaded its purge horizon.
             let mut horizon = live.horizon();
             horizon.merge(&purges.done);
             if purges.concern(&horizon, definition) && !has_scoped_rows(&live.tables, definition) {
@@ -467,7 +466,7 @@ impl Views {
         names
     }
 
-    /// Empty if the store cannot be asked.
+    /// Empty if the store is unavailable.
     async fn known_purges(&self) -> Purges {
         Box::pin(self.read_purges()).await.unwrap_or_else(|error| {
             phalanx_base::debug!(%error, "failed to read which purges the read models have completed");

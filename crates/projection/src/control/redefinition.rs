@@ -1,7 +1,7 @@
-//! Adds, changes and removes views while the others go on, as a deployment of modules asks.
+//! Adds, changes and removes views for a module deployment, without stopping other views.
 //!
-//! A view whose version and tables stay takes its new code as it runs. Invariant: builds are planned under
-//! `Shared::planning`, so that none is filled for a definition that is gone.
+//! A view with unchanged version and tables switches code while running. Invariant: builds are planned
+//! under `Shared::planning`, so that none is filled for a definition that is gone.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,6 @@ use crate::state::entry::Entry;
 use crate::state::error::StoreError;
 use crate::state::store_status::StoreRole;
 
-/// The views of a registry.
 #[derive(Debug)]
 pub(crate) struct Definitions {
     pub(crate) stored: Vec<Arc<ProjectionDefinition>>,
@@ -24,7 +23,7 @@ pub(crate) struct Definitions {
 }
 
 impl Definitions {
-    /// `program` stands for the code of the views in Rust.
+    /// `program` identifies this binary, and serves as the code id of Rust views.
     pub(crate) fn of(registry: &ProjectionRegistry, program: u64) -> Self {
         let all = registry.iter().map(|definition| match definition.code() {
             Some(_) => Arc::clone(definition),
@@ -43,7 +42,7 @@ fn keeps_builds(entry: &Entry, next: &ProjectionDefinition) -> bool {
 }
 
 impl Views {
-    /// Stops filling the views that this registry changes or lacks. Their rows still answer.
+    /// Stops projecting the views that `next` changes or removes. They still serve queries.
     #[doc(hidden)]
     pub async fn withdraw(&self, next: &ProjectionRegistry) {
         let _alone = self.0.planning.lock().await;
@@ -151,7 +150,7 @@ impl Shared {
         };
         let entry = known.clone().unwrap_or_else(new);
         let next = planned.as_ref().and_then(|planned| planned.next.clone());
-        // First, so that frozen rows are never mistaken for current ones.
+        // Register the rebuild first, so that frozen rows are never mistaken for current ones.
         if let Some(next) = &next {
             Self::reserve(&entry, next);
         }

@@ -1,10 +1,10 @@
-//! Notices that a new program gives a view other rows under the same version.
+//! Detects that a new binary produces different rows for an unchanged view version.
 //!
-//! The former program's code is gone by then. So the writing node runs a sample of its events through the view
-//! in memory, and stores the digests. Another program runs the same events, and a difference rebuilds the view.
-//! The rows take no events during that comparison, nor after a difference.
+//! The old binary cannot be run for comparison. So the writing node runs a sample of its events through the view in
+//! memory, and stores the digests. The next binary runs the same events, and a difference rebuilds the view.
+//! Projection stops during that comparison, and after a difference.
 //!
-//! Invariant: the sample of another program is replaced only together with the result of that comparison.
+//! Invariant: another binary's sample is replaced only together with the result of that comparison.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ use crate::state::metrics;
 use crate::state::notes::{BuildNotes, Note};
 use crate::state::sample::{Digests, Pick, Picks, Probe, Sample};
 
-/// How much of a stream's start is run before a picked record. Stored digests depend on both.
+/// Limits on the stream prefix replayed before a sampled record. Changing them invalidates stored digests.
 const HEAD_RECORDS: usize = 32;
 const HEAD_BYTES: usize = 64 << 10;
 
-/// A digest counts as different only if so many further runs repeat it. The order of a `HashSet` does not.
+/// A differing digest must repeat this often, to rule out nondeterminism such as `HashSet` order.
 const CONFIRMATIONS: usize = 24;
 
-/// Bytes of each shard searched for picks, if a release without samples filled the build.
+/// Bytes searched per shard for a first sample, if the rows predate sampling.
 const SEED_BYTES: usize = 256 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +63,7 @@ impl Shared {
                 .is_some_and(|it| it.sample.as_deref().is_none_or(is_due))
     }
 
-    /// Resamples a build, after comparing any sample from another program.
+    /// Resamples a build, after comparing any sample from another binary.
     pub(super) async fn sample(
         &self,
         build: &Build,
@@ -73,7 +73,7 @@ impl Shared {
             Instant::now(),
             build.notes.lock().clone().unwrap_or_default(),
         );
-        // A deployment judges the changes of a module itself.
+        // Changes to a module's code are checked at deployment instead.
         let former = notes.sample.as_deref().filter(|it| {
             it.program != self.program
                 && (!definition.is_of_module() || it.code == definition.code())
@@ -99,7 +99,7 @@ impl Shared {
             erasures: notes.erasures,
         }];
         if differs {
-            // A frozen rebuild would never end.
+            // Freeze only a live build: a frozen rebuild would never finish.
             let is_live =
                 (self.entries.get(&build.name)).is_some_and(|it| it.live().id == build.id);
             changes.push(if is_live {
@@ -127,7 +127,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Marks another program's rebuild for repetition, since its own sample may miss the difference.
+    /// Marks a rebuild begun by another binary to be redone, since its own sample may miss the difference.
     async fn distrust_rebuild(&self, differing: &Build) -> Result<(), ProjectorError> {
         let builds = self.entries.get(&differing.name).map(|it| it.builds());
         for next in builds.unwrap_or_default() {
@@ -185,7 +185,7 @@ impl Sampler<'_> {
         Ok(!differing.is_empty())
     }
 
-    /// The picks among the events that other processes have taken in.
+    /// Sample candidates among the events that earlier processes projected.
     async fn earlier_picks(&self, notes: &BuildNotes) -> Result<Picks, SampleError> {
         let mut picks = Picks::default();
         if let Some(sample) = &notes.sample {
@@ -246,7 +246,7 @@ impl Sampler<'_> {
             .collect()
     }
 
-    /// The records of all probes in time order. None for scoped rows, where aggregates never meet.
+    /// The records of all probes in time order. Empty for scoped views, whose aggregates share no rows.
     fn joined(&self, mut all: Records) -> Records {
         // The definition may have gained its scope after the build was sampled.
         if self.build.tables.first().is_some_and(|it| it.is_scoped()) {
@@ -257,7 +257,7 @@ impl Sampler<'_> {
         all
     }
 
-    /// The start of a pick's stream, then its record. `None` if they are erased, or this program cannot read them.
+    /// The stream's first records, then the picked one. `None` if erased, or unreadable by this binary.
     async fn records(
         &mut self,
         Pick { stream, sequence }: &Pick,
@@ -275,7 +275,7 @@ impl Sampler<'_> {
             let Some((shard, mut picked)) = self.read(stream, *sequence, 1).await?.pop() else {
                 return Ok(None);
             };
-            // A fold refuses a gap.
+            // Renumber the record, since replay rejects sequence gaps.
             if self.definition.is_of_state() {
                 picked.first_sequence = next;
             }
@@ -285,7 +285,8 @@ impl Sampler<'_> {
         Ok(Some(records).filter(|all| all.iter().all(|(_, it)| sources.can_decode(it))))
     }
 
-    /// Gives the same records however the source pages them. That source has applied the erasures that the build has.
+    /// Reads a stream, independently of page boundaries, from a replica that has applied every erasure that the view
+    /// has.
     async fn read(
         &self,
         stream: &StreamName,
@@ -313,7 +314,7 @@ impl Sampler<'_> {
         }
     }
 
-    /// Handlers miss the rest of the history here, so their panics mean nothing.
+    /// Projects `records` in memory. Panics are not logged, since handlers see only part of the history.
     async fn run(&self, records: &Records) -> Result<Digests, Failure> {
         let (definition, records) = (Arc::clone(&self.definition), records.clone());
         let run = move || {

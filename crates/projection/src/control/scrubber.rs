@@ -21,7 +21,7 @@ use crate::store::list;
 use crate::store::sqlite::check::{check_build, check_trees};
 use crate::store::sqlite::file::{connect_options, log_length, log_of};
 
-/// The WAL size limit. A WAL file keeps its length, so an already longer one may be reused.
+/// The WAL size limit. An already longer file may be filled to its length.
 pub(crate) const LOG_BYTES: u64 = 256 << 20;
 
 /// SQLite VM steps between WAL size checks: a few milliseconds.
@@ -34,7 +34,7 @@ struct Limits {
     log_bytes: u64,
     /// The scrub was cancelled.
     left: AtomicBool,
-    /// The log has grown too long.
+    /// The WAL exceeded its limit.
     outgrown: AtomicBool,
 }
 
@@ -124,7 +124,6 @@ async fn check_parts(connection: &mut Connection<'_>) -> Result<u64, StoreError>
     Ok(rows)
 }
 
-/// SQLite's schema table.
 const SCHEMA: &str = "sqlite_schema";
 
 async fn is_there(connection: &mut Connection<'_>, table: &str) -> Result<bool, StoreError> {

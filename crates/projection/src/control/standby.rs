@@ -40,7 +40,7 @@ pub(crate) struct Seen {
     pub(crate) writer: Option<String>,
     pub(crate) wish: Option<String>,
     owner: Option<String>,
-    /// The other notes, among them how the history of each shard begins and ends.
+    /// The remaining `phalanx_store` entries, including each shard's history fingerprints.
     notes: BTreeMap<String, String>,
     /// Whether the server replicates another one.
     pub(crate) is_in_recovery: bool,
@@ -49,8 +49,8 @@ pub(crate) struct Seen {
 /// Polls the database's metadata.
 pub(crate) async fn poll_metadata(connection: &mut PgConnection) -> Result<Seen, StoreError> {
     let began = Instant::now();
-    // The builds come first: a build that is not among them yet is seen the next time, and the
-    // offsets of one that is gone by then are missing.
+    // Read builds before offsets. A build created in between appears in the next poll; one dropped
+    // in between has no offsets.
     let builds = list(Connection::Postgres(connection)).await?;
     let mut seen = Seen {
         began,
@@ -115,7 +115,7 @@ impl Seen {
         Ok(())
     }
 
-    /// What the rows were made from.
+    /// The log positions and fingerprints behind the stored rows.
     pub(crate) fn sources(&self) -> Sources {
         let offsets = self.offsets.iter().map(|((_, shard), at)| (*shard, *at));
         history::sources(offsets, &self.notes)
@@ -153,11 +153,11 @@ impl Seen {
             state: stored.state,
             tables: stored.tables.clone(),
         };
-        // Only the writing node publishes changes.
+        // The retry count can be 0: only the writing node serves change streams.
         Build::stored(copy, definition, self.offsets_of(stored.id), 0)
     }
 
-    /// The build of this definition that is being filled.
+    /// The running rebuild that matches `definition`.
     pub(crate) fn building(
         &self,
         definition: &Arc<ProjectionDefinition>,

@@ -20,11 +20,11 @@ pub enum Activity {
     Paused,
     /// Some of its projectors fail and are started again.
     Failing,
-    /// The rows that answer are of another version, or differ from a replay; new ones are being built.
+    /// The served rows are of another version, or differ from a replay, and are being rebuilt.
     Outdated,
-    /// Its file is being checked for damage. It answers after `projections.check_wait_ms`.
+    /// The SQLite file is being checked. Queries are served after at most `projections.check_wait_ms`.
     Checking,
-    /// It answers nothing yet: its file was damaged, and is being built again.
+    /// The SQLite file was corrupt. No queries are served until it is rebuilt.
     Repairing,
 }
 
@@ -33,7 +33,7 @@ pub enum Activity {
 pub struct ProjectionStatus {
     /// Its name, and that of its view.
     pub name: &'static str,
-    /// What it shows.
+    /// The view's description.
     pub description: &'static str,
     /// The version of the rows that answer queries.
     pub version: u32,
@@ -41,13 +41,13 @@ pub struct ProjectionStatus {
     pub build: i64,
     /// Its state.
     pub state: Activity,
-    /// The aggregate types whose events it takes in.
+    /// The aggregate types that it subscribes to.
     pub aggregate_types: Vec<&'static str>,
     /// How far it is behind.
     pub lag: Lag,
     /// Events that it has handled since the node started.
     pub events_handled: u64,
-    /// Events that it has handled each second lately, those of a rebuild included.
+    /// The recent rate of handled events, including a rebuild's.
     pub events_per_second: f64,
     /// The number of aggregates with a dead letter.
     pub dead_letters: u64,
@@ -122,7 +122,7 @@ impl Views {
         })
     }
 
-    /// In a shared database, the node that fills a shard of a view, or did last.
+    /// In a shared database, the current or last node to project this shard of a view.
     #[doc(hidden)]
     #[must_use]
     pub fn holder(&self, name: &str, shard: ShardId) -> Option<String> {
@@ -224,7 +224,6 @@ impl Views {
     }
 }
 
-/// A build's offsets, by shard.
 pub(crate) fn offsets(build: &Build) -> Vec<u64> {
     build.shards.iter().map(Progress::reached).collect()
 }

@@ -1,15 +1,15 @@
-//! Brings a live build in line with a replay, without an operator.
+//! Automatically repairs live builds whose rows may differ from a replay.
 //!
 //! | the build | gets |
 //! |---|---|
-//! | has other code, or a newer module runtime, than last attempted its dead letters | a retry of each, and a rebuild if a retry or a skip has left its mark on the rows |
-//! | has letters of events that an older program could not read | a retry of those |
-//! | has taken in a shard's events too late | a rebuild |
+//! | has new code or a newer module runtime | a retry of all dead letters, and a rebuild if a retry skipped or reordered events |
+//! | has dead letters for events that an older binary could not read | a retry of those |
+//! | has applied a shard's events out of time order | a rebuild |
 //! | has merged events on a standby whose source has several shards | a rebuild after the promotion |
 //! | is early in a long [first fill](super::first_fill) | a rebuild |
-//! | has new events, or the [sample](super::sampling) of another program | a new sample, and a rebuild if that one differs. This holds for the next build too |
+//! | has new events, or the [sample](super::sampling) of another binary | a new sample, and a rebuild if the binaries' rows differ. Rebuilds are sampled too |
 //!
-//! What is due follows from the build's notes, so it is done after a crash too, or by another writer.
+//! The work is derived from the stored `BuildNotes`, so it survives a crash or a change of writer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,7 +40,6 @@ enum UpkeepError {
     Sample(#[from] SampleError),
 }
 
-/// What a build needs.
 enum Need {
     RetryAll { code: u64 },
     RetryTooNew,
@@ -51,7 +50,7 @@ enum Need {
 }
 
 impl Shared {
-    /// Begins what is due for each view, unless that is under way.
+    /// Starts each view's due upkeep, unless already running.
     pub(crate) fn begin_upkeep(self: &Arc<Self>) {
         for entry in self.entries.all() {
             self.update_suspension(&entry);
@@ -88,7 +87,7 @@ impl Shared {
         if !is_filled {
             return None;
         }
-        // A retry would run this program's code on the rows.
+        // Compare samples first: a dead-letter retry would run this binary's unverified code on the rows.
         let live = entry.live();
         if live.awaits_comparison(self.program) {
             return Some((live, Need::Sample));
@@ -105,7 +104,8 @@ impl Shared {
         })
     }
 
-    /// A source ships its shards independently, so their events may have reached this cluster out of time order.
+    /// A standby's source cluster ships its shards independently, so their events may have reached this cluster out of
+    /// time order.
     fn is_promoted_from_several_shards(&self) -> bool {
         let role = self.timeline.role();
         let promotion = role.promotion.as_ref();
@@ -124,7 +124,7 @@ impl Shared {
         let definition = entry.definition();
         let needs_rebuild =
             notes.needs_rebuild || (definition.has_zones() && notes.has_older_zones());
-        // The rebuild gives the letters of outdated rows to the present code.
+        // An outdated view needs no retries: its rebuild handles those events with the current code.
         let may_retry = !build.is_outdated();
         // A handler may have called a function that the older runtime lacked.
         let has_older_letters =
@@ -145,7 +145,7 @@ impl Shared {
         Some((build, need))
     }
 
-    /// Stores notes through a projector, which a deployment stops before it drops the build.
+    /// Stores notes through a projector, so that they cannot race with a deployment dropping the build.
     pub(super) async fn store_notes(
         &self,
         build: &Build,
@@ -154,7 +154,7 @@ impl Shared {
         (self.ask_projector(build, 0, |reply| ProjectorMessage::Note { notes, reply })).await
     }
 
-    /// Attempts each letter once.
+    /// Retries each dead letter once.
     async fn retry_letters(&self, build: &Build, only_too_new: bool) -> Result<(), UpkeepError> {
         // A batch that is under way may have been decoded with the former code.
         let is_scoped = build.definition.as_ref().is_some_and(|it| it.is_scoped());
@@ -187,7 +187,8 @@ impl Views {
         match need {
             Need::RetryAll { code } => {
                 self.0.retry_letters(&build, false).await?;
-                // Release 0.3.0 has not recorded its skips, which a rebuild would turn into letters again.
+                // Exempt rows from release 0.3.0 (no `code`): it did not log skips, so a rebuild would restore their
+                // dead letters.
                 let is_marked = |notes: &BuildNotes| notes.has_retries && notes.code.is_some();
                 let rebuild = build.notes.lock().as_ref().is_some_and(is_marked);
                 let keeps_rows = entry.definition().kept_rows() >= Some(code);

@@ -44,10 +44,10 @@ use crate::store::postgres::session::{Connector, narrow_encoding};
 /// How often the writer polls for other nodes' requests.
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often an idle standby polls and tries to take the writer lock.
+/// How often an idle non-writer node polls and tries to take the writer lock.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a node leaves the writer lock to its requester.
+/// After releasing the writer lock, a node waits this long before competing again.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 
 /// How long the writer lock must have been free until a node with older projections takes it.
@@ -70,11 +70,11 @@ pub(crate) struct WriterElection {
     connector: Connector,
     /// The poll interval while a query waits.
     interval: Duration,
-    /// What this node is called in the database.
+    /// This node's name in the database.
     node: String,
-    /// Whose read models it may show.
+    /// The cluster that the database must belong to.
     owner: Owner,
-    /// How the history of each shard begins, which never changes.
+    /// Cached fingerprints of each shard's first record.
     firsts: Vec<Option<String>>,
     history: HistoryCheck,
     purger: Purger,
@@ -88,7 +88,7 @@ pub(crate) struct WriterElection {
     next_reach: Instant,
     /// Whether projectors run.
     fills: bool,
-    /// Since when the writer lock could have been taken by a node with newer projections.
+    /// Since when the writer lock has been free while this node was ineligible.
     free_since: Option<Instant>,
 }
 
@@ -169,7 +169,7 @@ impl WriterElection {
         }
     }
 
-    /// Works until it is aborted.
+    /// Runs until aborted.
     pub(crate) async fn run(self) {
         let lender = Lender::run(Arc::clone(&self.shared), self.node.clone(), self.interval);
         tokio::join!(Box::pin(lender), Box::pin(self.compete()));
@@ -230,7 +230,7 @@ impl WriterElection {
         };
         self.connection = is_reusable.then_some(connection);
         match (seen, &self.narrow_encoding) {
-            // Tables that exist go on working for as long as their texts fit.
+            // Refuse a narrow encoding only for a new store: existing tables work while their text fits.
             (Err(error), Some(encoding)) if is_unmade(&error) => Err(StoreError::Away(format!(
                 "it has the encoding {encoding}; create one with the encoding UTF8"
             ))),
@@ -280,7 +280,7 @@ impl WriterElection {
             .map(|entry| entry.live());
         let written: Vec<_> = builds.map(|live| (live.id, Reached::now(&live))).collect();
         let seen = self.poll_metadata().await?;
-        // Otherwise only the next commit would notice.
+        // Detect lost commits now, rather than at the next write.
         if !written.iter().all(|(id, at)| seen.reached(*id).covers(at)) {
             let reason = "it has lost rows that this node has written";
             return Err(StoreError::Away(reason.to_owned()));
@@ -319,14 +319,14 @@ impl WriterElection {
         }
     }
 
-    /// One round as a standby.
+    /// One round as a non-writer.
     async fn follow(&mut self) -> Result<(), StoreError> {
         match self.look_and_compare().await {
             Ok((_, Some(shard))) => {
                 let state = self.shared.standing.now().state;
                 let reason =
-                    format!("this node has not found the events of shard {shard} in its history");
-                // The comparison has waited already.
+                    format!("shard {shard}'s rows are not yet verified against this node's log");
+                // No sleep needed: `look_and_compare` has already waited.
                 self.shared.standing.set_error(state, reason);
                 return Ok(());
             }
@@ -388,7 +388,7 @@ impl WriterElection {
                 .ask(|reply| Control::RequestLock { reply });
             wished.await.unwrap_or(Err(StoreError::Stopping))?;
         }
-        // A deployment does not wait for a database that is slow to answer.
+        // Release `planning` at once, so that a slow database cannot block deployments.
         let shared = Arc::clone(&self.shared);
         let generation = *shared.planning.lock().await;
         let definitions = shared.entries.definitions();
@@ -412,7 +412,7 @@ impl WriterElection {
                 if *current == generation {
                     self.write(planned);
                 } else {
-                    // The next round plans the views as they are now.
+                    // A deployment made the plan obsolete, so retry.
                     self.next_reach = Instant::now();
                     shared
                         .writer
@@ -473,7 +473,7 @@ impl WriterElection {
                 .shared
                 .writer
                 .ask(|reply| Control::ReleaseLock { reply });
-            // A writer that is gone holds nothing.
+            // A stopped writer task holds no lock.
             let _gone = laid.await;
             self.shared.standing.set(StoreRole::Following);
         }
@@ -505,8 +505,7 @@ async fn first_record(feed: &dyn Feed, shard: ShardId) -> Option<String> {
 }
 
 impl Shared {
-    /// Returns when this node writes: at once with a file of its own, and after another one has released
-    /// the writer lock of a database that they share.
+    /// Waits until this node is the writer, requesting a shared database's lock if needed.
     pub(crate) async fn begin_to_write(&self) -> Result<(), OperationError> {
         let Some(demand) = &self.lock_demand else {
             return Ok(());
@@ -528,7 +527,7 @@ impl Shared {
         })
     }
 
-    /// Notes a build that another node fills.
+    /// Tracks a rebuild running on another node.
     pub(crate) fn note_rebuild(
         entry: &crate::state::entry::Entry,
         build: Arc<crate::state::build::Build>,
