@@ -30,7 +30,7 @@ use super::state::error::StoreError;
 use super::state::notes::BuildNotes;
 use super::state::stored::{BuildState, OffsetMove, StoredBuild};
 
-/// Version of the store's own tables in a database that nodes share; a file has its own.
+/// The metadata format version in PostgreSQL. SQLite is versioned separately.
 pub(super) const FORMAT: &str = "1";
 
 /// The metadata tables. `INTEGER` holds 64 bits, `NUMBERED` is an auto-incrementing key, and a `KEYED` table is
@@ -75,12 +75,11 @@ fn own_table(text: &str, dialect: Dialect) -> String {
         .replace("PLAIN", plain)
 }
 
-/// Where a store is.
 #[derive(Debug)]
 pub(crate) enum Backend {
-    /// In a file of this node.
+    /// This node's SQLite file.
     File(FileBackend),
-    /// In a database that nodes share.
+    /// A shared PostgreSQL database.
     Server(Box<Server>),
 }
 
@@ -91,12 +90,12 @@ pub(crate) struct Store {
     pub(super) database: Option<Database>,
     pub(super) backend: Backend,
     pub(super) shards: u32,
-    /// No build has a higher number, as far as is known.
+    /// The highest known build id.
     pub(super) newest: BuildId,
 }
 
 impl Store {
-    /// Whether other nodes use it as well.
+    /// Whether the store is PostgreSQL.
     pub(crate) fn is_shared(&self) -> bool {
         matches!(self.backend, Backend::Server(_))
     }
@@ -231,7 +230,7 @@ impl Store {
         list(self.connection()?).await
     }
 
-    /// Loads a stored build, with `definition` if that can continue it.
+    /// Loads a stored build with its offsets.
     pub(crate) async fn load(
         &mut self,
         stored: StoredBuild,
@@ -248,7 +247,7 @@ impl Store {
         Ok(attempts.and_then(|it| it.parse().ok()).unwrap_or(0))
     }
 
-    /// Notes how many attempts of dead letters have changed the rows of a build.
+    /// Stores how many dead-letter retries have changed a build's rows.
     pub(super) async fn note_attempts(
         &mut self,
         build: BuildId,
@@ -389,7 +388,7 @@ impl Store {
         Ok(())
     }
 
-    /// Creates the view for SQL tools of a live build. It writes nothing if that exists.
+    /// Creates a live build's SQL view, unless it exists.
     pub(crate) async fn ensure_shown(&mut self, build: &Build) -> Result<(), StoreError> {
         if self.is_shared() {
             self.show_later(build);
@@ -418,7 +417,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes a build with all that belongs to it; in a database that nodes share, its tables later.
+    /// Removes a build. In PostgreSQL, dropping its tables is deferred.
     pub(crate) async fn drop_build(
         &mut self,
         id: BuildId,
@@ -434,7 +433,7 @@ impl Store {
         self.clear_note(&notes_of(id)).await?;
         self.clear_note(&sample_of(id)).await?;
         self.clear_note(&purges::horizon_of(id)).await?;
-        // A bulk load may have left its table, empty and unlisted.
+        // A bulk load may have left an empty staging table that `tables` omits.
         let mut tables = tables.to_vec();
         tables.push(staged::table());
         if self.is_shared() {
@@ -485,7 +484,7 @@ impl Store {
         })
     }
 
-    /// Moves offsets, each only from where it is expected to be.
+    /// Moves offsets by compare-and-set.
     pub(crate) async fn move_offsets(&mut self, moves: &[OffsetMove]) -> Result<(), StoreError> {
         for moves in moves.chunks(32) {
             self.move_some_offsets(moves).await?;
@@ -521,7 +520,6 @@ impl Store {
         }
     }
 
-    /// The projections that are paused.
     pub(crate) async fn paused(&mut self) -> Result<Vec<String>, StoreError> {
         let text = "SELECT projection FROM phalanx_paused";
         let rows = self.rows(text, &[], &[ColumnType::Text]).await?;

@@ -31,7 +31,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A connection that does not answer a ping within this time is dropped.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Instructions of SQLite between two checks whether a statement is still wanted: well under a millisecond.
+/// SQLite VM steps between cancellation checks: well under a millisecond.
 pub(crate) const INTERRUPT_STEPS: i32 = 10_000;
 
 /// An owned connection.
@@ -58,8 +58,8 @@ impl Database {
     }
 }
 
-/// Connections that have ended a list, each with the flag that interrupts it. Going through the pool would cost
-/// two round trips to the connection's thread: one to set a flag up, and the pool's ping.
+/// Idle connections with their interrupt flags. Bypassing the pool saves two round trips to the connection's
+/// thread: installing the flag, and the pool's ping.
 type Spares = Mutex<Vec<(PoolConnection<Sqlite>, Arc<AtomicBool>)>>;
 
 /// The connections that read.
@@ -67,7 +67,7 @@ type Spares = Mutex<Vec<(PoolConnection<Sqlite>, Arc<AtomicBool>)>>;
 pub(crate) enum Readers {
     Sqlite {
         pool: Mutex<SqlitePool>,
-        /// Replaced together with the pool, which gives these connections back to it.
+        /// Reset when `pool` is replaced, which returns the connections to the old pool.
         spares: Mutex<Arc<Spares>>,
         /// Read-locked by each reader, so that the file can be replaced while there is none.
         gate: Arc<RwLock<()>>,
@@ -89,7 +89,6 @@ fn resized(pool: &SqlitePool, size: u32) -> SqlitePool {
 }
 
 impl Readers {
-    /// Connections to a file.
     pub(crate) fn of_file(pool: SqlitePool) -> Self {
         Self::Sqlite {
             pool: Mutex::new(pool),
@@ -103,7 +102,7 @@ impl Readers {
         self.acquire_for(Some(build)).await
     }
 
-    /// The same, or without a build one for the store's own tables.
+    /// Like `acquire`. Pass `None` to read only metadata tables.
     pub(crate) async fn acquire_for(&self, build: Option<&Build>) -> Result<Reader, StoreError> {
         Ok(match self {
             Self::Sqlite { pool, spares, gate } => {
@@ -130,7 +129,7 @@ impl Readers {
         })
     }
 
-    /// Allows at least so many connections to a file. The former ones close when their queries have ended.
+    /// Grows the SQLite pool to at least `size`. Old connections close after their queries.
     pub(crate) fn grow(&self, size: u32) {
         if let Self::Sqlite { pool, spares, .. } = self {
             let mut pool = pool.lock();
@@ -168,7 +167,7 @@ impl Readers {
         match self {
             Self::Sqlite { pool, spares, .. } => {
                 let pool = pool.lock().clone();
-                // This marks the pool as closed at once, so no later reader becomes a spare.
+                // Marks the pool closed immediately, so that no later reader ends up in `spares`.
                 let closing = pool.close();
                 *spares.lock() = Arc::default();
                 closing.await;
@@ -188,7 +187,7 @@ pub(crate) enum Reader {
 /// The state of a checked-out SQLite connection.
 #[derive(Debug)]
 pub(crate) struct Checkout {
-    /// The flag that interrupts it, once it has one.
+    /// The connection's interrupt flag, once installed.
     abandoned: Option<Arc<AtomicBool>>,
     spares: Weak<Spares>,
     _open: OwnedRwLockReadGuard<()>,
@@ -202,7 +201,7 @@ impl Reader {
         }
     }
 
-    /// The offsets of the rows that it reads from a shared database.
+    /// The offsets in a PostgreSQL reader's snapshot; `None` for SQLite.
     pub(crate) fn reached(&self) -> Option<&Reached> {
         match self {
             Self::Sqlite(..) => None,
@@ -371,7 +370,6 @@ pub(crate) fn query<'q>(text: impl Into<Arc<str>>) -> Query<'q> {
     sqlx::query(AssertSqlSafe(text.into()))
 }
 
-/// Binds a value.
 pub(crate) fn bind<'q>(query: Query<'q>, value: &Value) -> Query<'q> {
     match value {
         Value::Null => query.bind(None::<i64>),
@@ -387,7 +385,6 @@ fn unknown(number: i64) -> sqlx::Error {
     sqlx::Error::Decode(format!("{number} is not a valid value for its column").into())
 }
 
-/// Reads the columns of a row, from the first one on.
 pub(crate) fn read(row: &SqliteRow, columns: &[ColumnType]) -> Result<Vec<Value>, sqlx::Error> {
     let value = |(at, column_type): (usize, &ColumnType)| {
         Ok(match column_type {
@@ -414,8 +411,7 @@ pub(crate) fn read(row: &SqliteRow, columns: &[ColumnType]) -> Result<Vec<Value>
     columns.iter().enumerate().map(value).collect()
 }
 
-/// The text with `$1`, `$2` and so on for each `?`, as PostgreSQL wants it. No statement has a `?`
-/// that means anything else.
+/// Rewrites each `?` as `$1`, `$2` and so on for PostgreSQL. Statements use `?` only as a placeholder.
 fn numbered(text: &str) -> String {
     let mut numbered = String::with_capacity(text.len() + 16);
     for (at, part) in text.split('?').enumerate() {

@@ -32,7 +32,7 @@ pub(crate) struct StoredDeadLetter {
     pub(crate) parked_us: i64,
 }
 
-/// The columns of a letter, in the order in which [`StoredDeadLetter::read`] wants them, and their types.
+/// The columns in the order that [`StoredDeadLetter::read`] expects.
 const COLUMNS: &str = "id, shard, stream, sequence_number, position, event_type, \
      time_us, reason, attempts, parked_us";
 const TYPES: [ColumnType; 10] = [
@@ -72,9 +72,8 @@ impl StoredDeadLetter {
         })
     }
 
-    /// A letter that is not stored yet.
     pub(crate) fn new(event: &DecodedEvent, reason: String, attempts: u32, now_us: i64) -> Self {
-        // A view of a state reads its events only when it folds them.
+        // State views decode lazily, so only `reason` shows that the event was too new.
         let is_unread = event.supersedes_letter() && needs_newer_build(&reason);
         Self {
             id: 0,
@@ -106,7 +105,7 @@ impl StoredDeadLetter {
         sum(2, &values)
     }
 
-    /// Whether the program that last attempted it was too old to read its event.
+    /// Whether the last attempt failed because the binary was too old to read the event.
     pub(crate) fn is_too_new(&self) -> bool {
         self.event_type.is_none() && needs_newer_build(&self.reason)
     }
@@ -127,7 +126,7 @@ impl Store {
         Ok(Fields::of(rows.into_iter().next().unwrap_or_default()).number()?)
     }
 
-    /// Those of `streams` that have a letter.
+    /// Finds which of `streams` have a dead letter.
     pub(crate) async fn with_letters(
         &mut self,
         build: BuildId,
@@ -137,7 +136,6 @@ impl Store {
         among(self.connection()?, build, streams, is_shared).await
     }
 
-    /// The letter of an aggregate.
     pub(crate) async fn letter_of(
         &mut self,
         build: BuildId,
@@ -151,7 +149,7 @@ impl Store {
         Ok(row.map(StoredDeadLetter::read).transpose()?)
     }
 
-    /// Writes a letter; one of the same aggregate is replaced and keeps its number.
+    /// Upserts an aggregate's dead letter, preserving its id.
     pub(crate) async fn put_letter(
         &mut self,
         build: BuildId,
@@ -180,7 +178,6 @@ impl Store {
         Ok(())
     }
 
-    /// Removes a letter.
     pub(crate) async fn delete_letter(&mut self, id: i64) -> Result<(), StoreError> {
         let text = "DELETE FROM phalanx_dead_letters WHERE id = ?";
         self.run(text, &[id.into()]).await?;
@@ -188,7 +185,7 @@ impl Store {
     }
 }
 
-/// Those of `streams` that have a letter in a connection's snapshot.
+/// Finds which of `streams` have a dead letter.
 pub(crate) async fn among(
     mut connection: Connection<'_>,
     build: BuildId,
@@ -197,7 +194,7 @@ pub(crate) async fn among(
 ) -> Result<HashSet<StreamName>, StoreError> {
     let mut found = HashSet::new();
     for chunk in streams.chunks(LOOKUP_STREAMS) {
-        // Repeats fill the last chunk, so that one prepared statement serves all.
+        // Pad the last chunk with repeats, so that one prepared statement fits all chunks.
         let names = chunk.iter().cycle().take(LOOKUP_STREAMS);
         let mut values = vec![Value::from(build)];
         for name in names {
@@ -214,7 +211,7 @@ pub(crate) async fn among(
     Ok(found)
 }
 
-/// Streams each letter of a build to `visit`, and returns their count and checksum.
+/// Streams each dead letter of a build to `visit`, and returns their count and checksum.
 pub(crate) async fn digest(
     mut connection: Connection<'_>,
     build: BuildId,
@@ -245,7 +242,7 @@ fn from_stored(stream: &str) -> Option<StreamName> {
     StreamName::from_stored(&stream.replacen(SEPARATOR, "\0", 1))
 }
 
-/// A stream's name as it is stored, in a database that nodes share or in a file.
+/// A stream name's stored form; see `SEPARATOR`.
 fn as_stored(stream: &str, is_shared: bool) -> String {
     if is_shared {
         stream.replacen('\0', &SEPARATOR.to_string(), 1)
@@ -271,7 +268,7 @@ pub(crate) async fn since(
     Ok(since.transpose()?)
 }
 
-/// How many letters a build has in a reader's snapshot.
+/// Counts a build's dead letters.
 pub(crate) async fn count(
     mut connection: Connection<'_>,
     build: BuildId,
@@ -282,7 +279,7 @@ pub(crate) async fn count(
     Ok(Fields::of(rows.into_iter().next().unwrap_or_default()).number()?)
 }
 
-/// The highest number among the letters of a build, or 0.
+/// A build's highest dead-letter id, or 0.
 pub(crate) async fn last_id(
     mut connection: Connection<'_>,
     build: BuildId,
@@ -295,7 +292,7 @@ pub(crate) async fn last_id(
     Ok(last.transpose()?.unwrap_or(0))
 }
 
-/// The letters of a build with numbers beyond `after`, by number.
+/// A build's dead letters with ids above `after`, in id order.
 pub(crate) async fn list(
     mut connection: Connection<'_>,
     build: BuildId,

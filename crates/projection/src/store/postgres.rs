@@ -37,8 +37,7 @@ const SYSTEM_COLUMNS: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "
 const MAX_COLUMNS: usize = 1600;
 const MAX_INDEX_COLUMNS: usize = 32;
 
-/// Refuses tables that SQLite can hold and PostgreSQL cannot. One of them would keep all projections from
-/// being built.
+/// Refuses tables that SQLite can hold and PostgreSQL cannot. One such table would block all projections.
 pub fn check_tables(definition: &ProjectionDefinition) -> Result<(), ProjectionError> {
     let problem = |table: &Table| {
         if let Some(name) = SYSTEM_COLUMNS
@@ -132,7 +131,7 @@ pub(crate) fn bind_column<'q, 'v>(
     }
 }
 
-/// A value as it is once it is stored.
+/// The value as PostgreSQL would return it.
 pub(crate) fn as_stored(value: Value) -> Value {
     match value {
         Value::Text(text) => match kept(&text) {
@@ -144,7 +143,7 @@ pub(crate) fn as_stored(value: Value) -> Value {
     }
 }
 
-/// Bytes of a text once it is stored.
+/// A text's byte length in PostgreSQL.
 pub(crate) fn kept_bytes(text: &str) -> usize {
     kept(text).len()
 }
@@ -157,7 +156,6 @@ fn kept(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Reads the columns of a row, from the first one on.
 pub(crate) fn read(row: &PgRow, columns: &[ColumnType]) -> Result<Vec<Value>, sqlx::Error> {
     let value = |(at, column_type): (usize, &ColumnType)| {
         Ok(match column_type {
@@ -176,7 +174,7 @@ pub(crate) fn read(row: &PgRow, columns: &[ColumnType]) -> Result<Vec<Value>, sq
     columns.iter().enumerate().map(value).collect()
 }
 
-/// The time that a `timestamptz` in binary form stands for.
+/// Decodes a binary `timestamptz`.
 pub(crate) fn time_of(micros: i64) -> Timestamp {
     Micros(micros).time()
 }
@@ -201,7 +199,7 @@ const EPOCH_US: i64 = 946_684_800_000_000;
 /// -4712-01-01T00:00:00Z, in microseconds since 1970: a little after PostgreSQL's earliest time.
 const EARLIEST_US: i64 = -210_863_520_000_000_000;
 
-/// A moment as PostgreSQL has it: microseconds since 2000.
+/// A PostgreSQL timestamp: microseconds since 2000.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Micros(i64);
 

@@ -1,6 +1,6 @@
-//! Stores which purges are known and done and each build's horizon, and clears the space of deleted rows.
+//! Stores purge progress and each build's purge horizon, and compacts away deleted rows.
 //!
-//! A store that never met a purge record has none of these notes.
+//! Nothing is stored before the first purge.
 
 use std::sync::Weak;
 
@@ -18,20 +18,20 @@ use crate::state::error::StoreError;
 use crate::state::purges::{Positions, Purges};
 use crate::state::stored::StoredBuild;
 
-/// The key of the note with the [`Purges`].
+/// The `phalanx_store` key of the [`Purges`].
 const PURGES: &str = "purges";
 
 /// What a purge needs to know of a store.
 #[derive(Debug)]
 pub(crate) struct Inventory {
     pub(crate) purges: Purges,
-    /// Every build with its horizon, the oldest first. Empty unless a purge is pending.
+    /// Every build with its purge horizon, the oldest first. Empty unless a purge is pending.
     pub(crate) builds: Vec<(StoredBuild, Positions)>,
-    /// The size of a file without its free pages. 0 for a server, and unless a purge is pending.
+    /// The SQLite file's size without free pages. 0 for PostgreSQL, or if no purge is pending.
     pub(crate) used_bytes: u64,
 }
 
-/// The key of the note with a build's horizon.
+/// The `phalanx_store` key of a build's purge horizon.
 pub(super) fn horizon_of(build: BuildId) -> String {
     format!("horizon {build}")
 }
@@ -68,7 +68,7 @@ impl Store {
         self.set_note(key, &text).await
     }
 
-    /// Adds to the purges that are known, or done.
+    /// Records purges as seen or completed.
     pub(crate) async fn note_purges(&mut self, found: &Purges) -> Result<(), StoreError> {
         self.may_write()?;
         let known = read(self.connection()?).await?;
@@ -80,7 +80,7 @@ impl Store {
         self.set_json(PURGES, &merged).await
     }
 
-    /// Gives a new build its horizon, within the transaction that creates it.
+    /// Stores a build's purge horizon, in the transaction that creates the build.
     pub(super) async fn set_horizon(&mut self, build: BuildId) -> Result<(), StoreError> {
         let noted = read(self.connection()?).await?.noted;
         if noted.is_empty() {
@@ -119,7 +119,7 @@ impl Store {
         Ok(inventory)
     }
 
-    /// Removes a build that no projection uses, and `with_view` the view for SQL tools of its name.
+    /// Drops an unused build, and its SQL view if `with_view` is set.
     pub(crate) async fn drop_unused(
         &mut self,
         build: &StoredBuild,
@@ -134,14 +134,14 @@ impl Store {
         self.commit().await
     }
 
-    /// Rewrites what may hold deleted rows. A file's rewrite ends early once `wanted` is gone.
+    /// Removes deleted rows' bytes. In SQLite, dropping the `Arc` behind `wanted` cancels it.
     pub(crate) async fn compact(&mut self, wanted: Weak<()>) -> Result<(), StoreError> {
         self.may_write()?;
         if !self.is_shared() {
             return self.vacuum(wanted).await;
         }
-        // A dropped table takes its files with it, but all builds share these. A reason may quote an event, and a
-        // sample or a report names aggregates. Unlike `VACUUM FULL`, this rewrite can run in a transaction.
+        // These tables outlive dropped builds, and may quote events or name aggregates, so rewrite them. Unlike
+        // `VACUUM FULL`, `CLUSTER` can run in a transaction.
         let rewrite = without_waiting(
             "CLUSTER phalanx_dead_letters USING phalanx_dead_letters_pkey; \
              CLUSTER phalanx_reports USING phalanx_reports_pkey; \

@@ -22,7 +22,7 @@ use super::sqlite::checksums::{RowChecksums, TableDigest, stored};
 use super::sqlite::update::{MAX_VARIABLES, Texts, Updates};
 use crate::state::error::StoreError;
 
-/// Rows that are written with one statement of SQLite, at most.
+/// The row counts of SQLite's prepared write statements.
 const CHUNKS: [usize; 4] = [128, 16, 4, 1];
 
 /// Keys per SQLite read statement. A read is padded to the next size with its last key: repeated keys cost less than
@@ -32,7 +32,6 @@ const READS: [usize; 8] = [128, 64, 32, 16, 8, 4, 2, 1];
 /// Rows per PostgreSQL statement, whose text fits any count.
 const ARRAY: usize = 1000;
 
-/// The types of a table's columns.
 pub(crate) fn column_types(table: &Table) -> Vec<ColumnType> {
     table.columns.iter().map(|c| c.column_type).collect()
 }
@@ -56,7 +55,7 @@ pub(crate) fn shown_columns(table: &Table) -> String {
     table.shown().map(shown).collect::<Vec<String>>().join(", ")
 }
 
-/// The columns that are read of a table as it is stored: its own, and in SQLite the checksum.
+/// A table's select list, including the checksum in SQLite.
 pub(crate) fn read_columns(table: &Table, dialect: Dialect) -> String {
     match dialect {
         Dialect::Sqlite => format!("{}, {}", column_list(&table.columns), quoted(SUM_COLUMN)),
@@ -64,7 +63,7 @@ pub(crate) fn read_columns(table: &Table, dialect: Dialect) -> String {
     }
 }
 
-/// Their types.
+/// The types of `read_columns`.
 pub(crate) fn read_types(table: &Table, dialect: Dialect) -> Vec<ColumnType> {
     let mut types = column_types(table);
     if dialect == Dialect::Sqlite {
@@ -81,7 +80,7 @@ pub(crate) struct TableSql {
     read_types: Vec<ColumnType>,
     key_at: usize,
     insert: Texts,
-    /// Only for SQLite, where the stored rows are known.
+    /// SQLite only; PostgreSQL uses upserts.
     updates: Updates,
     delete: Texts,
     select: Texts,
@@ -157,7 +156,7 @@ impl TableSql {
     /// Writes this table's changes. In SQLite the old rows must be known, and `tally` is updated.
     ///
     /// # Errors
-    /// Also if the stored rows are not as expected.
+    /// If a statement fails, or the stored rows are not as expected.
     pub(crate) async fn write(
         &mut self,
         connection: Connection<'_>,
@@ -218,7 +217,7 @@ impl TableSql {
         }
         let wanted = changes.len() as u64;
         if done != wanted {
-            let what = format!("{done} of {wanted} rows to be changed were found");
+            let what = format!("a write affected {done} rows instead of {wanted}");
             return Err(self.sums.damaged(&what));
         }
         Ok(())
@@ -291,7 +290,7 @@ impl TableSql {
         found.unwrap_or(ColumnType::Text)
     }
 
-    /// Reads the rows of these keys of the table with this number.
+    /// Appends an entry to `out` for each key, whether or not its row exists.
     pub(crate) async fn load(
         &self,
         connection: Connection<'_>,
@@ -321,7 +320,7 @@ impl TableSql {
         Ok(())
     }
 
-    /// Reads the rows that have a value in a column.
+    /// Reads the rows that match `scan`.
     pub(crate) async fn scan(
         &self,
         mut connection: Connection<'_>,
@@ -331,7 +330,7 @@ impl TableSql {
         let mut values = vec![scan.value.clone()];
         let condition = match (scan.column, &scan.value) {
             (Scan::OWNER, Value::Text(id)) => {
-                // `0` follows `/`.
+                // `0` follows `/` in ASCII, so this range covers the prefix `id/`.
                 values.extend([format!("{id}/"), format!("{id}0")].map(Value::from));
                 let key = name(self.key_at);
                 format!("{key} = ? OR ({key} >= ? AND {key} < ?)")
@@ -435,7 +434,7 @@ fn chunked<'a, T>(
     })
 }
 
-/// Cuts `items` into pieces of the largest size, and fills the last one up to the next size.
+/// Splits `items` by the largest statement size, padding the last chunk to the next size.
 fn filled<'a, T>(
     texts: &'a [(usize, Arc<str>)],
     items: &'a [T],
@@ -449,7 +448,7 @@ fn filled<'a, T>(
     })
 }
 
-/// Cuts `items` into pieces of at most [`ARRAY`], all for the one text.
+/// Splits `items` into chunks of at most [`ARRAY`], which share one statement.
 fn in_arrays<'a, T>(
     texts: &'a [(usize, Arc<str>)],
     items: &'a [T],

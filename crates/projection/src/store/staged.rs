@@ -20,7 +20,7 @@ use crate::state::build::Build;
 use crate::state::error::StoreError;
 use crate::state::stored::STAGED_TABLE;
 
-/// The number of the empty slice that seals the others.
+/// The id of the empty slice that marks staging as complete.
 pub(crate) const SEAL: i64 = i64::MAX;
 
 pub(super) fn table() -> Table {
@@ -122,7 +122,7 @@ pub(crate) fn change<'a>(
     }
 }
 
-/// One build's table of slices.
+/// A build's staging table for bulk loads.
 pub(crate) struct StagedTable {
     stored_as: String,
     sql: TableSql,
@@ -135,7 +135,7 @@ impl StagedTable {
         Self { stored_as, sql }
     }
 
-    /// Adds it to the build's tables, or takes it off that list. Returns the checksum of the build's new identity.
+    /// Adds or removes the staging table in the build's metadata. Returns the new metadata checksum.
     pub(crate) async fn set_listed(
         &self,
         store: &mut Store,
@@ -174,7 +174,7 @@ impl StagedTable {
         Box::pin(self.sql.write(store.connection()?, added, tally)).await
     }
 
-    /// Deletes and returns the first slice. One that was never sealed comes back empty.
+    /// Deletes and returns the first slice, or an empty string if staging never completed.
     pub(crate) async fn take(
         &mut self,
         store: &mut Store,

@@ -21,7 +21,7 @@ use super::sqlite::checksums::TableDigest;
 use crate::state::build::Build;
 use crate::state::error::StoreError;
 
-/// Characters of a word that count. A longer one could outgrow PostgreSQL's index.
+/// Words are truncated to this length, to fit PostgreSQL's index.
 const MAX_WORD_CHARS: usize = 64;
 
 /// Terms that are collected before they are written.
@@ -36,7 +36,8 @@ fn stored_terms(text: &str) -> BTreeSet<String> {
     terms.map(term).collect()
 }
 
-/// The terms that a text must have to match a search. Pairs keep the order of characters.
+/// The terms that a text must have to match a search. Scripts without spaces use character pairs, so that
+/// order matters.
 pub(crate) fn search_terms<T: FromIterator<String>>(search: &str) -> T {
     let runs = runs(search);
     let terms = runs
@@ -50,10 +51,10 @@ fn term(parts: &[String]) -> String {
     characters.take(MAX_WORD_CHARS).collect()
 }
 
-/// The runs of letters and digits, in one letter case and one Unicode normal form. A word is a run of one
-/// part. In an unspaced script, each character with its marks is a part.
+/// Splits case-folded, normalized text into runs of letters and digits. A run holds one word or, in
+/// scripts without spaces, one string per character with its combining marks.
 fn runs(text: &str) -> Vec<Vec<String>> {
-    // Through upper case, so that `ß` meets `ss` and `ς` meets `σ`.
+    // Fold via upper case, so that `ß` equals `ss` and `ς` equals `σ`.
     let folded = text.nfkd().flat_map(char::to_lowercase);
     let folded = folded.flat_map(char::to_uppercase);
     let mut runs: Vec<Vec<String>> = Vec::new();
@@ -91,7 +92,7 @@ fn runs(text: &str) -> Vec<Vec<String>> {
     runs
 }
 
-/// Whether a character's script has no spaces between words or, as Korean, before particles.
+/// Whether a character's script has no spaces between words or (in Korean) before particles.
 fn is_unspaced(character: char) -> bool {
     matches!(
         character,
@@ -119,7 +120,7 @@ pub(crate) struct Terms {
     sql: TableSql,
 }
 
-/// A row of a terms table that comes or goes with a change of the view.
+/// A row to insert into or delete from a terms table.
 struct Entry<'a> {
     /// Its key, the term, and the key of the view's row.
     values: [Value; 3],
@@ -149,7 +150,7 @@ impl Terms {
         terms.collect()
     }
 
-    /// Writes what follows from these changes of the view, whose stored rows must be known.
+    /// Updates the terms table for `changes`, which must include the old rows.
     pub(crate) async fn write(
         &mut self,
         mut connection: Connection<'_>,

@@ -1,5 +1,4 @@
-//! Copies a build into new tables, which lack the bytes of the rows that were deleted from it. `VACUUM` would
-//! leave many of them in the old ones.
+//! Copies a view's tables to get rid of deleted rows' bytes, many of which `VACUUM` would leave.
 
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use crate::store::Store;
 use crate::store::fields::Fields;
 use crate::store::purges::horizon_of;
 
-/// Rows that one statement copies, so that none meets a timeout.
+/// Rows copied per statement, to avoid timeouts.
 const PAGE_ROWS: u32 = 10_000;
 
 const COPY_OFFSETS: &str = "UPDATE phalanx_offsets AS copy SET position = original.position \
@@ -24,8 +23,7 @@ const LETTER_COLUMNS: &str =
     "shard, stream, sequence_number, position, event_type, time_us, reason, attempts, parked_us";
 
 impl Store {
-    /// A build that is to take the place of a scoped one, with its rows, dead letters and offsets. After an error
-    /// the caller rolls back.
+    /// Copies a scoped build's rows, dead letters and offsets into a new build. On error, the caller rolls back.
     pub(crate) async fn copy(
         &mut self,
         old: &Build,
@@ -59,10 +57,10 @@ impl Store {
         self.load(stored, definition).await
     }
 
-    /// Every key of a scoped build is a text that is not empty.
+    /// Copies in key order, starting after `""`: a scoped view's keys are nonempty text.
     async fn copy_table(&mut self, table: &Table, from: &str, to: &str) -> Result<(), StoreError> {
         for (number, _) in (1..).zip(table.sql_indexes()) {
-            // It was dropped for a row that is too long for it.
+            // If the original lost this index to an oversized row, drop it here too.
             let name = qualified(&index_name(from, number));
             if self
                 .query_bool("SELECT to_regclass(?) IS NULL", &[name.into()])

@@ -23,7 +23,6 @@ use crate::store::{Backend, Store};
 /// The lock timeout. New readers queue after the lock request meanwhile.
 const LOCK_TIMEOUT_MS: u32 = 50;
 
-/// How long after a refusal the next attempt is made.
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 /// A persistent failure is logged again after this many attempts: hourly.
@@ -114,13 +113,12 @@ fn server_error(error: &StoreError) -> Option<&PgDatabaseError> {
 fn remedy(code: Option<&str>) -> &'static str {
     match code {
         // `lock_not_available`.
-        Some("55P03") => "end the transactions that have read it; pg_locks names them",
+        Some("55P03") => "end the transactions that have read the table or view; see pg_locks",
         // `dependent_objects_still_exist`.
         Some("2BP01") => {
-            "drop the dependent objects, and recreate them once this has been done, in a few \
-             seconds"
+            "drop the dependent objects, wait a few seconds for the retry, then recreate them"
         }
-        _ => "nothing, unless it persists: it is retried",
+        _ => "no action is needed unless the automatic retries keep failing",
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Positions alone cannot tell: a data directory that was emptied or copied back uses them again for other
 //! events. So each commit also notes the newest record of each shard that it has read. Histories that share a
-//! record share all before it. Earlier releases note only a shard's first record and ignore the other note,
-//! which stays true while they write.
+//! record share all before it. Earlier releases fingerprint only a shard's first record. Their writes leave
+//! the newer fingerprint valid.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,28 +25,28 @@ use crate::store::fields::Fields;
 const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A note only moves forwards: a rebuild reads older records.
+/// Updates each shard's fingerprint, but never backwards, since a rebuild reads older records.
 const NOTE_MARKS: &str = "INSERT INTO phalanx_store SELECT * FROM UNNEST($1::TEXT[], $2::TEXT[]) \
      ON CONFLICT (key) DO UPDATE SET value = excluded.value \
      WHERE split_part(phalanx_store.value, ' ', 1)::BIGINT < split_part(excluded.value, ' ', 1)::BIGINT";
 
-/// What the rows were made from in one shard.
+/// The part of one shard's log that the stored rows reflect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Source {
     /// The highest position that any build has read.
     pub(crate) end: u64,
-    /// The newest record that is noted.
+    /// The newest stored record fingerprint.
     mark: Option<RecordMark>,
 }
 
-/// The shards of which the rows hold anything.
+/// Only shards with a nonzero offset.
 pub(crate) type Sources = BTreeMap<ShardId, Source>;
 
 fn last_of(shard: ShardId) -> String {
     format!("last {shard}")
 }
 
-/// Combines the offsets of all builds with the notes of `phalanx_store`.
+/// Combines the offsets of all builds with the fingerprints in `phalanx_store`.
 pub(crate) fn sources(
     offsets: impl IntoIterator<Item = (ShardId, u64)>,
     notes: &BTreeMap<String, String>,
@@ -73,10 +73,10 @@ pub(crate) fn sources(
     sources
 }
 
-/// Looks the sources up in this node's history, and gives those that it does not have so far.
+/// Returns the sources that this node's log cannot confirm yet.
 ///
 /// # Errors
-/// [`StoreError::Foreign`] if it has another record in the place of a noted one.
+/// [`StoreError::Foreign`] if the log contradicts a stored fingerprint.
 pub(crate) async fn unconfirmed(feed: &dyn Feed, mut left: Sources) -> Result<Sources, StoreError> {
     let deadline = Instant::now() + RECORD_TIMEOUT;
     loop {
@@ -105,7 +105,7 @@ async fn is_confirmed(feed: &dyn Feed, shard: ShardId, source: Source) -> Result
 }
 
 impl Store {
-    /// What the stored rows were made from.
+    /// The log positions and fingerprints behind the stored rows.
     pub(super) async fn sources(&mut self) -> Result<Sources, StoreError> {
         let text = "SELECT key, value FROM phalanx_store";
         let mut notes = BTreeMap::new();

@@ -36,7 +36,7 @@ pub(crate) struct Indexes(Vec<Index>);
 #[derive(Debug)]
 struct Index {
     name: String,
-    /// The places of its columns.
+    /// Column numbers in the table.
     columns: Vec<usize>,
 }
 

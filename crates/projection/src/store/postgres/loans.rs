@@ -23,10 +23,10 @@ const COMMIT_LOCK_KEY: i64 = 0x7068_616c_616e_7802;
 
 /// After this silence a node's offer is void, and the server ends its open transaction.
 const HOLDER_TIMEOUT_MS: u32 = 5000;
-/// Outlasts the transaction of a frozen holder.
+/// Outlasts a hung loan holder's transaction.
 const LOCK_TIMEOUT_MS: u32 = 3 * HOLDER_TIMEOUT_MS;
 
-/// Reports that one transaction takes.
+/// Reports consumed per transaction.
 pub(crate) const PAGE_REPORTS: usize = 128;
 
 pub(super) const TABLES: &str = "CREATE TABLE IF NOT EXISTS phalanx_offers (
@@ -34,12 +34,12 @@ pub(super) const TABLES: &str = "CREATE TABLE IF NOT EXISTS phalanx_offers (
     CREATE TABLE IF NOT EXISTS phalanx_reports (
         id BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, report TEXT NOT NULL)";
 
-/// The key of the note with a build's loan.
+/// The `phalanx_store` key of a build's loan.
 pub(crate) fn loan_of(build: BuildId) -> String {
     format!("loan {build}")
 }
 
-/// Statements that wait for the holders' transactions, and hold back further ones until their own has ended.
+/// SQL that waits for loan holders' transactions, and blocks new ones until the current transaction ends.
 pub(crate) fn exclude_holders() -> String {
     format!(
         "SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; SELECT pg_advisory_xact_lock({COMMIT_LOCK_KEY})"
@@ -60,7 +60,7 @@ impl Store {
         }
     }
 
-    /// The rows of a statement that gives a number and JSON.
+    /// Runs a query whose rows are an id and JSON.
     async fn decoded<T: DeserializeOwned>(
         &mut self,
         text: &str,
@@ -104,7 +104,7 @@ impl Store {
         self.set_json(&loan_of(build), loan).await
     }
 
-    /// Ends the loan of a build, or all loans. Their last reports are still to be taken.
+    /// Ends one build's loan, or all if `None`. The caller must still collect their last reports.
     pub(crate) async fn recall(&mut self, build: Option<BuildId>) -> Result<(), StoreError> {
         self.may_write()?;
         let keys = build.map_or_else(|| "loan %".to_owned(), loan_of);
@@ -114,7 +114,7 @@ impl Store {
         Ok(())
     }
 
-    /// Begins a holder's transaction.
+    /// Begins a loan holder's transaction.
     pub(crate) async fn begin_borrowed(&mut self) -> Result<(), StoreError> {
         self.ensure().await?;
         let text = format!(
@@ -126,7 +126,7 @@ impl Store {
         Ok(())
     }
 
-    /// Whether that transaction may change a build.
+    /// Whether the loan is still valid. Call after `begin_borrowed`.
     pub(crate) async fn is_lent(
         &mut self,
         build: BuildId,
@@ -143,11 +143,12 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes the oldest reports, and stores their notes in the same transaction. Holders lock no row that
-    /// another node writes, so a frozen one holds up only its own shards.
+    /// Deletes and returns the oldest reports, storing their metadata changes in the same transaction. Loan holders
+    /// thus lock no shared row, so a hung one blocks only its own shards.
     pub(crate) async fn take_reports(&mut self) -> Result<Vec<Report>, StoreError> {
         self.may_write()?;
-        // After a crash they are taken again. The table is mostly dead rows, which only the index skips.
+        // An asynchronous commit is safe: after a crash, the reports are reread. Force an index scan, since the
+        // table is mostly dead rows.
         self.run(
             "BEGIN; SET LOCAL synchronous_commit = off; SET LOCAL enable_seqscan = off",
             &[],

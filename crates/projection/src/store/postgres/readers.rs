@@ -38,7 +38,7 @@ impl ReaderPool {
                     if meta.idle_for < PING_AFTER_IDLE {
                         return Ok(true);
                     }
-                    // It may have been cut off meanwhile. Then there must be time left for another one.
+                    // Bound the ping, to leave time for another connection if this one is dead.
                     let works = tokio::time::timeout(PING_TIMEOUT, connection.ping());
                     Ok(matches!(works.await, Ok(Ok(()))))
                 })
@@ -50,10 +50,10 @@ impl ReaderPool {
         Self { pool, connector }
     }
 
-    /// A snapshot that holds at least what this node has seen of the build. Sessions with less are closed.
+    /// Opens a snapshot that covers the build's known offsets. Closes sessions that lag behind them.
     pub(crate) async fn snapshot(&self, build: Option<&Build>) -> Result<Snapshot, StoreError> {
         let seen = build.map_or(Reached::at(Vec::new()), Reached::now);
-        // Every open session may be stale, and then a new one decides.
+        // All pooled sessions may be stale, so allow one more attempt on a new session.
         for _ in 0..=self.pool.size() {
             let mut session = Box::pin(self.session()).await?;
             let reached = session.begin_snapshot(build.map_or(0, |it| it.id)).await?;
@@ -95,7 +95,7 @@ impl ReaderPool {
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     session: Session,
-    /// The build's offsets at that moment.
+    /// The build's offsets in this snapshot.
     pub(crate) reached: Reached,
 }
 
@@ -121,7 +121,7 @@ impl Session {
         let found = sqlx::raw_sql(AssertSqlSafe(text)).fetch_one(&mut *self.connection);
         let row = answered(found).await;
         let row = row.inspect_err(|_| self.is_reusable = false)?;
-        // A standby may answer, but the next query looks for the primary again.
+        // A PostgreSQL standby may answer, but the next query looks for the primary again.
         self.is_reusable = !row.try_get::<bool, _>(0)?;
         let offsets: Vec<i64> = row.try_get(1)?;
         let offsets = offsets.into_iter().map(|at| u64::try_from(at).unwrap_or(0));

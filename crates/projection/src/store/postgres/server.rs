@@ -40,13 +40,13 @@ const REMEDY: &str = "Name another database or, if no other cluster uses this on
 #[derive(Debug)]
 pub(crate) struct Server {
     connector: Connector,
-    /// Whose read models they are.
+    /// The cluster that the database must belong to.
     owner: Owner,
-    /// What this node is called in the database.
+    /// This node's name in the database.
     node: String,
     pub(crate) standing: StoreStatusCell,
     holds_lock: bool,
-    /// Of the current connection.
+    /// Identifies the current connection.
     pub(super) session: SessionId,
     /// DDL that the lock holder runs outside its transactions.
     pub(crate) deferred: Vec<DeferredDdl>,
@@ -124,7 +124,7 @@ impl fmt::Display for Owner {
     }
 }
 
-/// The name of a table or view as functions of the server take it.
+/// A schema-qualified name, as for `to_regclass`.
 pub(crate) fn qualified(name: &str) -> String {
     format!("{SCHEMA}.{}", quoted(name))
 }
@@ -148,7 +148,7 @@ pub(crate) fn another_history(shard: ShardId) -> StoreError {
 
 pub(crate) fn ahead(shard: ShardId, own: u64, stored: u64) -> StoreError {
     StoreError::Foreign(format!(
-        "they hold shard {shard} up to position {stored}, and it ends at {own} here, as after a data \
+        "they hold shard {shard} up to position {stored}, but its log ends at {own} here, as after a data \
          directory was emptied or copied back. {REMEDY}"
     ))
 }
@@ -175,7 +175,7 @@ impl Store {
         }
     }
 
-    /// Connects, if it is a server and there is no connection.
+    /// Connects to PostgreSQL if disconnected.
     pub(crate) async fn ensure(&mut self) -> Result<(), StoreError> {
         if let (None, Backend::Server(server)) = (&self.database, &mut self.backend) {
             server.session = rand::random();
@@ -214,8 +214,8 @@ impl Store {
 
     /// Tries to take the writer lock. After an error the connection must be dropped.
     ///
-    /// A node whose projections are older than what is stored takes it only when it is `patient`:
-    /// nobody with newer ones seems to be left.
+    /// A node with older projections than those stored needs `patient`, meaning that it has waited long enough for
+    /// a newer node.
     pub(crate) async fn try_acquire_writer_lock<'d>(
         &mut self,
         feed: &dyn Feed,
@@ -224,7 +224,7 @@ impl Store {
         patient: bool,
     ) -> Result<WriterLock, StoreError> {
         self.ensure().await?;
-        // A standby has advisory locks of its own.
+        // A PostgreSQL standby has separate advisory locks, which would exclude no writer.
         if self.query_bool("SELECT pg_is_in_recovery()", &[]).await? {
             return Err(StoreError::Away(
                 "the server is a read-only standby; the store's URL must lead to the primary"
@@ -248,7 +248,7 @@ impl Store {
             self.set_note("writer", &node).await?;
             self.clear_note("wish").await?;
         }
-        // These end the session of a frozen process. Servers before 14 do not know the second.
+        // These timeouts end a hung node's session. The second needs PostgreSQL 14.
         self.run("SET idle_in_transaction_session_timeout = 15000", &[])
             .await?;
         let _unknown = self.run("SET idle_session_timeout = 15000", &[]).await;
@@ -317,7 +317,7 @@ impl Store {
         ends: &[ShardEnd],
     ) -> Result<Option<String>, StoreError> {
         let sources = self.sources().await?;
-        // Without waiting: another node may be able to write.
+        // If this node lags, give up at once: another may be able to write.
         for (shard, source) in &sources {
             let (committed, stored) = (feed.committed_position(*shard), source.end);
             if committed < stored {
@@ -335,12 +335,12 @@ impl Store {
                 return Err(another_history(end.shard));
             }
         }
-        // Only now: in another cluster's database, these notes would lock that cluster out.
+        // Store fingerprints only after the checks, or they could lock another cluster out of its database.
         self.note_firsts(ends).await?;
         Ok(None)
     }
 
-    /// Notes how the history of each shard begins, where that is not noted yet.
+    /// Stores any missing fingerprints of the shards' first records.
     pub(crate) async fn note_firsts(&mut self, ends: &[ShardEnd]) -> Result<(), StoreError> {
         for end in ends {
             if let Some(first) = &end.first {
@@ -377,7 +377,6 @@ impl Store {
         Ok(true)
     }
 
-    /// Runs a boolean query.
     pub(crate) async fn query_bool(
         &mut self,
         text: &str,

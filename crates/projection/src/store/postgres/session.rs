@@ -73,7 +73,7 @@ impl Connector {
         self.options.clone()
     }
 
-    /// The options with the password that the file has now, and what to say if the server refuses them.
+    /// The options with the password file's current content, and a hint for authentication errors.
     pub(super) async fn current_options(&self) -> (PgConnectOptions, Option<String>) {
         let options = self.options.clone();
         let Some(file) = self.password_file.clone() else {
@@ -102,7 +102,7 @@ impl Connector {
             }
             (connected, _) => connected?,
         };
-        // Before anything is set: it would stay on a session that other clients of the pooler get.
+        // Check before any `SET`, which would leak to the pooler's other clients.
         if is_multiplexed(&mut connection, &options).await? {
             return Err(StoreError::Away(
                 "the connection pooler shares sessions between clients (transaction or statement \
@@ -125,7 +125,7 @@ pub(super) fn is_wrong_password(error: &sqlx::Error) -> bool {
 /// Configures a query session.
 pub(super) async fn set_up_reader(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
     set(connection, &[&SETTINGS[..], &READER_SETTINGS].concat()).await?;
-    // Ends a query whose connection was given up. Servers before 14 do not know it.
+    // Cancels queries whose client has disconnected. Needs PostgreSQL 14.
     let _unknown = set(connection, &[("client_connection_check_interval", "1000")]).await;
     Ok(())
 }
@@ -165,7 +165,7 @@ async fn is_multiplexed(
         let pid = backend_pid(&mut other).await?;
         other.close().await.map(|()| pid)
     };
-    // There may be no room for a second connection, which says nothing about the mode.
+    // A connection limit may fail this probe, which says nothing about the pooling mode.
     let other = tokio::time::timeout(PROBE_TIMEOUT, Box::pin(other)).await;
     Ok(
         matches!(other, Ok(Ok(pid)) if pid == own)

@@ -129,7 +129,7 @@ struct Upstream {
 }
 
 impl Upstream {
-    /// `None` where sqlx does the right thing by itself.
+    /// `None` if these options need no relay.
     fn of(options: &PgConnectOptions) -> Option<Self> {
         let checks_name = match options.get_ssl_mode() {
             PgSslMode::VerifyFull => true,
@@ -188,7 +188,9 @@ impl Upstream {
                 let config = builder.with_client_auth_cert(chain, key);
                 config.map_err(io::Error::other)
             }
-            _ => Err(io::Error::other("`sslcert` and `sslkey` go together")),
+            _ => Err(io::Error::other(
+                "`sslcert` and `sslkey` must be set together",
+            )),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Discards a file that holds events which the node's log lacks, as when the rest of its directory was copied back.
+//! Discards a SQLite file that is ahead of the log, as after restoring an older journal.
 
 use std::path::Path;
 
@@ -8,8 +8,8 @@ use sqlx::{ConnectOptions as _, Connection as _};
 use super::file::{self, connect_options};
 use crate::state::error::StartError;
 
-/// `log_end` gives the last position of a shard that has a replica here. No event may be stored meanwhile: it
-/// would take a position that the file has read.
+/// `log_end` returns a local replica's last position. Call this before appending events, which would reuse
+/// positions that the file has already applied.
 pub async fn discard_if_ahead(
     path: &Path,
     log_end: impl Fn(ShardId) -> Option<u64>,

@@ -48,7 +48,7 @@ impl CorruptionAlarm {
         let Ok(found) = file::files_at(&self.0.path) else {
             return false;
         };
-        // The log appears after the file.
+        // Ignore newly appearing files: the WAL is created after the database.
         let gone = |(before, found): (&Option<_>, _)| before.is_some() && *before != found;
         let is_gone = files.iter().zip(found).any(gone);
         *files = found;
@@ -82,7 +82,6 @@ impl CorruptionAlarm {
         self.0.is_checking.load(Ordering::Relaxed)
     }
 
-    /// Reports damage.
     pub(crate) fn raise(&self, error: &StoreError) {
         let first = self.0.raised.lock().replace(error.to_string()).is_none();
         if first {
@@ -120,7 +119,7 @@ impl CorruptionAlarm {
         *self.0.raised.lock() = None;
     }
 
-    /// Lets a build answer, unless there is new damage.
+    /// Lets the view serve queries, unless the alarm is raised.
     pub(crate) fn release(&self, entry: &Entry, build: &Arc<Build>) -> bool {
         let raised = self.0.raised.lock();
         raised.is_none() && entry.release(build)

@@ -21,10 +21,9 @@ pub(crate) const TABLE: &str = "CREATE TABLE IF NOT EXISTS phalanx_seals (
     build INTEGER NOT NULL PRIMARY KEY, rows INTEGER NOT NULL, sum INTEGER NOT NULL,
     letters INTEGER NOT NULL, seal INTEGER NOT NULL) STRICT";
 
-/// What a seal covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CommitDigest {
-    /// The rows of all its tables.
+    /// Covers all tables of the build.
     pub(crate) rows: TableDigest,
     /// The sum of its dead letters' checksums.
     pub(crate) letters: u64,

@@ -18,7 +18,7 @@ use crate::state::build::Build;
 
 /// Live builds stop growing when free space falls below this multiple of the journal's reserve.
 const LIVE_RESERVES: u64 = 2;
-/// The same threshold for rebuilds.
+/// The multiple of the journal's reserve at which rebuilds stop.
 const REBUILD_RESERVES: u64 = 3;
 
 /// Writing pauses at this WAL size, reached when a long read, such as the startup check, prevents a WAL reset.
@@ -47,9 +47,9 @@ struct Seen {
 struct Rows {
     /// Its name in log messages.
     what: &'static str,
-    /// So many times the journal's reserve must be free.
+    /// The required free space, as a multiple of the journal's reserve.
     reserves: u64,
-    /// Why it must not grow, if so.
+    /// Why writing is paused, if it is.
     lack: Option<String>,
 }
 
@@ -83,12 +83,12 @@ impl DiskQuota {
         })
     }
 
-    /// Whether anything must not grow now.
+    /// Whether space is short enough to pause rebuilds.
     pub(crate) fn is_short(&self) -> bool {
         self.with_current(|seen| seen.beside.lack.is_some())
     }
 
-    /// How many more bytes must be free before `bytes` may be written beside the live builds, if any.
+    /// The free space still needed to write `bytes` under the rebuild quota, if any.
     pub(crate) fn missing_for(&self, bytes: u64) -> Option<u64> {
         let space = self.journal.disk_space()?;
         let kept = space.reserve_bytes.saturating_mul(REBUILD_RESERVES);
@@ -113,8 +113,7 @@ impl Rows {
     fn update(&mut self, space: Option<DiskSpace>, log_bytes: u64) {
         let lack = if log_bytes > MAX_WAL_BYTES {
             Some(
-                "a reader has held their file for so long that its write-ahead log has grown too \
-                 large"
+                "the SQLite write-ahead log has grown too large because of a long-running reader"
                     .to_owned(),
             )
         } else {

@@ -29,9 +29,9 @@ const LOG: &str = "-wal";
 const LOG_INDEX: &str = "-shm";
 /// The suffix of the rollback journal, used until a new file has a WAL.
 const ROLLBACK: &str = "-journal";
-/// How long a file that is thrown away may take to be closed.
+/// How long to wait for connections to close before deleting the file.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection waits for others.
+/// How long a connection waits for a lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a checkpoint waits for WAL readers.
 const READER_DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
@@ -59,7 +59,7 @@ pub(crate) fn log_length(log: &Path) -> u64 {
 #[derive(Debug, Clone)]
 pub(crate) struct FileBackend {
     pub(crate) path: PathBuf,
-    /// Whose read models they are.
+    /// The expected format, journal and shard count.
     owner: String,
     pub(crate) alarm: CorruptionAlarm,
 }
@@ -75,7 +75,7 @@ pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
     SqliteConnectOptions::new()
         .filename(path)
         .journal_mode(SqliteJournalMode::Wal)
-        // Rows and offsets move together, so a power cut may take both back without harm.
+        // Losing recent commits in a power cut is harmless: rows and offsets revert together.
         .synchronous(SqliteSynchronous::Normal)
         .busy_timeout(BUSY_TIMEOUT)
         .statement_cache_capacity(512)
@@ -83,8 +83,7 @@ pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
         .pragma("temp_store", "MEMORY")
         // With `mmap`, an unreadable sector would kill the process instead of returning an error.
         .pragma("mmap_size", "0")
-        // Pages are written once to the log for each commit and once to the file for each checkpoint: a
-        // log of 16 MiB, where 1,000 pages would be usual.
+        // Checkpoint every 16 MiB instead of the default 1,000 pages, so that hot pages are copied less often.
         .pragma("wal_autocheckpoint", "4000")
         .disable_statement_logging()
 }
@@ -182,8 +181,7 @@ impl Store {
         Ok(())
     }
 
-    /// `None` when the file belongs to another journal. Without a store, no connection is left that
-    /// would still touch the file.
+    /// `None` when the file belongs to another journal. Closes its connection unless it returns a store.
     async fn try_open(backend: &FileBackend, shards: u32) -> Result<Option<Self>, StoreError> {
         check_header(&backend.path)?;
         let options = connect_options(&backend.path).create_if_missing(true);
@@ -212,8 +210,7 @@ pub(crate) async fn reopen(path: &Path) -> Result<Database, StoreError> {
     Ok(Database::Sqlite(connect_options(path).connect().await?))
 }
 
-/// Fails unless the header is as this program writes it. SQLite would treat such a file as read-only, or ignore its
-/// WAL.
+/// Fails on an unexpected file header. SQLite would treat such a file as read-only, or ignore its WAL.
 ///
 /// Call it only before connecting: closing any descriptor of a file drops the process's POSIX locks on it. An SQL tool
 /// would then take itself for the last user, and delete the WAL.
@@ -334,7 +331,7 @@ fn is_open(file: &std::fs::Metadata) -> bool {
     open.any(|open| (open.dev(), open.ino()) == (file.dev(), file.ino()))
 }
 
-/// Removes the file and what belongs to it.
+/// Removes the SQLite file and its side files.
 pub fn remove(path: &Path) -> std::io::Result<()> {
     // Remove the side files first, or SQLite would apply them to the next file. The marker goes last, so that an
     // interrupted removal is repeated.

@@ -9,7 +9,7 @@ use crate::ACQUIRE_TIMEOUT;
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
 
-/// The slots that all views share. Each view has one more of its own.
+/// Permits for list queries, shared by all views. Each view also has one reserved permit.
 #[derive(Debug)]
 pub(crate) struct ListSlots {
     shared: Semaphore,
@@ -17,7 +17,7 @@ pub(crate) struct ListSlots {
 }
 
 impl ListSlots {
-    /// Slots with which one view can run `per_view` lists at a time.
+    /// Allows each view up to `per_view` concurrent list queries.
     pub(crate) fn new(per_view: u32) -> Self {
         Self {
             shared: Semaphore::new(per_view.saturating_sub(1) as usize),
@@ -25,12 +25,12 @@ impl ListSlots {
         }
     }
 
-    /// The size of the pool: one connection for each slot, and one that no list takes.
+    /// The pool size: one connection per permit, plus one for key lookups.
     pub(crate) fn connections(&self, views: usize) -> u32 {
         (self.per_view).saturating_add(u32::try_from(views).unwrap_or(u32::MAX))
     }
 
-    /// Waits for a slot for a list of this view.
+    /// Waits for a permit to run a list query.
     pub(crate) async fn take<'a>(
         &'a self,
         view: &'a Entry,

@@ -53,15 +53,14 @@ impl Updates {
         }
     }
 
-    /// The places of the columns that are set, in the order in which they are bound; the sum and the
-    /// key follow.
+    /// The indexes of the assigned columns, in bind order. The checksum and key follow.
     pub(crate) fn places(&self, set: Columns) -> Vec<usize> {
         let all = 0..self.columns.len();
         all.filter(|at| *at != self.key_at && set.contains(*at))
             .collect()
     }
 
-    /// The texts that set these columns.
+    /// The statements that set these columns.
     pub(crate) fn texts(&mut self, set: Columns) -> &Texts {
         let places = self.places(set);
         let Self { columns, texts, .. } = self;
@@ -77,8 +76,8 @@ impl Updates {
     }
 }
 
-/// Binds the columns and then the key of each row. `OR FAIL` spares SQLite a copy of each page for undoing the
-/// statement alone: after an error the writer rolls back the whole transaction.
+/// Binds the columns and then the key of each row. `OR FAIL` avoids SQLite's statement journal, which is
+/// unnecessary: after an error the writer rolls back the whole transaction.
 fn statement(table: &str, key: &str, columns: &[&str], rows: usize) -> String {
     let set = |(number, name): (usize, &&str)| match rows {
         1 => format!("{name} = ?"),

@@ -11,7 +11,7 @@ use crate::store::{Backend, Store};
 
 impl Store {
     /// Needs twice the used size of the file on its disk: for a temporary copy, and for the write-ahead log. The old
-    /// pages stay until that log is truncated. Fails early once `wanted` is gone.
+    /// pages stay until that log is truncated. Dropping the `Arc` behind `wanted` cancels it.
     pub(crate) async fn vacuum(&mut self, wanted: Weak<()>) -> Result<(), StoreError> {
         let Backend::File(backend) = &self.backend else {
             return Ok(());
@@ -32,7 +32,8 @@ impl Store {
         directory: &str,
         wanted: Weak<()>,
     ) -> Result<(), StoreError> {
-        // The copy must not be in memory, where `/tmp` may be too. The directory setting is process-wide.
+        // Put the temporary copy beside the file, since `/tmp` may be in memory. This directory setting is
+        // process-wide.
         self.run("PRAGMA temp_store = FILE", &[]).await?;
         let text = format!("PRAGMA temp_store_directory = '{directory}'");
         self.run(&text, &[]).await?;

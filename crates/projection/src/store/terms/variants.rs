@@ -1,6 +1,6 @@
-//! The further terms under which a text is found: words without the symbols that they touch, and plain spellings.
+//! Extra search terms (*variants*): words split from adjacent symbols, and unaccented spellings.
 //!
-//! Invariant: they only add to the terms of release 0.4.0, whose nodes may read the same tables.
+//! Invariant: variants only add to the terms of release 0.4.0, whose nodes may read the same tables.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,12 @@ use unicode_normalization::char::is_combining_mark;
 
 use super::stored_terms;
 
-/// What people leave out of a word: apostrophes, and invisible characters such as a soft hyphen.
+/// Characters that users omit when searching: apostrophes, and invisible ones such as soft hyphens.
 const UNTYPED: [char; 9] = [
     '\'', '’', 'ʻ', 'ʼ', '\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{2060}',
 ];
 
-/// Whether these are the tables of a searchable view, as release 0.4.0 or an older one has made them.
+/// Whether a searchable view's tables lack spelling variants, as up to release 0.4.0.
 pub(crate) fn lacks_variants(tables: &[Table]) -> bool {
     let is_searchable = |view: &Table| view.shown().any(|it| view.is_searchable(&it.name));
     tables.first().is_some_and(is_searchable) && !tables.iter().any(Table::has_variants)
@@ -62,17 +62,16 @@ fn is_spelt_symbol(character: char) -> bool {
         && std::iter::once(character).nfkd().any(char::is_alphanumeric)
 }
 
-/// The term for the plain spelling of a word that is written otherwise. No word has its first character, so
-/// `[search]` never finds it.
+/// The term for a word's unaccented variant. No word starts with `~`, so `[search]` never matches it.
 pub(crate) fn plain_term(spelling: &str) -> String {
     format!("~{spelling}")
 }
 
-/// A word in lower case as it is typed without accents and ligatures.
+/// Strips accents and expands ligatures in a lowercase word.
 pub(crate) fn plain(word: impl Iterator<Item = char>) -> String {
     let mut spelling = String::new();
     for letter in word.filter_map(base) {
-        // These are not part of `base`, whose letters go into cursors.
+        // Not in `base`, since changing its output would invalidate cursors.
         match letter {
             'æ' => spelling.push_str("ae"),
             'œ' => spelling.push_str("oe"),
