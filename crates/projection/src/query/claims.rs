@@ -1,10 +1,10 @@
-//! Reads the values that a view gives some principals for a claim.
+//! Looks up principals' authorization claims in a view.
 //!
-//! Invariant: rows and dead letters come from one snapshot, and a row whose aggregate has a letter grants nothing,
-//! because that letter may be blocking its removal.
+//! Invariant: rows and dead letters come from one snapshot, and a row whose aggregate has a dead letter grants
+//! nothing, because that letter may be blocking its removal.
 //!
-//! Outdated rows may stand still until their rebuild ends, so a lookup does not wait for them. It folds the aggregates
-//! that they lack events of with the present code, into an *overlay* that replaces those aggregates' rows.
+//! Outdated rows may stand still until their rebuild ends, so a lookup does not wait for them. It replays the
+//! aggregates with missing events under the current code, into an *overlay* that replaces those aggregates' rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,9 +30,9 @@ use crate::store::dead_letters;
 /// The most rows that are read for one principal, so that nobody holds up the others.
 pub const MAX_CLAIM_ROWS: u32 = 4096;
 
-/// An overlay stops growing at this many aggregates in a shard, and lookups fail until the rows advance.
+/// Limits the aggregates replayed in memory per shard. Beyond it, lookups fail until the view advances.
 const MAX_OVERLAY_OWNERS: u32 = 10_000;
-/// Stored bytes per read of the search for them.
+/// Log bytes per read when searching for changed aggregates.
 const SEARCH_BYTES: usize = 256 << 10;
 
 /// By principal; `None` for one with too many values or rows.
@@ -48,7 +48,7 @@ fn owner_type(definition: &ProjectionDefinition) -> &'static str {
     definition.aggregate_types().next().unwrap_or_default()
 }
 
-/// Whether the present definition can stand in for what a build lacks.
+/// Whether `live` is outdated, and `present` can compute its missing changes in memory.
 fn takes_overlay(live: &Build, present: &ProjectionDefinition) -> bool {
     live.is_outdated()
         && live.version <= present.version
@@ -63,7 +63,7 @@ impl Views {
         self.is_current(view) || entry.is_some_and(|it| takes_overlay(&it.live(), &it.definition()))
     }
 
-    /// Answers for every one of the principals. `fresh` has the head of each shard.
+    /// Returns the claim's values for each principal. `fresh` holds each shard's commit position.
     #[doc(hidden)]
     pub async fn claim_values(
         &self,
@@ -77,7 +77,7 @@ impl Views {
             let read = Box::pin(self.claim_at(&entry, source, principals, &fresh.after, until));
             tokio::select! {
                 found = read => return found,
-                // After a deployment, the awaited rows may stand still. The sender lives as long as `entry`.
+                // Restart, since a replaced build may never advance. The sender lives as long as `entry`.
                 _swapped = swaps.changed() => {}
             }
         }
@@ -110,7 +110,7 @@ impl Views {
         let mut overlays = live.overlays.lock().await;
         let overlay = overlays.entry(source.clone()).or_default();
         let updated = Box::pin(self.update_overlay(entry, &live, source, heads, overlay));
-        let late = |_| away("the view is outdated, and its newer events are still being folded");
+        let late = |_| away("the view is outdated, and its newer events are still being replayed");
         let offsets = timeout_at(until, updated).await.map_err(late)??;
         Box::pin(self.read_claim(entry, source, principals, fresh(offsets), Some(&*overlay))).await
     }
@@ -132,7 +132,7 @@ impl Views {
         overlay
             .shards
             .resize_with(live.shards.len(), ShardOverlay::default);
-        // The offsets come first, so a later letter is that of an event which the search finds.
+        // Read offsets first: any newer dead letter then lies after them, where `search_owners` finds its event.
         let reached = live.positions();
         let set_aside = Box::pin(self.set_aside_owners(entry, live)).await?;
         let mut offsets = Vec::new();
@@ -142,7 +142,8 @@ impl Views {
                 .shards
                 .get_mut(shard as usize)
                 .ok_or(ViewError::Unknown)?;
-            // Rows that have overtaken the overlay replace it, unless their letters would be folded again and again.
+            // Reset an overlay that the stored rows have overtaken, unless that would replay dead-lettered aggregates
+            // again.
             if part.searched < number && !set_aside.iter().any(|it| part.owners.contains_key(it)) {
                 part.searched = number;
                 part.owners.clear();
@@ -169,7 +170,7 @@ impl Views {
         Ok(offsets)
     }
 
-    /// Marks the aggregates that must be folded, for rows that have `reached` a position before `head`.
+    /// Marks for replay the aggregates with events between `reached` and `head`.
     async fn search_owners(
         &self,
         kind: &'static str,
@@ -182,7 +183,7 @@ impl Views {
         while part.searched < head.number {
             if part.owners.len() >= MAX_OVERLAY_OWNERS as usize {
                 return Err(away(
-                    "the view is outdated, and too many aggregates have changed since",
+                    "the view is outdated, and lacks the changes of too many aggregates",
                 ));
             }
             let records = feed.fetch_types(&mut cursor, &types, SEARCH_BYTES).await;
@@ -194,7 +195,7 @@ impl Views {
                 }
             }
             if cursor.position() == part.searched {
-                // On their way from another node.
+                // The records are still in transit from another node.
                 feed.wait_committed(head.shard, part.searched).await;
             }
             part.searched = cursor.position();
@@ -213,7 +214,7 @@ impl Views {
         let table = definition.tables.first().ok_or(ViewError::Unknown)?;
         let columns = source.columns(table).map_err(away)?;
         let workspace = match self.0.on_demand.fold(definition, owner, end).await {
-            // The code refuses an event, which the rebuild will make a dead letter.
+            // An event fails and will become a dead letter, so grant nothing.
             Err(ViewError::Store(_)) => return Ok(Vec::new()),
             folded => folded?,
         };
@@ -224,7 +225,7 @@ impl Views {
             .collect())
     }
 
-    /// Without an overlay, the rows must be whole.
+    /// Without an overlay, the view must have caught up.
     async fn read_claim(
         &self,
         entry: &Arc<Entry>,
@@ -303,7 +304,7 @@ impl Views {
         Ok(rows)
     }
 
-    /// The aggregates that have dead letters, or as many as leave an overlay room for others.
+    /// The aggregates with dead letters, limited to a tenth of `MAX_OVERLAY_OWNERS`.
     async fn set_aside_owners(
         &self,
         entry: &Entry,
@@ -337,7 +338,7 @@ impl Views {
     }
 }
 
-/// Reads a row, given the places of the claim's two columns.
+/// Reads a row, given the indexes of the claim's two columns.
 fn membership(
     table: &Table,
     (principal, value): (usize, usize),

@@ -1,4 +1,4 @@
-//! Queries wait briefly for a view that is not whole, and are then refused with the cause.
+//! Queries wait briefly for a view that has not caught up, and are then refused with the cause.
 
 use std::sync::atomic::Ordering;
 
@@ -21,7 +21,7 @@ impl Views {
         stored.or_else(|| self.0.on_demand.get(view).map(|_| Coverage::Whole))
     }
 
-    /// Whether a view is whole and goes on taking events in, so that it can answer in place of another member's.
+    /// Whether a view is caught up and not paused, so it can serve other members' queries.
     #[doc(hidden)]
     pub fn is_current(&self, view: &str) -> bool {
         let is_current =
@@ -30,14 +30,14 @@ impl Views {
             || self.0.on_demand.get(view).is_some()
     }
 
-    /// `lag.outdated` of an answer that has read no rows.
+    /// The `lag.outdated` value for a response that read no rows.
     #[doc(hidden)]
     pub fn is_outdated(&self, view: &str) -> bool {
         (self.0.entries.get(view)).is_some_and(|entry| entry.live().needs_rebuild())
     }
 
-    /// Waits while a view is partial. Even a query without a wait gives it a moment, which is all that a view with
-    /// few events needs after a start.
+    /// Waits while coverage is `Partial`. Allows at least `CATCH_UP_TIMEOUT`, enough for a small view after
+    /// startup.
     #[doc(hidden)]
     pub async fn await_coverage(&self, view: &str, until: Instant) {
         let Ok(entry) = self.entry(view) else {
@@ -55,7 +55,7 @@ impl Views {
         let _covered = tokio::time::timeout_at(until, entry.covered()).await;
     }
 
-    /// Refuses a partial view, and says what holds it up.
+    /// Fails with the cause if the view's coverage is `Partial`.
     pub(super) fn require_coverage(&self, entry: &Entry, build: &Build) -> Result<(), ViewError> {
         if entry.coverage() != Coverage::Partial {
             return Ok(());

@@ -15,9 +15,9 @@ use crate::state::error::ViewError;
 pub struct StoreDirectory {
     /// The stores that are open, by name.
     pub stores: BTreeMap<String, Views>,
-    /// By view, whichever member keeps it.
+    /// By view name, including views hosted only on other members.
     pub routes: BTreeMap<&'static str, ViewRoute>,
-    /// The stores in use that this node does not keep, with their `nodes` setting.
+    /// The stores in use that this node does not host, with their `nodes` setting.
     pub elsewhere: BTreeMap<String, Vec<u64>>,
     pub report: StoreReport,
 }
@@ -27,7 +27,7 @@ pub struct StoreDirectory {
 pub struct ViewRoute {
     /// The store that answers.
     pub store: String,
-    /// The store that will, once it has caught up.
+    /// The store that takes over once it has caught up.
     pub moving_to: Option<&'static str>,
     pub location: ViewLocation,
 }
@@ -35,9 +35,9 @@ pub struct ViewRoute {
 #[derive(Debug)]
 pub enum ViewLocation {
     Here(Views),
-    /// This node keeps the store, which has not taken the view on, for this reason.
+    /// This node hosts the store, but not yet the view, for this reason.
     Pending(String),
-    /// Only other members keep the store.
+    /// Only other members host the store.
     Elsewhere,
 }
 
@@ -53,12 +53,12 @@ pub struct StoreReport {
 pub struct ViewReport {
     /// The store that the node's code declares.
     pub store: String,
-    /// Whether the view has caught up there. `None` if the node does not keep that store.
+    /// Whether the view has caught up in `store`. `None` if the node does not host that store.
     pub is_whole: Option<bool>,
 }
 
 impl StoreReport {
-    /// The target of a member's request for it. It is no URI, so earlier releases refuse it.
+    /// The request target for fetching this report. Earlier releases refuse it as an invalid URI.
     pub const TARGET: &str = "<stores>";
 }
 
@@ -67,7 +67,7 @@ impl StoreReport {
 pub struct ViewsHandle(Arc<RwLock<Arc<StoreDirectory>>>);
 
 impl ViewsHandle {
-    /// With all views in one store.
+    /// A handle with all views in the default store.
     pub fn new(views: Option<Views>) -> Self {
         let handle = Self::default();
         handle.publish(StoreDirectory {
@@ -95,7 +95,7 @@ impl ViewsHandle {
         let cause = match &route.location {
             ViewLocation::Here(views) => return Ok(views.clone()),
             ViewLocation::Pending(reason) => reason,
-            ViewLocation::Elsewhere => "this node does not keep it",
+            ViewLocation::Elsewhere => "this node does not host that store",
         };
         Err(ViewError::Away {
             reason: format!(
@@ -112,7 +112,7 @@ impl ViewsHandle {
         route.map_or(DEFAULT_STORE, |it| &it.store).to_owned()
     }
 
-    /// Whether only other members keep a view.
+    /// Whether only other members host a view.
     pub fn is_elsewhere(&self, view: &str) -> bool {
         let directory = self.0.read();
         let route = directory.routes.get(view);

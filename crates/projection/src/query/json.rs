@@ -2,7 +2,7 @@
 
 use phalanx_actors::projection::{ColumnKind, Table, Value, float_from_stored};
 
-/// The columns that an answer shows, in the table's order: place, name and kind.
+/// The columns that an answer shows, in the table's order: index, name and kind.
 #[derive(Debug)]
 pub(super) struct Layout<'a>(Vec<(usize, &'a str, ColumnKind)>);
 
@@ -15,7 +15,7 @@ impl<'a> Layout<'a> {
         Self(shown.collect())
     }
 
-    /// Keeps the columns at these places.
+    /// Keeps the columns at these indexes.
     pub(super) fn retain(&mut self, places: &[usize]) {
         self.0.retain(|(at, ..)| places.contains(at));
     }
@@ -28,7 +28,7 @@ impl<'a> Layout<'a> {
             }
             append_name(out, name);
             match (kind, values.get(*at).unwrap_or(&Value::Null)) {
-                // It was checked when the row was written.
+                // The JSON was validated when the row was written.
                 (ColumnKind::List | ColumnKind::Json, Value::Text(json)) => {
                     out.extend_from_slice(json.as_bytes());
                 }
@@ -48,7 +48,6 @@ pub(super) fn append_name(out: &mut Vec<u8>, name: &str) {
     out.extend_from_slice(b"\":");
 }
 
-/// Appends a value.
 pub(crate) fn append_value(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::Null => out.extend_from_slice(b"null"),

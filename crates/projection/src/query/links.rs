@@ -21,7 +21,7 @@ use crate::store::sql::TableSql;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkGrants {
     All,
-    /// Each with the filter of its rows, unless the reader may see them all.
+    /// The permitted views, each with an optional row filter.
     Only(BTreeMap<String, Option<RowFilter>>),
 }
 
@@ -29,7 +29,7 @@ impl LinkGrants {
     /// Between nodes only.
     const HEADER: &str = "phalanx-links";
 
-    /// As a header of a forwarded query.
+    /// Encodes the grants as a header for a forwarded query.
     pub fn header(&self) -> (String, Vec<u8>) {
         let json = serde_json::to_vec(self).unwrap_or_default();
         (Self::HEADER.to_owned(), json)
@@ -49,7 +49,7 @@ impl LinkGrants {
         };
         let filter = views.get(view).ok_or_else(|| ViewError::Away {
             reason: format!(
-                "the node that took the request runs a build without this link to `{view}`, and \
+                "the node that forwarded the request does not know this link to `{view}`, and \
                  cannot check who may follow it"
             ),
         })?;
@@ -70,7 +70,7 @@ pub(super) fn followed<'t>(table: &'t Table, selection: &Selection) -> Vec<Link<
 #[derive(Debug)]
 pub(super) struct LinkedRows<'a> {
     link: Link<'a>,
-    /// The place of the key in a linking row.
+    /// The index of the foreign key column.
     column: usize,
     layout: Layout<'a>,
     sql: TableSql,
@@ -101,7 +101,7 @@ impl<'a> LinkedRows<'a> {
         })
     }
 
-    /// Reads what these rows link to, in place of what was read before.
+    /// Loads the rows that `rows` link to, replacing the previous batch.
     pub(super) async fn load(
         &mut self,
         views: &Views,
@@ -132,7 +132,7 @@ impl<'a> LinkedRows<'a> {
         keys.into_iter().cloned().collect()
     }
 
-    /// Appends a further member to the object of one of those rows.
+    /// Appends the linked row as a member of `row`'s JSON object.
     pub(super) fn append_member(&self, out: &mut Vec<u8>, row: &[Value]) {
         out.push(b',');
         append_name(out, self.link.name);

@@ -41,7 +41,7 @@ pub struct LiveQuery {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LiveResult {
-    /// A JSON object, whose `lag` the caller replaces. Empty if the reader has no such row. It travels separately.
+    /// A JSON object whose `lag` the caller replaces; empty if no such row is visible. Sent separately between nodes.
     #[serde(skip)]
     pub body: Vec<u8>,
     pub cursor: LiveCursor,
@@ -55,7 +55,7 @@ pub struct LiveResult {
 #[derive(Debug)]
 pub(crate) struct LiveSlots {
     all: Semaphore,
-    /// Reports and unfiltered lists may be slow, and must leave slots to the others.
+    /// A lower limit for groupings, walks and unfiltered lists, which may be slow.
     scans: Semaphore,
 }
 
@@ -74,7 +74,7 @@ fn row_body(members: &[u8]) -> Vec<u8> {
 }
 
 impl Views {
-    /// Runs a query once a slot is free. `None` if it then takes longer than `timeout`.
+    /// Runs a query once a permit is free. `None` if it then takes longer than `timeout`.
     #[doc(hidden)]
     pub async fn run_live(
         &self,
@@ -87,7 +87,7 @@ impl Views {
             true => slots.scans.acquire().await.ok(),
             false => None,
         };
-        // Stored rows are read in batches, on one connection for each view.
+        // Key lookups in stored views need no permit: they are batched on one connection per view.
         let _slot = match query.key.is_some() && self.0.on_demand.get(&query.view).is_none() {
             true => None,
             false => slots.all.acquire().await.ok(),

@@ -31,7 +31,7 @@ pub struct LookedUp {
     pub members: Option<Vec<u8>>,
     pub lag: Lag,
     pub is_outdated: bool,
-    /// Empty unless they were wanted.
+    /// Empty unless a lookup in the batch set `wants_offsets`.
     pub(super) offsets: Offsets,
 }
 
@@ -44,7 +44,6 @@ pub(crate) struct LookupOptions {
     pub(super) wants_offsets: bool,
 }
 
-/// A pending lookup.
 #[derive(Debug)]
 pub(crate) struct PendingLookup {
     pub(super) key: String,
@@ -132,7 +131,7 @@ async fn serve(views: Views, entry: Arc<Entry>) {
     loop {
         let pending = serving.batcher.next();
         if pending.is_empty() {
-            // Another task may serve by now.
+            // Skip the reset on drop: another task may own the queue by now.
             serving.is_over = true;
             return;
         }

@@ -28,7 +28,7 @@ pub(crate) struct OnDemand {
     views: RwLock<BTreeMap<&'static str, Arc<ProjectionDefinition>>>,
     /// Differs between nodes, and after each deployment.
     epoch: AtomicU64,
-    /// By shard, what a row must include, since this node's replicas may be behind. `None` until that is known.
+    /// The minimum position to read to in each shard, since local replicas may lag. `None` until known.
     ends: watch::Sender<Option<Vec<u64>>>,
     streams: Arc<dyn Streams>,
     workers: Workers,
@@ -83,7 +83,7 @@ impl OnDemand {
         }
     }
 
-    /// Each record gets the code that is installed when it is decoded.
+    /// One replay, which may mix code revisions if a deployment intervenes.
     async fn fold_once(
         &self,
         definition: &ProjectionDefinition,
@@ -105,14 +105,14 @@ impl OnDemand {
                 (job, failure) = self.run(job).await?;
             }
             (workspace, sequence) = (job.workspace, page.next_sequence);
-            // A later state may still give a row.
+            // A state view continues after a failure: a later state may give a valid row.
             if page.is_last || (failure.is_some() && !definition.is_of_state()) {
                 return failure.map_or(Ok(workspace), |failure| Err(ViewError::Store(failure)));
             }
         }
     }
 
-    /// Runs for one turn. Skips a failing event and returns its error.
+    /// Runs for one time slice. Skips a failing event and returns its error.
     async fn run(&self, job: Job) -> Result<(Job, Option<String>), ViewError> {
         let (mut job, slice) = self.workers.turn(None, false).await.run(job).await;
         match slice.halt {
@@ -171,7 +171,7 @@ impl Views {
         })
     }
 
-    /// The row, and the position up to which its aggregate was read, if the key can be an aggregate's.
+    /// The row, and the position replayed to. Both are `None` if the key has no valid aggregate id.
     pub(super) async fn fold_values(
         &self,
         definition: &ProjectionDefinition,

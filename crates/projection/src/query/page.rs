@@ -24,7 +24,7 @@ use crate::store::sqlite::checksums::RowChecksums;
 /// A page ends early once its rows exceed this size.
 pub(super) const MAX_PAGE_BYTES: usize = 4 << 20;
 
-/// Rows that a total counts, at most.
+/// The cap on a page's `total`.
 pub const MAX_TOTAL: u32 = 100_000;
 
 /// Rows whose linked rows are in memory at a time.
@@ -80,7 +80,7 @@ impl Views {
         Ok(self.read_page(view, pairs, fresh, access, false).await?.0)
     }
 
-    /// The cursor is empty unless it is wanted, because it costs a transaction.
+    /// Computes the `LiveCursor` only if `wants_cursor`, since that needs a transaction.
     pub(super) async fn read_page(
         &self,
         view: &str,
@@ -157,7 +157,7 @@ impl Views {
         Ok((page, cursor))
     }
 
-    /// Validates a query before anything is waited for. Gives its view, and those that it follows links to.
+    /// Validates a query before any waiting. Returns its view and the linked views that it uses.
     fn involved(
         &self,
         entry: &Arc<Entry>,
@@ -302,7 +302,9 @@ pub(super) fn parse_with<T>(
         let declared = definition.tables.first();
         if declared.is_some_and(|table| parse(table, build.version).is_ok()) {
             let view = &build.name;
-            let reason = format!("the view `{view}` is being rebuilt for this query: {error}");
+            let reason = format!(
+                "the view `{view}` is being rebuilt and cannot serve this query yet: {error}"
+            );
             return ViewError::Away { reason };
         }
         error
@@ -324,7 +326,7 @@ struct PageWriter<'a> {
     layout: Layout<'a>,
     json: Vec<u8>,
     count: u32,
-    /// The last row at which the page may end, and how many bytes there are up to it.
+    /// The last row short enough for a cursor, and the length of `json` after it.
     last: Option<(Vec<Value>, usize)>,
     /// Whether a row was left for the next page.
     is_cut: bool,
@@ -346,7 +348,7 @@ impl<'a> PageWriter<'a> {
         }
     }
 
-    /// Whether there was room for the row.
+    /// Appends a row, or returns `false` if the page is full.
     fn push(&mut self, row: Vec<Value>, links: &[LinkedRows<'_>]) -> bool {
         if self.count == self.selection.limit || self.json.len() > MAX_PAGE_BYTES {
             self.is_cut = true;

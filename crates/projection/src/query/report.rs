@@ -1,6 +1,7 @@
-//! Answers groupings and walks, which have no pages.
+//! Serves *reports*: groupings and graph walks, without pagination.
 //!
-//! Invariant: a report comes from one snapshot of a whole view, and only from rows that the reader may see.
+//! Invariant: a report comes from one snapshot of a caught-up or outdated view, and only from rows that the
+//! reader may see.
 
 mod buckets;
 mod group;
@@ -127,7 +128,7 @@ struct Items {
 }
 
 impl Items {
-    /// Where to write one more, if there is room.
+    /// The buffer for the next item; `None` if full.
     fn add(&mut self) -> Option<&mut Vec<u8>> {
         if self.room == 0 || self.json.len() > MAX_PAGE_BYTES {
             self.is_truncated = true;
@@ -168,7 +169,7 @@ impl Views {
         let parse = |table: &Table, version: u32| Report::parse(table, version, pairs);
         // A bad query is refused before it waits for `after`.
         parse_with(entry, &self.shown(entry)?.0, parse)?;
-        // Rows that stand still for a rebuild answer with their lag, or a deployment would take dashboards down.
+        // Serve outdated rows during their rebuild, or each deployment would take dashboards down.
         let can_report = || match entry.coverage() {
             Coverage::Whole => true,
             Coverage::Stale => entry.live().is_outdated(),
@@ -199,7 +200,7 @@ impl Views {
             Box::pin(self.run(reader.connection(), "PRAGMA temp_store = FILE; BEGIN")).await?;
         }
         let cursor = session.builds.cursor(self, reader.connection()).await?;
-        // This node's own count may be older than the rows that another node has written.
+        // Count in this snapshot: the cached count may lag another node's writes.
         let letters = Box::pin(dead_letters::count(reader.connection(), build.id)).await;
         let letters = letters.map_err(|error| self.failed(error))?;
         Box::pin(self.find_spellings(reader.connection(), build, &mut selection)).await?;
@@ -232,7 +233,7 @@ impl Views {
         if items.is_truncated && limit.is_none() {
             let (mib, edges) = (MAX_PAGE_BYTES >> 20, walk::MAX_EDGES);
             let reason = format!(
-                "the whole result exceeds {mib} MiB or {edges} edges: add a filter, or a number as `limit`"
+                "the whole result exceeds {mib} MiB or {edges} edges: add a filter, or set a numeric `limit`"
             );
             return Err(refused("limit", reason));
         }

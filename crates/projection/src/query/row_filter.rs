@@ -41,7 +41,7 @@ struct Condition {
     is_key: bool,
     is_list: bool,
     values: BTreeSet<Value>,
-    /// Each prefix, and the first text beyond those that have it. Both stores compare texts by their bytes.
+    /// Each prefix with its exclusive upper bound. Both stores compare text bytewise.
     ranges: Vec<(Value, Option<Value>)>,
 }
 
@@ -156,7 +156,7 @@ impl Predicate {
         others.map(|condition| condition.column).collect()
     }
 
-    /// What a change is to a reader of the accepted rows.
+    /// How a change appears to a reader with this filter.
     pub(crate) fn visibility(&self, row: &Noted) -> Visibility {
         let mut was_accepted = false;
         for condition in &self.0 {

@@ -34,7 +34,7 @@ pub const MAX_LIMIT: u32 = 1000;
 const MAX_CURSOR_BYTES: usize = 4096;
 /// Values of one `[in]` or `[any]` filter, at most.
 pub const MAX_IN_VALUES: usize = 100;
-/// Filters with a prefix such as `and1.`, at most.
+/// The maximum number of filters prefixed like `and1.`.
 const MAX_PREFIXED: usize = 32;
 /// Marks a filter that stands for the reader's permission, which may change between pages. Cursors do not depend on it.
 /// Like any filter it only narrows, so a client gains nothing by sending it.
@@ -99,7 +99,7 @@ pub(crate) struct Selection {
     /// The values that all `[in]` and `[any]` filters of a column allow.
     one_of: BTreeMap<usize, BTreeSet<Value>>,
     terms: Terms,
-    /// Cursors do not depend on them.
+    /// Not part of the cursor fingerprint.
     pub(super) options: PageOptions,
     /// The rows that the reader may see, if not all. Cursors do not depend on it.
     pub(crate) visible: Option<Predicate>,
@@ -210,7 +210,7 @@ impl Selection {
         self.one_of.insert(column, values);
     }
 
-    /// For each filter that lists its values, the column with each of them.
+    /// The allowed column-value pairs of each equality, `[in]` or `[any]` filter.
     pub(super) fn equalities(&self) -> impl Iterator<Item = Vec<(usize, Value)>> {
         let equal = self
             .filters
@@ -244,7 +244,7 @@ impl Selection {
         let json = unhex(cursor)?;
         let (fingerprint, parts): (u32, Vec<serde_json::Value>) =
             serde_json::from_slice(&json).ok()?;
-        // In a cursor of release 0.4.0, the granted filter counts as the first one.
+        // Release 0.4.0 included the `granted.` filter in its fingerprints, so accept that form too.
         let is_own =
             fingerprint == self.fingerprint || fingerprint == self.fingerprint(table, version);
         if !is_own || parts.len() != self.sort.len() {
@@ -279,15 +279,14 @@ impl Selection {
         hex(json.as_bytes())
     }
 
-    /// Whether the cursor of the page after a row is short enough to be sent: a row may be sorted by a text of any
-    /// length.
+    /// Whether a cursor after `row` fits `MAX_CURSOR_BYTES`. Sort values can be arbitrarily long.
     pub(crate) fn can_end_at(&self, row: &[Value]) -> bool {
         let text = |(column, _): &Sort| match row.get(*column) {
             Some(Value::Text(text)) => text.len(),
             _ => 0,
         };
         let bytes: usize = self.sort.iter().map(text).sum();
-        // One byte of text takes one byte of JSON at least, and one of JSON two of a cursor.
+        // JSON escaping and hex encoding turn each text byte into 2 to 12 bytes.
         let cannot = bytes * 2 > MAX_CURSOR_BYTES;
         let surely = bytes * 12 + self.sort.len() * 48 + 32 <= MAX_CURSOR_BYTES;
         surely || !cannot && self.cursor_after(row).len() <= MAX_CURSOR_BYTES
@@ -477,7 +476,7 @@ fn add_values(
     Ok(())
 }
 
-/// The one filter of a stream of changes: the keys that the pairs name, or none for all keys.
+/// Parses a change stream's key filter. An empty set means all keys.
 pub(crate) fn parse_key_filter(
     table: &Table,
     pairs: &[(Cow<'_, str>, Cow<'_, str>)],

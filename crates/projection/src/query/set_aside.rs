@@ -48,7 +48,7 @@ impl Views {
     }
 }
 
-/// The stream of the event at a position, and those of the earlier records of its group.
+/// The streams of the event at a position and of its transaction's earlier records.
 async fn written_streams(
     feed: &dyn Feed,
     Position { shard, number }: Position,
@@ -56,7 +56,7 @@ async fn written_streams(
     let mut record = record_at(feed, shard, number).await?;
     let time_us = record.time_us;
     let mut streams = vec![record.stream.clone()];
-    // Only a header marks a group. It has the time of its members, as unrelated records may have.
+    // Search backwards for a transaction header. Its records share its timestamp, but unrelated ones may too.
     while record.first_position > 1 && streams.len() <= MAX_ITEMS {
         record = record_at(feed, shard, record.first_position - 1).await?;
         let members = group::members(&record) as usize;
@@ -81,7 +81,7 @@ async fn record_at(feed: &dyn Feed, shard: ShardId, number: u64) -> Result<Recor
         if let Some(record) = records.into_iter().next() {
             return Ok(record);
         }
-        // On its way from another node.
+        // The record is still in transit from another node.
         feed.wait_committed(shard, before).await;
     }
 }

@@ -16,7 +16,7 @@ use crate::state::lag::{Lag, Reached};
 use crate::store::database::{Connection, Interruptible, Reader};
 use crate::store::fields::Fields;
 
-/// How long a query waits until this node has found a shard's first rows in its own history.
+/// How long a query waits for a shard's first rows to be checked against this node's log.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection for statements that may run for long, and the builds that they may read.
@@ -27,7 +27,7 @@ pub(super) struct Session<'a> {
     _slot: Option<SemaphorePermit<'a>>,
 }
 
-/// Builds, each with positions that its rows hold.
+/// View builds, each with a lower bound on its offsets.
 #[derive(Debug)]
 pub(super) struct Builds(Vec<(Arc<Build>, Reached)>);
 
@@ -43,7 +43,7 @@ impl Builds {
         self.0.iter().map(|(build, _)| &**build)
     }
 
-    /// Exactly what the rows hold, if the connection is in a transaction.
+    /// The exact offsets of the rows. `connection` must be in a transaction.
     pub(super) async fn cursor(
         &self,
         views: &Views,
@@ -75,8 +75,7 @@ impl Builds {
 }
 
 impl Views {
-    /// Waits until each of these views holds what is asked for, and opens a session on them. It counts as a list of
-    /// the first one.
+    /// Waits until all `entries` satisfy `fresh`, then opens a session under the first view's list permit.
     pub(super) async fn session<'a>(
         &'a self,
         entries: &'a [Arc<Entry>],
@@ -137,7 +136,7 @@ impl Views {
         })
     }
 
-    /// The offsets of a build in the connection's transaction, which began after it had `reached`.
+    /// A build's offsets in the open transaction. `reached` must not be newer than that transaction.
     pub(super) async fn exact_offsets(
         &self,
         connection: Connection<'_>,
@@ -145,7 +144,7 @@ impl Views {
         reached: &Reached,
     ) -> Result<Offsets, ViewError> {
         let mut offsets = Offsets(reached.clone().into_offsets());
-        // A file may have advanced since. Its own offsets may omit events that the view ignores.
+        // Take the maximum: SQLite may have advanced since, but its stored offsets may omit ignored events.
         if !self.is_shared() {
             let stored = Box::pin(self.stored_offsets(connection, build)).await?;
             offsets.advance_to(&Offsets(stored));
@@ -166,7 +165,7 @@ impl Views {
         offsets.map_err(|error| self.store_error(error))
     }
 
-    /// A reader whose rows of the build hold at least the positions that come with it.
+    /// Returns a connection, the live build, and a lower bound on the offsets that the connection sees.
     pub(super) async fn snapshot(
         &self,
         entry: &Entry,
@@ -211,13 +210,13 @@ impl Views {
         let waited = tokio::time::timeout(CONFIRM_TIMEOUT, entry.wait(first)).await;
         waited.map_err(|_| ViewError::Away {
             reason: format!(
-                "this node has not found the events of shard {} in its history",
+                "shard {}'s rows are not yet verified against this node's log",
                 first.shard
             ),
         })
     }
 
-    /// An error unless the rows hold these positions. A database can go back after the view has reached them.
+    /// Fails unless `reached` covers `after`. A database failover can lose positions already awaited.
     pub(super) fn require(
         &self,
         after: &[Position],

@@ -33,7 +33,7 @@ pub struct SqlQuery {
 }
 
 impl SqlQuery {
-    /// Whether the statement has this very word.
+    /// Whether `view` appears as a word in the statement.
     pub fn names(&self, view: &str) -> bool {
         Statement::scan(&self.text).is_ok_and(|statement| statement.words().contains(view))
     }

@@ -43,7 +43,7 @@ pub enum Reset {
     TooOld,
     /// The rows were built again.
     Rebuilt,
-    /// It did not keep up, or rows were changed out of order.
+    /// The subscriber did not keep up, or rows were changed out of order.
     Lost,
 }
 
@@ -95,7 +95,7 @@ pub struct ChangeSubscription {
     _attention: Attention,
 }
 
-/// The build that is followed. It is not held itself: it may be removed meanwhile.
+/// The subscribed build's change window. Holds no `Arc<Build>`, so that the build can be dropped.
 #[derive(Debug)]
 struct Followed {
     version: u32,

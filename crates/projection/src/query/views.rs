@@ -43,7 +43,7 @@ use crate::store::sqlite::list_slots::ListSlots;
 /// How long a query or stream waits while a shard has no reachable replica. After startup or a replica move, this node
 /// needs a moment to find one.
 pub const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_millis(750);
-/// The poll interval during that wait.
+/// How often to recheck for unreachable shards.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Decoded names and values of a query.
@@ -58,14 +58,14 @@ pub struct Views(pub(crate) Arc<Shared>);
 pub(crate) struct Shared {
     pub(crate) entries: Entries,
     pub(crate) on_demand: OnDemand,
-    /// Held while builds are planned, begun or stopped. It counts the deployments.
+    /// Held while builds are planned, begun or stopped. The value counts deployments.
     pub(crate) planning: tokio::sync::Mutex<u64>,
     /// Whether a view answers only once it has caught up.
     pub(crate) tracks_coverage: AtomicBool,
     pub(crate) max_group_rows: u64,
     /// The backlog above which a rebuild loads in bulk.
     pub(crate) far_behind_events: u64,
-    /// Stands for the code of the views in Rust.
+    /// Identifies this binary, and thus the code of its Rust views.
     pub(crate) program: u64,
     pub(crate) feed: Arc<dyn Feed>,
     pub(crate) streams: Arc<dyn Streams>,
@@ -74,13 +74,13 @@ pub(crate) struct Shared {
     pub(crate) writer: WriterHandle,
     pub(crate) reader_activity: ReaderActivity,
     pub(crate) readers: Readers,
-    /// How lists share the readers of a file.
+    /// Limits concurrent list queries in SQLite.
     pub(crate) list_slots: Option<ListSlots>,
     pub(crate) live_slots: LiveSlots,
-    /// How much a file may grow.
+    /// Limits the SQLite file's growth.
     pub(crate) room: Arc<DiskQuota>,
     pub(crate) standing: StoreStatusCell,
-    /// Where damage of the file is reported, if it is a file.
+    /// Receives reports of SQLite corruption.
     pub(crate) alarm: Option<CorruptionAlarm>,
     /// How to ask for the writer lock of a database that nodes share.
     pub(crate) lock_demand: Option<Arc<LockDemand>>,
@@ -95,7 +95,7 @@ pub(crate) struct Shared {
 /// What must be in the rows of an answer, and how long to wait for it.
 #[derive(Debug, Clone, Default)]
 pub struct Freshness {
-    /// The events that must be in them, at most one for each shard.
+    /// The positions that the rows must include, at most one per shard.
     pub after: Vec<Position>,
     /// How long the view may take to get there.
     pub wait: Duration,
@@ -228,7 +228,7 @@ impl Views {
             }
         };
         let offsets = read.await;
-        // Also after a failure, because the connection is used again.
+        // Roll back even after a failure, because the connection is reused.
         if needs_transaction {
             self.run(reader.connection(), "ROLLBACK").await?;
         }
@@ -277,8 +277,8 @@ impl Views {
         self.trusted(entry, self.withheld(entry))
     }
 
-    /// The build whose changes are streamed. This process wrote those itself, so they are served even during the
-    /// startup check.
+    /// Like `shown`, for change streams. They are served even during the startup check, since this process wrote the
+    /// changes.
     pub(crate) fn followed(&self, entry: &Entry) -> Result<(Arc<Build>, Reached), ViewError> {
         let withheld = self.withheld(entry);
         self.trusted(entry, withheld.filter(|why| *why != Withheld::Checked))
@@ -335,7 +335,8 @@ impl Views {
     fn away(&self) -> ViewError {
         let reason = self.standing().reason;
         ViewError::Away {
-            reason: reason.unwrap_or_else(|| "this node has not found its tables yet".to_owned()),
+            reason: reason
+                .unwrap_or_else(|| "this node has not found the view's tables yet".to_owned()),
         }
     }
 
@@ -356,7 +357,7 @@ impl Views {
             },
             sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed => ViewError::Busy,
             error if shows_damage(&error) => self.damage(&StoreError::Sql(error)),
-            // A new connection finds no file, or another one.
+            // The SQLite file was removed or replaced.
             error
                 if self
                     .0
@@ -423,7 +424,7 @@ impl Views {
         }
     }
 
-    /// Reads the clock only on a standby.
+    /// A standby cluster's lag behind its source; otherwise zero.
     fn source_lag(&self) -> Duration {
         let timeline = &self.0.timeline;
         match timeline.mode() {

@@ -17,12 +17,12 @@ use crate::query::views::{Views, view_table};
 use crate::state::changes::Noted;
 use crate::state::error::ViewError;
 
-/// The hash of a column and one of its values or list items. Only those of one process are compared.
+/// The hash of a column and one of its values or list items. Comparable only within one process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Term(u64);
 
 impl Term {
-    /// Every changed row has it.
+    /// A wildcard that every changed row has.
     pub(super) const ANY: Self = Self(0);
 
     pub(super) fn of_aggregate(id: &str) -> Self {
@@ -30,7 +30,7 @@ impl Term {
     }
 }
 
-/// A row can be in the result only if it has a term of each of these lists. The default admits every row.
+/// A row can affect a live query only if it has a `Term` from each list. The default admits every row.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interest(Vec<Vec<Term>>);
 
@@ -49,11 +49,11 @@ impl Interest {
     }
 }
 
-/// Columns and values, of which a row must have one.
+/// Column-value pairs, one of which a row must match.
 type Alternatives = Vec<(usize, Value)>;
 
 impl Views {
-    /// Also has the writer note the values of those columns with later changes.
+    /// Computes a query's `Interest`, and starts tracking changes to its filter columns.
     pub(super) fn register_interest(&self, query: &LiveQuery) -> Result<Interest, ViewError> {
         if let (Some(key), Some(_)) = (&query.key, self.0.on_demand.get(&query.view)) {
             return Ok(Interest(vec![vec![Term::of_aggregate(owner_of(key))]]));
@@ -69,7 +69,7 @@ impl Views {
         Ok(Interest(terms.collect()))
     }
 
-    /// The terms of these rows before and after their changes. `None` if some were not noted.
+    /// The hashes of the rows' old and new values. `None` if any was not recorded.
     pub(super) fn changed_terms(
         &self,
         table: &Table,
@@ -123,7 +123,7 @@ fn conditions(table: &Table, query: &LiveQuery) -> Vec<Alternatives> {
     selection.equalities().chain(items).chain(granted).collect()
 }
 
-/// `None` unless the filter consists of whole values.
+/// The values that `filter` permits. `None` if it has prefixes or does not fit the table.
 fn granted(table: &Table, filter: &RowFilter) -> Option<Alternatives> {
     let mut alternatives = Vec::new();
     for filter in &filter.0 {

@@ -5,12 +5,12 @@ use std::fmt;
 use phalanx_actors::names::Position;
 use serde::{Deserialize, Serialize};
 
-/// A position number for each shard; 0 for those beyond its end.
+/// A position number per shard; missing entries count as 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offsets(pub(crate) Vec<u64>);
 
 impl Offsets {
-    /// Those above 0.
+    /// The nonzero positions.
     fn positions(&self) -> impl Iterator<Item = Position> {
         let numbers = (0..).zip(self.0.iter().copied());
         numbers.filter_map(|(shard, number)| (number > 0).then_some(Position { shard, number }))
@@ -55,9 +55,9 @@ impl fmt::Display for Offsets {
 /// The bounds of a result. They differ only if it joins views whose offsets differ.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct LiveCursor {
-    /// It reflects every event up to here.
+    /// The result reflects every event up to here.
     pub lower: Offsets,
-    /// It reflects none beyond.
+    /// The result reflects no later event.
     pub upper: Offsets,
 }
 

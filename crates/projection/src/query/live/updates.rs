@@ -1,6 +1,6 @@
-//! A long poll for what has changed in a view. Nothing is kept for the caller, who brings its last mark.
+//! A stateless long poll for a view's changes. The caller passes its last `Mark`.
 //!
-//! Invariant: an update accounts for every change between that mark and the offsets of its own.
+//! Invariant: an update covers every change between that `Mark` and the offsets of the returned one.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -17,21 +17,22 @@ use crate::query::views::{Views, view_table};
 use crate::state::coverage::Coverage;
 use crate::state::error::ViewError;
 
-/// Stored bytes that are searched in a shard for the aggregates of a view on demand. Beyond them, all count as changed.
+/// Log bytes scanned per shard for an on-demand view's changes. Beyond this, all aggregates count as changed.
 const MAX_SCAN_BYTES: usize = 1 << 20;
 
 /// A caller's position in the updates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Differs after whatever may have changed any result: another build or node, a retry, a linked row.
+    /// Changes when all results may be invalid, as after a rebuild, node change, dead-letter retry or linked row
+    /// change.
     epoch: Vec<u64>,
     /// The number of the next change in the view's window.
     next: u64,
-    /// What the view and its linked ones have all reached.
+    /// The lowest offsets among the view and its linked views.
     pub offsets: Offsets,
 }
 
-/// The worst of a view and its linked ones.
+/// The combined lag and state of a view and its linked views.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Health {
     pub lag_events: u64,
@@ -133,7 +134,7 @@ impl Views {
         })
     }
 
-    /// The rows of a view on demand change with the events of their aggregates, and with its code.
+    /// Polls an on-demand view, whose rows change with new events or new code.
     async fn poll_log(
         &self,
         since: Option<&Mark>,
@@ -168,7 +169,7 @@ impl Views {
         })
     }
 
-    /// The aggregates with events between these offsets; `None` if one read of each shard does not tell.
+    /// The aggregates with events between these offsets; `None` if one read per shard cannot cover them.
     async fn written(&self, from: &Offsets, to: &Offsets) -> Option<BTreeSet<Term>> {
         let mut terms = BTreeSet::new();
         for (shard, (from, to)) in (0..).zip(from.0.iter().zip(&to.0)) {

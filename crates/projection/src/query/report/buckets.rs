@@ -30,7 +30,8 @@ impl Bucket {
         ("year", Self::Year),
     ];
 
-    /// The widest slot that suits the zone's recent offsets. Those of the past may need single seconds.
+    /// The widest SQL grouping interval, in seconds, that aligns with the zone's recent UTC offsets. Historical
+    /// offsets may need one second.
     pub(super) fn slot_s(self, zone: &TimeZone) -> i64 {
         let widest = match self {
             Self::Minute => 60,
@@ -43,7 +44,7 @@ impl Bucket {
         [DAY_S, HOUR_S, 900].into_iter().find(suits).unwrap_or(60)
     }
 
-    /// The start of the bucket that holds a slot; `None` if the slot lies in two.
+    /// The start of the bucket containing interval number `slot`; `None` if the interval spans two buckets.
     pub(super) fn of_slot(self, zone: &TimeZone, slot: i64, slot_s: i64) -> Option<Timestamp> {
         let first = slot.saturating_mul(slot_s);
         let [start, other] =
@@ -66,13 +67,13 @@ impl Bucket {
             .unwrap_or(Timestamp::MIN)
     }
 
-    /// The buckets before this one get no slot from `start` on. A clock that goes back can return to an earlier day.
+    /// The earliest bucket that times from `start` on can fall into. A clock change can return to the previous day.
     pub(super) fn first_open(self, zone: &TimeZone, start: Timestamp) -> Timestamp {
         self.start(zone, clamped(start.as_second() - 1))
     }
 }
 
-/// The last full minute or hour of the local clock, or a later change of its offset.
+/// Rounds down to the local minute or hour, but not past a UTC offset change.
 fn floor(zone: &TimeZone, time: Timestamp, unit_s: i64) -> Timestamp {
     let (second, offset) = (time.as_second(), zone.to_offset(time));
     let start = clamped(second - (second + i64::from(offset.seconds())).rem_euclid(unit_s));
@@ -97,7 +98,7 @@ pub(super) fn find_zone(name: &str) -> Option<TimeZone> {
     TimeZone::tzif(name, rules).ok()
 }
 
-/// The number of a time's slot in SQL.
+/// SQL for the number of `slot_s` intervals between 1970 and `column`.
 pub(super) fn slot_sql(dialect: Dialect, column: &str, slot_s: i64) -> String {
     /// Makes every time positive, because SQLite divides towards zero.
     const SHIFT_US: i64 = 4_400_000 * DAY_S * 1_000_000;

@@ -1,4 +1,4 @@
-//! Reads the parameters `group[...]`, and has the store compute the partial groups that a tally merges.
+//! Reads the parameters `group[...]`, and has the store compute the partial groups that `Tally` merges.
 
 use jiff::tz::TimeZone;
 use phalanx_actors::projection::{ColumnKind, ColumnType, Dialect, Table, Value, quoted};
@@ -20,7 +20,7 @@ const MAX_SELECTED: usize = 16;
 /// A column to group by.
 pub(super) struct Dimension {
     pub(super) field: Field,
-    /// With the seconds of its slots.
+    /// The time bucket, and its SQL grouping interval in seconds.
     pub(super) bucket: Option<(Bucket, i64)>,
 }
 
@@ -56,7 +56,7 @@ impl Dimension {
         })
     }
 
-    /// Whether the store's value is the group's.
+    /// Whether SQL's group key is final: neither a time bucket nor a list.
     pub(super) fn is_plain(&self) -> bool {
         self.bucket.is_none() && self.field.kind != ColumnKind::List
     }
@@ -81,7 +81,7 @@ pub(super) struct Grouping {
     pub(super) shows_count: bool,
     pub(super) measures: Vec<Measure>,
     pub(super) zone: TimeZone,
-    /// Each with whether it descends.
+    /// `true` means descending.
     pub(super) sort: Vec<(SortKey, bool)>,
 }
 
@@ -136,8 +136,8 @@ impl Grouping {
         })
     }
 
-    /// The statement and the types of its rows: the count, the dimensions, and the outputs of the measures. They come
-    /// in the order of the plain dimensions, and then of the slots.
+    /// The SQL and its column types: count, dimensions, then measures. Rows are sorted by plain dimensions, then time
+    /// buckets.
     fn statement(&self, dialect: Dialect, matching: &str, rows: u64) -> (String, Vec<ColumnType>) {
         let mut inputs = vec!["1".to_owned()];
         let mut outputs = vec![("count(*)".to_owned(), ColumnType::Integer)];
@@ -193,7 +193,7 @@ impl Grouping {
                 Err(Stop::Failed(error)) => return Err(error),
                 Err(Stop::SplitSlot) => {}
             }
-            // No bucket begins within a second, so this happens once.
+            // Retry with one-second intervals, which never span two buckets.
             for (_, slot_s) in self
                 .dimensions
                 .iter_mut()

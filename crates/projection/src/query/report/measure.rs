@@ -1,4 +1,4 @@
-//! What a grouping selects: its SQL, how partial results add up, and its JSON.
+//! A grouping's aggregate functions: their SQL, merging of partial results, and JSON.
 
 use std::cmp::Ordering;
 
@@ -29,7 +29,7 @@ impl Field {
         })
     }
 
-    /// Appends one of its values, or an item of its list.
+    /// Appends a column value or list item as JSON.
     pub(super) fn append(&self, out: &mut Vec<u8>, value: &Value) {
         match value {
             Value::Integer(stored) if self.kind == ColumnKind::Float => {
@@ -106,7 +106,8 @@ impl Measure {
         matches!(self.function, Function::Sum | Function::Avg)
     }
 
-    /// What it reads of a row. A stored float only has the order of its number.
+    /// The input column. Float sums use the text column, since the integer encoding preserves only
+    /// order.
     pub(super) fn input(&self) -> String {
         if self.is_sum() && self.field.kind == ColumnKind::Float {
             quoted(&float_text_column(&self.field.name))
@@ -115,7 +116,7 @@ impl Measure {
         }
     }
 
-    /// The aggregates over its input that [`Self::read`] takes.
+    /// The SQL aggregate expressions whose results [`Self::read`] parses.
     pub(super) fn outputs(&self, dialect: Dialect, input: &str) -> Vec<(String, ColumnType)> {
         let column_type = self.field.column_type;
         if !self.is_sum() {
@@ -134,7 +135,7 @@ impl Measure {
             (Dialect::Postgres, _) => format!("CAST(sum({input}) AS TEXT)"),
             // Unlike a cast, `quote` keeps every digit.
             (Dialect::Sqlite, ColumnKind::Float) => format!("quote(sum(CAST({input} AS REAL)))"),
-            // In halves, or the order of the rows would decide whether a sum overflows.
+            // Sum the 32-bit halves separately, so that overflow does not depend on row order.
             (Dialect::Sqlite, _) => {
                 format!("sum({input} >> 32) || ' ' || sum({input} & 4294967295)")
             }

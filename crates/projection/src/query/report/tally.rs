@@ -1,4 +1,4 @@
-//! Merges the store's partial groups: slots into their buckets, and lists into their items.
+//! Merges the store's partial groups: time intervals by bucket, and lists by item.
 //!
 //! Partial groups come in order, so most groups are complete early, and those beyond the limit are dropped on the
 //! way. Invariant: a group is dropped or shown only when it is complete.
@@ -19,11 +19,11 @@ use crate::state::error::ViewError;
 const PRUNE_BYTES: usize = if cfg!(test) { 1 } else { 1 << 20 };
 /// The size limit after pruning.
 const MAX_BYTES: usize = 32 << 20;
-/// Groups that the lists of one row may put it into.
+/// Limits the groups that one row's list items can produce.
 const MAX_GROUPS_PER_ROW: usize = 10_000;
 
 pub(super) enum Stop {
-    /// A slot lies in two buckets.
+    /// An SQL grouping interval spans two time buckets.
     SplitSlot,
     Failed(ViewError),
 }
@@ -110,7 +110,7 @@ impl<'a> Tally<'a> {
         Ok(())
     }
 
-    /// What a value of the store stands for in the keys of groups.
+    /// Maps an SQL value to group keys: its time bucket, its list items, or itself.
     fn parts(&self, dimension: &Dimension, value: Value) -> Result<Vec<Value>, Stop> {
         Ok(match (value, dimension.bucket) {
             (Value::Integer(slot), Some((bucket, slot_s))) => {
@@ -146,7 +146,7 @@ impl<'a> Tally<'a> {
         Ok(())
     }
 
-    /// Drops the complete groups that the answer cannot show. `next` is the key at which the statement is.
+    /// Drops complete groups beyond the limit. `next` is the key being merged.
     fn prune(&mut self, next: &[Value]) -> Result<(), ViewError> {
         let groups = std::mem::take(&mut self.groups).into_iter();
         let (complete, open): (Vec<Group>, Vec<Group>) =
@@ -184,7 +184,7 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// Of complete groups, those within the limit and one more, which shows that the answer is truncated.
+    /// Sorts complete groups and keeps `limit + 1`; the extra one reveals truncation.
     fn first(&self, mut groups: Vec<Group>) -> Result<Vec<Group>, ViewError> {
         let measures = &self.grouping.measures;
         for (measure, total) in groups

@@ -16,11 +16,11 @@ use crate::store::database::Connection;
 
 /// Hops of a walk, at most.
 pub const MAX_DEPTH: u32 = 32;
-/// Edges of a walk, at most. A hop binds a value for each edge of the hop before.
+/// The maximum edges per walk. Each can become an SQL parameter in the next hop.
 pub(super) const MAX_EDGES: u32 = 10_000;
 
 pub(super) struct Walk {
-    /// The places of the columns at which an edge begins and ends.
+    /// The column indexes of an edge's two ends.
     source: usize,
     target: usize,
     start: Value,
@@ -118,7 +118,7 @@ impl Walk {
         if self.depth == MAX_DEPTH {
             let mut hop = selection.clone();
             hop.narrow(self.source, frontier);
-            // A page reads one row more than its limit.
+            // `select` reads `limit + 1` rows.
             hop.limit = 0;
             let mut take = |_: Vec<Value>| {
                 is_too_deep = true;

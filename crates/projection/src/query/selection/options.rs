@@ -15,14 +15,14 @@ pub const MAX_OFFSET: u32 = 100_000;
 pub(crate) struct PageOptions {
     pub(super) offset: Option<u32>,
     count: Option<bool>,
-    /// The places of the columns to show; none for all.
+    /// The indexes of the columns to return; empty for all.
     pub(crate) fields: Vec<usize>,
     /// The names of the links to follow.
     pub(crate) links: Vec<String>,
 }
 
 impl PageOptions {
-    /// Takes a parameter if it is one of these. The two lists may be repeated.
+    /// Parses a `page[...]` parameter; `false` for any other. `fields` and `with` may repeat.
     pub(super) fn add(
         &mut self,
         table: &Table,
@@ -37,7 +37,7 @@ impl PageOptions {
                 let offset = offset.filter(|offset| digits && *offset <= MAX_OFFSET);
                 let offset = offset.ok_or_else(|| {
                     must_be(&format!(
-                        "a whole number from 0 to {MAX_OFFSET}; a cursor reaches further"
+                        "a whole number from 0 to {MAX_OFFSET}; use a cursor to go further"
                     ))
                 })?;
                 self.offset.replace(offset).is_some()

@@ -1,7 +1,7 @@
 //! The statement that reads a page in its order: the sort columns, and then the key, ascending.
 //!
-//! An index ends with the key, so it has that order forwards. Backwards it has ties in reverse, and the store would
-//! read and sort all of them. So a descending page is put together from parts that each read one page of the index.
+//! Indexes end with the key, so a forward scan gives that order. A backward scan reverses ties, making the store read
+//! and sort all of them. So a descending page is a union of subqueries that each read at most one page.
 
 use phalanx_actors::projection::{Dialect, Table, Value, quoted};
 
@@ -9,7 +9,7 @@ use super::{Operator, Selection, column_name};
 use crate::state::build::BuildId;
 use crate::store::sql::{placeholders, read_columns};
 
-/// Beyond this offset, sorting the parts costs more than the ties are likely to.
+/// Beyond this offset, sorting the union from `parts` likely costs more than sorting all ties.
 const MAX_PARTED_OFFSET: u32 = 10_000;
 
 impl Selection {
@@ -48,7 +48,7 @@ impl Selection {
             };
             text.push_str(&format!("{comma}{}{order}", name(*column)));
         }
-        // SQLite plans by the value of a bare parameter here, and so compiles the statement at each use.
+        // Without `+ 0`, SQLite plans by the limit's value and recompiles the statement at each use.
         text.push_str(" LIMIT ? + 0");
         (text, bound)
     }
@@ -65,7 +65,7 @@ impl Selection {
     ) {
         let nullable = |column: usize| table.columns.get(column).is_some_and(|c| c.nullable);
         if self.sort.iter().all(|(_, descends)| !descends) && !after.contains(&Value::Null) {
-            // An index goes straight to this place, also within ties.
+            // A row-value comparison lets the index seek directly, even within ties.
             let names: Vec<String> = self.sort.iter().map(|(column, _)| name(*column)).collect();
             text.push_str(&format!(
                 "({}) > ({})",
@@ -155,8 +155,8 @@ impl Selection {
             .then_some(column)
     }
 
-    /// The rows among which a descending page lies: the rest of the cursor's ties, those above the page's last value,
-    /// the first ties of that, and the first rows without a value.
+    /// A union that contains a descending page: the cursor's remaining ties, rows above the page's lowest value, the
+    /// first ties of that value, and the first nulls.
     fn parts<'a>(
         &'a self,
         table: &Table,

@@ -16,12 +16,13 @@ use crate::state::error::ViewError;
 use crate::store::sql::placeholders;
 use crate::store::terms::search_terms;
 
-/// Items and words of one query, at most. Each costs a range of an index.
+/// The maximum list items and words per query. Each costs an index range scan.
 const MAX_TERMS: usize = 256;
-/// Up to this many get a subquery each, so that the planner can start with the rarest. More would be slow to plan.
+/// Up to this many terms get a subquery each, so that the planner can start with the rarest. More would be slow to
+/// plan.
 const MAX_SUBQUERIES: usize = 32;
 
-/// What a row must have, all of it.
+/// List and search conditions, all of which a row must meet.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Terms {
     /// Column and term.
@@ -48,7 +49,7 @@ impl fmt::Debug for Terms {
 }
 
 impl Terms {
-    /// Takes a parameter if it is one of these filters, which may be repeated.
+    /// Parses a list or search filter, which may repeat; `false` for other parameters.
     pub(super) fn add(
         &mut self,
         table: &Table,

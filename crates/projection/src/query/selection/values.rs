@@ -1,4 +1,4 @@
-//! Reads the values of a query as those of their columns.
+//! Parses query values by column type.
 
 use jiff::fmt::temporal::Pieces;
 use phalanx_actors::projection::{Column, ColumnKind, ColumnType, Table, Value, float_to_stored};

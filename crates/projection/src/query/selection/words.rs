@@ -1,9 +1,9 @@
 //! The filter `[match]`, which ignores accents and takes its last word as a prefix.
 //!
-//! It asks for a word's plain spelling, as a term or as a variant, so no row has a bearing on whether another is found.
+//! It looks up each word's unaccented spelling among terms and variants, so a match never depends on other rows.
 //!
-//! A build of release 0.4.0 has no variants. Until it is replaced, the spellings of each word are first looked up in
-//! the terms' index, letter by letter, and the filter then asks for any of them.
+//! A view built by release 0.4.0 has no variants. Until it is replaced, the spellings of each word are first looked up
+//! in the terms' index, letter by letter, and the filter then asks for any of them.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -19,11 +19,11 @@ use crate::state::error::ViewError;
 use crate::store::database::Connection;
 use crate::store::terms::variants::{base, lacks_variants, plain, plain_term};
 
-/// Words of one query, and spellings of one word in a build without variants, at most. Each spelling binds two values.
+/// Limits on words per query and, without stored variants, spellings per word. Each spelling binds up to two values.
 pub(super) const MAX_WORDS: usize = 32;
 const MAX_SPELLINGS: usize = 256;
 
-/// Every accent and accented letter, with its [`base`]. The last of them are Greek.
+/// Every accent and accented letter, with its [`base`]. The range ends with Greek Extended.
 static ACCENTED: LazyLock<Vec<(char, Option<char>)>> = LazyLock::new(|| {
     let all = ('\u{80}'..='\u{1fff}').map(|it| (it, base(it)));
     all.filter(|(it, base)| *base != Some(*it)).collect()
@@ -69,7 +69,7 @@ impl Word {
             .push((Value::from(spelling), end.map(Value::from)));
     }
 
-    /// Finds its spellings, up to one more than the limit.
+    /// Finds the word's stored spellings, up to `MAX_SPELLINGS + 1`.
     async fn spell(
         &mut self,
         mut connection: Connection<'_>,
@@ -80,7 +80,7 @@ impl Word {
             quoted(TERM_COLUMN),
         );
         let seek = format!("SELECT {term} FROM {side} WHERE {term} >= ? ORDER BY {term} LIMIT 1");
-        // Beginnings of stored terms, and how many letters of the word each has.
+        // Prefixes of stored terms, each with the number of letters matched.
         let mut stems: Vec<(String, usize)> = vec![(String::new(), 0)];
         while let Some((stem, letters)) = stems
             .pop()

@@ -1,6 +1,6 @@
 //! Runs a statement whose result types are not known beforehand, on either database.
 //!
-//! Invariant: a result is whole or an error. A fault of the statement is never taken for damage of the store.
+//! Invariant: results are never truncated, and a bad statement is never mistaken for store corruption.
 
 use futures_util::TryStreamExt as _;
 use phalanx_actors::projection::{ColumnType, Value, moment};
@@ -15,9 +15,9 @@ use crate::store::postgres;
 
 /// Rows of a result, at most.
 const MAX_ROWS: usize = 10_000;
-/// Bytes of its values, at most.
+/// The maximum result size.
 const MAX_BYTES: usize = 4 << 20;
-/// What a value counts for, besides its text.
+/// The size charged per value, besides its text.
 const VALUE_BYTES: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
@@ -152,7 +152,7 @@ fn restore_repeated_names(columns: &mut [String]) {
     }
 }
 
-/// The type of the table's column that a result shows as it is.
+/// The declared type of a result column taken directly from a table.
 fn declared_type(builds: &Builds, column: &SqliteColumn) -> Option<ColumnType> {
     let origin = column.origin();
     let origin = origin.table_column()?;
@@ -209,7 +209,7 @@ async fn from_postgres(
     Ok(collected.result)
 }
 
-/// From the binary form, which prepared statements give.
+/// Decodes a value from PostgreSQL's binary format.
 fn postgres_value(row: &PgRow, at: usize) -> Option<SqlValue> {
     let raw = row.try_get_raw(at).ok()?;
     if raw.is_null() {
@@ -229,7 +229,7 @@ fn postgres_value(row: &PgRow, at: usize) -> Option<SqlValue> {
             SqlValue::Time(postgres::time_of(i64::from_be_bytes(*bytes.first_chunk()?)))
         }
         "TEXT" | "VARCHAR" | "CHAR" | "NAME" | "JSON" => text(bytes)?,
-        // A version comes first.
+        // Skip the version byte.
         "JSONB" => text(bytes.get(1..)?)?,
         _ => return None,
     })

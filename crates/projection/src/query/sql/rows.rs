@@ -198,7 +198,8 @@ impl<'de> Deserializer<'de> for Cell<'de> {
         }
     }
 
-    /// Timestamps ask for a `str`. A `String` does not, so it never takes a number for a time.
+    /// Reads integers as timestamps, which deserialize via `str`. `String` uses `deserialize_string`, so is
+    /// unaffected.
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if let SqlValue::Integer(us) = self.value
             && let Some(time) = moment(*us)

@@ -60,7 +60,7 @@ fn token(text: &str, first: char) -> Result<(Kind, usize), StatementError> {
     })
 }
 
-/// Where the quote is that ends a name. A doubled one is part of the name.
+/// Finds an identifier's closing quote, skipping doubled quotes.
 fn closing(text: &str, quote: char) -> Option<usize> {
     let mut at = 0;
     loop {
@@ -72,7 +72,7 @@ fn closing(text: &str, quote: char) -> Option<usize> {
     }
 }
 
-/// A name in double quotes as one in backticks. SQLite takes the former for a string if no column has that name.
+/// Requotes `"name"` with backticks, since SQLite treats an unknown double-quoted name as a string.
 fn in_backticks(word: &str) -> Option<String> {
     let name = word.strip_prefix('"')?.strip_suffix('"')?;
     let name = name.replace("\"\"", "\"").replace('`', "``");
@@ -121,7 +121,7 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// Its words in lower case, among which are the names of the tables that it reads.
+    /// The lowercased words, including all table names.
     pub(super) fn words(&self) -> BTreeSet<String> {
         let words = self.0.iter().filter(|(kind, _)| *kind == Kind::Word);
         words
@@ -137,7 +137,7 @@ impl<'a> Statement<'a> {
     ) -> Result<(String, Vec<&'v SqlValue>), StatementError> {
         let (mut text, mut bound) = (String::new(), Vec::new());
         let mut used = BTreeSet::new();
-        // A value keeps its placeholder, so that PostgreSQL recognizes an expression again in `GROUP BY`.
+        // Reuse each value's placeholder, so that PostgreSQL can match expressions in `GROUP BY`.
         let mut places = BTreeMap::new();
         let mut is_numbered = None;
         for (kind, word) in &self.0 {
