@@ -28,7 +28,7 @@ impl<const COLUMNS: usize, const XMIN: bool> Wide<COLUMNS, XMIN> {
 
     fn handle(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
         let is_new = matches!(event, AccountEvent::AccountOpened { .. });
-        // So many that they are written with the largest statement.
+        // Enough rows to use the largest multi-row statement.
         for n in 0..130 {
             let row = Row::default().with("id", format!("{}{n}", meta.aggregate_id));
             rows.put(

@@ -150,7 +150,7 @@ async fn pages_that_are_older_than_others_are_noticed() {
     answers(&world, "nothing", None).await;
     let path = world.options().path;
     let old = std::fs::read(&path).unwrap();
-    // No row comes or goes, and no tree changes its shape.
+    // Only update rows, so that no B-tree changes shape.
     for n in 0..40 {
         world.deposit(&format!("a-{n}"), 1);
     }
@@ -169,7 +169,8 @@ async fn pages_that_are_older_than_others_are_noticed() {
         mixed[at..at + PAGE].copy_from_slice(&old[at..at + PAGE]);
         lay(&path, &mixed);
         let found = check(&path).await;
-        // The second page has the notes, which no digest covers. It differs if a sample was taken meanwhile.
+        // The second page holds `phalanx_store`, which no digest covers. It differs if a sample was taken
+        // meanwhile.
         assert!(found.is_err() || at == PAGE, "page {}", at / PAGE + 1);
         lay(&path, &mixed);
         answers(&world, &format!("page {}", at / PAGE + 1), Some(&truth)).await;

@@ -296,7 +296,7 @@ impl World {
     }
 }
 
-/// The sample view `accounts` without its scope: one projector fills it, no node borrows it, and a purge rebuilds it.
+/// The `accounts` view, but unscoped: it has one projector on one node, and a purge rebuilds it.
 #[derive(Debug)]
 pub(super) struct Accounts;
 

@@ -22,7 +22,7 @@ static BROKEN: AtomicBool = AtomicBool::new(true);
 /// Serializes the tests that use `BROKEN`.
 static HANDLER: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// Counts deposits; while it is broken, it cannot do so for amounts of 13 and panics at 31.
+/// Records deposits. While `BROKEN`, it fails on an amount of 13 and panics on 31.
 #[derive(Debug)]
 struct Deposits;
 

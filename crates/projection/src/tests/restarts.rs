@@ -55,7 +55,7 @@ async fn however_often_it_is_restarted_the_totals_are_the_fold_of_the_journal(mu
             let totals = all(projections.views(), "account_totals", &world).await;
             assert_eq!(totals.len(), expected.len());
         }
-        // Usually before it has caught up.
+        // Usually stops before the view has caught up.
         projections.stop().await;
     }
     let projections = world.start(&registry()).await;
@@ -138,7 +138,7 @@ async fn a_query_with_a_position_never_misses_it_and_one_without_says_how_far_it
         "{:?}",
         stale.lag
     );
-    // Another view is not held up by that.
+    // The pause does not affect other views.
     assert!(
         views
             .list("account_totals", &[], &world.now())

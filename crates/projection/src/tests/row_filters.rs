@@ -170,7 +170,7 @@ async fn a_row_that_leaves_the_filter_is_removed(mut world: World) {
         world.open(id, owner, "1");
     }
     let projections = start(&world).await;
-    // So that the writer has none of the rows in memory.
+    // Restart, so that no rows are cached.
     projections.stop().await;
     let projections = start(&world).await;
     let views = projections.views();

@@ -542,7 +542,7 @@ async fn sql_stops_when_it_is_dropped(mut world: World) {
     let (views, fresh) = (projections.views(), world.now());
     page(views, &world, "limit=1").await;
     let endless = product("sum(p0.id + p19.id)", 20);
-    // More often than there are connections.
+    // Cancel more queries than there are connections.
     for _ in 0..5 {
         let running = try_sql(views, &fresh, &endless, &[]);
         let _stopped = tokio::time::timeout(Duration::from_millis(100), running).await;

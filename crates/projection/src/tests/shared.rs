@@ -54,7 +54,7 @@ async fn of_two_nodes_one_writes_both_answer_and_each_may_be_told_what_to_do() {
     .await;
     assert_eq!(all(other.views(), "accounts", &world).await, rows);
     assert_eq!(other.views().standing().writer.as_deref(), Some("1"));
-    // Waiting for positions works on the standby, also for events that the view ignores.
+    // Waiting for positions works on the non-writer, also for events that the view ignores.
     for n in 1..=50 {
         let position = world.deposit("a-00", 1);
         let fresh = Freshness {
@@ -81,7 +81,7 @@ async fn of_two_nodes_one_writes_both_answer_and_each_may_be_told_what_to_do() {
             .await
             .is_ok()
     );
-    // The writer executes a pause and a rebuild requested on the standby.
+    // The writer executes a pause and a rebuild requested on the non-writer.
     other.views().set_paused("accounts", true).await.unwrap();
     until("the writer pauses", async || {
         one.views().status("accounts").unwrap().state == Activity::Paused
@@ -142,7 +142,7 @@ async fn sessions_that_are_cut_off_over_and_over_leave_rows_and_totals_exact() {
     let began = Instant::now();
     let mut cuts = 0;
     let mut events = 0_usize;
-    // A busy machine cuts fewer in the same time.
+    // Run longer if a busy machine has terminated too few sessions.
     while began.elapsed() < Duration::from_secs(if cuts > 20 && events > 500 { 8 } else { 60 }) {
         for _ in 0..50 {
             let amount = i64::try_from(events % 97).unwrap() + 1;
@@ -256,7 +256,7 @@ async fn a_database_that_takes_no_writes_still_answers_and_goes_on_later() {
 async fn until_rows(node: &Projections, world: &World) -> Vec<Json> {
     writes(node).await;
     let mut found = None;
-    // A session that was cut may be used once more.
+    // The pool may hand out a terminated session once more.
     until("an answer", async || {
         let page = node.views().list("accounts", &[], &world.now()).await;
         found = page.ok().map(|page| super::kit::rows(&page));

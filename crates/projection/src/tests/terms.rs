@@ -17,7 +17,8 @@ on_both_stores!(
     sql_tools_see_floats_as_numbers,
 );
 
-/// A note for each amount that an account was paid, with the latest reference. Opening deletes them.
+/// A row per account and deposit amount, with the latest reference. Opening the account deletes its
+/// rows.
 #[derive(Debug)]
 struct Notes<const SEARCHABLE: bool>;
 
@@ -109,7 +110,7 @@ async fn terms_follow_their_rows(mut world: World) {
     );
     projections.stop().await;
 
-    // After a restart the rows are overwritten unread.
+    // After a restart, handlers overwrite rows that are not cached.
     note(&mut world, "a", 1, "White wine");
     let projections = start::<true>(&world).await;
     assert_eq!(

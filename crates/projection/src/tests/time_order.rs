@@ -109,7 +109,7 @@ fn created(customer: &str) -> OrderEvent {
     }
 }
 
-/// Each customer is named after the order's id only while that order is placed.
+/// Renames the customer to each order's id just before that order, and to `later` afterwards.
 fn place_orders(world: &mut World, numbers: std::ops::Range<u32>) {
     for number in numbers {
         let (customer, order) = (format!("c-{}", number % 50), format!("o-{number}"));
@@ -154,7 +154,7 @@ async fn no_name_is_lost_in_a_first_build_live_in_a_rebuild_or_after_a_downtime(
     rebuilt(views).await;
     assert_named(views, &world, 400).await;
 
-    // The stop interrupts this one.
+    // Interrupt this rebuild with a restart.
     views.rebuild("named").await.unwrap();
     projections.stop().await;
     place_orders(&mut world, 400..600);
@@ -355,7 +355,7 @@ async fn idle_shards_hold_nothing_up() {
     let projections = world.start(&registry::<NamedOrders>()).await;
     let ids = (0..).map(|number| format!("o-{number}"));
     let in_one_shard = |id: &String| StreamName::new("order", id).unwrap().shard(SHARDS) == 1;
-    // Waiting for the others each time would take longer than a query may.
+    // Waiting for idle shards at each event would exceed the time limit.
     let orders = async {
         for id in ids.filter(in_one_shard).take(20) {
             world.commit::<Order>(&id, &[created("nobody")]);
@@ -449,7 +449,7 @@ async fn a_standbys_view_waits_until_all_shards_have_a_round_or_it_is_promoted()
     let cause = world.draft::<Customer>(customer.id(), &[registered(order.id())], 1);
     let effect = world.draft::<Order>(order.id(), &[created(customer.id())], 2);
 
-    // After an interrupted round, marks of the same number may reach different positions.
+    // After an interrupted copy round, the shards' nth batches may reach different source positions.
     copy_batch(&mut world, 0, Vec::new(), 1);
     copy_batch(&mut world, 1, vec![effect], 3);
     copy_batch(&mut world, 2, Vec::new(), 3);
@@ -492,7 +492,7 @@ async fn a_promotion_from_several_shards_rebuilds_a_view_once_also_after_a_resta
     let (customer, order) = (stream_in(0, "customer"), stream_in(1, "order"));
     let cause = world.draft::<Customer>(customer.id(), &[registered(order.id())], 1);
     let effect = world.draft::<Order>(order.id(), &[created(customer.id())], 2);
-    // The order is shipped a round before its customer.
+    // The order reaches the standby one round before its customer.
     for (position, shard, draft) in [(1, 1, effect), (2, 0, cause)] {
         copy_batch(&mut world, shard, vec![draft], position);
         for other in (0..SHARDS).filter(|it| *it != shard) {
@@ -501,7 +501,7 @@ async fn a_promotion_from_several_shards_rebuilds_a_view_once_also_after_a_resta
         let rows = all(projections.views(), "named", &world).await;
         assert_eq!(rows[0]["name"], "");
     }
-    // An outdated view would block the switch.
+    // An outdated view would block a planned switchover.
     let before = projections.views().status("named").unwrap();
     assert_eq!(before.state, Activity::Running);
     projections.stop().await;

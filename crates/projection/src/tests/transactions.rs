@@ -26,7 +26,7 @@ on_both_stores!(
 const FROM: &str = "acme!a";
 const TO: &str = "acme!b";
 
-/// [`Accounts`], filled by a merger.
+/// [`Accounts`], with shards merged in time order.
 #[derive(Debug)]
 struct InTimeOrder;
 
@@ -233,7 +233,7 @@ async fn a_merger_stops_before_the_whole_transaction_of_an_event_that_needs_a_ne
     })
     .await;
     assert_eq!(balances(views, funded).await.unwrap(), [100, 0]);
-    // The next build must find the header.
+    // The offset stays before the transaction's header, where a newer binary must resume.
     assert_eq!(shard_status(views, funded.shard).reached, funded.number);
     projections.stop().await;
 }

@@ -32,7 +32,7 @@ on_both_stores!(
 const ACCOUNTS: i64 = 90;
 const OPEN: u64 = u64::MAX;
 
-/// A row for each event. It refuses a deposit of 0 cents; unless it is scoped, that deletes the account's rows.
+/// A row per event. A deposit of 0 cents fails if `IS_SCOPED`, and otherwise deletes the account's rows.
 #[derive(Debug)]
 struct Entries<const IS_SCOPED: bool>;
 
@@ -78,7 +78,7 @@ impl<const IS_SCOPED: bool> Projection for Entries<IS_SCOPED> {
     }
 }
 
-/// Holds up projectors from a position on, except those that have reached `ends`.
+/// Blocks projectors' reads between `closed_at` and `ends`.
 #[derive(Debug)]
 struct Gate {
     journal: Journal,
@@ -122,7 +122,7 @@ impl Feed for Gate {
         Box::pin(async move {
             let closed =
                 self.closed_at.load(Ordering::Relaxed)..self.ends[cursor.shard() as usize].number;
-            // A purge searches without types.
+            // Let the purger through, which passes no types.
             if closed.contains(&cursor.position()) && !types.is_empty() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
                 return Ok(Vec::new());
@@ -239,7 +239,7 @@ async fn buffered_rows_survive_a_stop_and_not_an_erasure(mut world: World) {
             .all(|it| it.reached() >= 50)
     );
     buffered(views, 200).await;
-    // Some of its rows are stored, and some buffered. The purge deletes them ahead of the tombstone.
+    // Some of the account's rows are stored, and some buffered. The purge deletes them ahead of the tombstone.
     erase(&mut world, MARKER);
     let record = purge(&mut world, MARKER);
     until("the deletions", async || {
@@ -320,7 +320,7 @@ async fn a_flush_survives_an_error_and_a_lost_writer_lock_on_postgresql() {
     }
 }
 
-/// Runs `fault` in the transaction that seals the slices, or in one that applies them.
+/// Runs `fault` in the transaction that completes staging or, if `is_sealed`, in one that applies staged rows.
 async fn fail_flush_once(mut world: World, fault: &str, is_sealed: bool) {
     let (projections, gate, before) = Box::pin(held_rebuild(&mut world)).await;
     let views = projections.views();

@@ -64,7 +64,7 @@ async fn until_holders(node: &Projections, wanted: &[&str]) {
     .await;
 }
 
-/// A writer, and a standby that holds a shard.
+/// A writer, and a second node that has borrowed a shard.
 async fn pair(world: &World) -> [Projections; 2] {
     let writer = start(world, "1", 1).await;
     writes(&writer).await;
@@ -121,7 +121,8 @@ async fn a_holder_that_has_not_noticed_a_recall_commits_nothing() {
         ours.entries.get("view").unwrap(),
         theirs.planning.lock().await,
     );
-    // As before a swap: with no projector here, the offsets would not stop the holder.
+    // Stop the build, as before a swap. No offsets move here, so only the loan's recall can fence
+    // the holder.
     let (build, (reply, left)) = (entry.live().id, tokio::sync::oneshot::channel());
     ours.supervisor
         .send_message(SupervisorMessage::Leave { build, reply })

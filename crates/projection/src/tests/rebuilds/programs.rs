@@ -1,4 +1,4 @@
-//! A new program whose view has changed, or has not, under the same version.
+//! A new binary, with or without changes to a view of the same version.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -60,7 +60,8 @@ fn update(rows: &mut Rows<'_>, id: &str, change: impl FnOnce(i64) -> i64) -> Han
     )
 }
 
-// Edit 1 counts openings, 2 differs only where two accounts meet, and 3 has another source.
+// Edit 1 counts openings, 2 differs only when two accounts update one row, and 3 has another
+// source.
 view!(Total, {
     let total = none().on::<Account>(|event, _, rows| match event {
         AccountEvent::MoneyDeposited { amount_cents, .. } => {
@@ -126,7 +127,7 @@ async fn start<P: Projection>(world: &World, program: u64) -> Projections {
     projections
 }
 
-/// Waits until the live build is current, and sampled by this program.
+/// Waits until the live build is current, and sampled by this binary.
 async fn settle(projections: &Projections, world: &World) -> Arc<Sample> {
     let views = projections.views();
     let entry = views.0.entries.get("view").unwrap();
@@ -146,7 +147,7 @@ async fn settle(projections: &Projections, world: &World) -> Arc<Sample> {
     sample.unwrap()
 }
 
-/// The number of the build that a program ends with, and its values.
+/// Runs as the binary `program`. Returns the final view build's id and values.
 async fn run<P: Projection>(world: &World, program: u64) -> (i64, Vec<i64>) {
     let projections = start::<P>(world, program).await;
     settle(&projections, world).await;
@@ -336,7 +337,7 @@ async fn a_view_that_gains_a_scope_stays_current_until_its_rebuild_ends() {
     world.open("b", "bob", "EUR");
     assert_eq!(run::<Tally<0>>(&world, 1).await, (1, vec![1, 1]));
 
-    // Only rebuilds lack room.
+    // Enough disk space for live views, but not for rebuilds.
     disk.set_free_bytes(3 * RESERVE - 1);
     let projections = start::<Tally<1>>(&world, 2).await;
     let views = projections.views();
@@ -353,7 +354,7 @@ async fn a_view_that_gains_a_scope_stays_current_until_its_rebuild_ends() {
     let expected = [serde_json::json!({"id": "a", "n": 2})];
     assert_eq!(all(views, "view", &world).await, expected);
     assert_eq!((entry.live().id, views.is_outdated("view")), (1, false));
-    // Nothing has checked the keys of the old rows.
+    // The old rows predate the scope, so they cannot be purged by key.
     assert_eq!(views.awaiting_purge_rebuild().await, ["view"]);
 
     disk.set_free_bytes(4 * RESERVE);
@@ -376,7 +377,7 @@ view!(
     })
 );
 
-/// The program's number stays the same, as a module's revision does in an upgrade.
+/// The code id stays the same, as a module's revision does when Phalanx is upgraded.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newer_module_runtime_retries_dead_letters() {
     let mut world = World::new();

@@ -210,7 +210,7 @@ async fn an_erasure_drops_rows_and_letters_and_one_rebuild_removes_the_rest(mut 
     assert!(holds_marker(&world).await);
     let before = builds(views);
 
-    // The node stops once it has passed the records, so only the store knows of them.
+    // Stop after projecting the purge records, so that the restart finds them only in the store.
     let records = gone.map(|id| purge(&mut world, id));
     all(views, "accounts", &world).await;
     assert!(!has_purged(views, records[0]).await);
@@ -317,7 +317,7 @@ async fn a_refused_erasure_replaces_the_letter_of_its_aggregate() {
     projections.stop().await;
 }
 
-/// A journal that may claim to be behind the tombstones, as after a crash.
+/// A feed that can pretend not to have applied the erasures, as after a crash.
 #[derive(Debug)]
 struct Behind {
     journal: Journal,

@@ -46,7 +46,7 @@ async fn a_rare_type_is_read_whole_and_in_order_without_the_others() {
         let rare = read(&world, &[Order::TYPE], position).await;
         assert!(!orders(&all).is_empty());
         assert_eq!(orders(&rare), orders(&all));
-        // And the last record.
+        // The shard's last record is also returned.
         assert_eq!(rare.len(), orders(&all).len() + 1);
     }
 }

@@ -52,7 +52,7 @@ view!(
 );
 view!(Deposits, "deposits", ["cents"], deposits());
 
-/// A deposit's reference takes the place of its key.
+/// A row per deposit, keyed by its reference if it has one.
 fn deposits() -> Subscriptions {
     none().per_aggregate().on::<Account>(|event, meta, rows| {
         let AccountEvent::MoneyDeposited {
