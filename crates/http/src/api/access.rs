@@ -116,7 +116,7 @@ pub(crate) async fn admit(
         (None, None) => Err(Denial::NoToken),
     };
     if inbox::checks_signature(app, rules, parts) {
-        // A signature is enough even with an unusable token, which may be meant for a proxy.
+        // A valid signature suffices. An unusable token is ignored, since it may be meant for a proxy.
         let [name] = rules.parameters(parts.uri.path());
         let name = percent_decode_str(name).decode_utf8_lossy();
         if !(authenticated.as_ref()).is_ok_and(|caller| caller.may(Need::Inbox(&name))) {
@@ -239,7 +239,7 @@ pub(crate) fn authorize(
     check(app, caller, need)
 }
 
-/// Requires the claims by which a handler filters its response. With an unread claim it would silently omit data.
+/// Fails if a claim that the handler filters by has not been looked up. The response would silently omit data.
 fn require_handler_claims(
     app: &App,
     caller: &Caller,
@@ -373,8 +373,8 @@ fn denied(app: &App, outcome: &'static str, principal: &str, reason: &str) {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Download;
 
-/// Ends a stream when its token expires, is revoked or loses a permission. The client reconnects,
-/// and gets 401 or 403 then. Until it ends, it counts towards the caller's share of the streams.
+/// Ends a response stream when its token expires, is revoked or loses a permission. The client then reconnects
+/// and gets 401 or 403. While open, the stream counts towards the caller's stream limit.
 pub(crate) fn until_revoked(
     app: &Arc<App>,
     parts: &request::Parts,

@@ -1,4 +1,4 @@
-//! Identifies the client that reads a state. Every state that the permission `read:` gives is read with an [`Audience`].
+//! Identifies who reads a state, for `present`. Every read under the `read:` permission has an [`Audience`].
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use crate::response::answers::not_found;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// The `Cache-Control` of a presented state.
+/// The `Cache-Control` of a state filtered by `present`.
 pub(crate) const NEVER_STORED: &str = "private, no-store";
 
-/// The audience of a request that is answered at once.
+/// The audience of a non-streaming request.
 pub(crate) fn of(app: &App, parts: &request::Parts, stream: &StreamName) -> Audience {
     Audience::new(
         identity(app, parts),
@@ -30,12 +30,12 @@ fn identity(app: &App, parts: &request::Parts) -> Option<Arc<Identity>> {
     if let Some(caller) = caller(parts) {
         return Some(caller.identity());
     }
-    // Only `http.require_principal` refuses a read with an invalid header.
+    // An invalid principal header means anonymous here; only `http.require_principal` refuses it.
     let principal = app.callers.principal(parts).ok()??;
     Some(Arc::new(Identity::named(&principal)))
 }
 
-/// The sender of a watch, during which its roles and the type's code may change.
+/// The client of a watch stream. Its roles and the aggregate's code may change while the stream is open.
 #[derive(Debug)]
 pub(crate) struct Recipient {
     caller: Option<Arc<Caller>>,
@@ -76,7 +76,7 @@ pub(crate) async fn state_at(
         .ok_or_else(not_found)
 }
 
-/// Withholds why a type with `present` fails to replay, since its code's error may quote the state.
+/// Hides the replay error of a type with `present`, because the error may quote the state.
 pub(crate) fn masked(audience: &Audience, problem: Problem) -> Problem {
     if audience.must_present && problem.code() == Code::AggregateQuarantined {
         let detail = "the aggregate's code has failed; the node's or the module's log says why";

@@ -33,7 +33,7 @@ use crate::routes::operation::{
 };
 use crate::routes::{NodeRole, Permission};
 
-/// Entries that may wait for a quorum; further ones stay in the log only.
+/// The most entries waiting for a quorum. Further entries are only logged.
 const MAX_PENDING: usize = 1024;
 /// How long an entry waits for a quorum.
 const STORE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -130,8 +130,8 @@ pub(crate) fn begin(
     let caller =
         caller(parts).filter(|it| erases || deploys || (takes_operate && it.may(Need::Operate)))?;
     let (time, method) = (Timestamp::now().to_string(), parts.method.as_str());
-    // The trail is never purged, and the body of an erasure could name the person. A module's source is
-    // stored anyway.
+    // Omit an erasure's body, which could name the person: the trail is never purged. Module sources are stored
+    // elsewhere.
     let is_source =
         permission == Permission::SomeDeploy || (deploys && parts.method == http::Method::PUT);
     let text = std::str::from_utf8(body)
@@ -157,8 +157,8 @@ pub(crate) fn begin(
 }
 
 impl Action {
-    /// Records the outcome, and waits a moment so that the client finds the entry. The reply to a seal does not wait:
-    /// neither cluster serves until the caller continues.
+    /// Records the outcome, and waits briefly for the entry to be stored. A sealed cluster or a standby does not
+    /// wait, since that would prolong the downtime of a switch.
     pub(crate) async fn finish(mut self: Box<Self>, status: StatusCode) {
         if let Some(task) = self.record(Some(status))
             && self.app.timeline.mode() == Mode::Serving

@@ -1,8 +1,8 @@
 //! Looks up the view-backed claims that a request's authorization depends on.
 //!
-//! An undecidable check fails with a problem that names a `claim`. That claim is looked up and the check
-//! repeated: first with a recent reading and then, before refusing, with one that covers all committed events.
-//! Invariant: nothing is served under a reading that is [`MAX_AGE`] older than the request or its data.
+//! A check that lacks a claim fails with a problem that names it. The check is then repeated: first with recently
+//! cached values and, before refusing, with values that reflect all committed events. Invariant: claim values are
+//! less than [`MAX_AGE`] older than the request or the data that they authorize.
 
 pub(crate) mod lookup;
 pub(crate) mod watch;
@@ -25,9 +25,9 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::{Permission, Rules};
 
-/// How long a reading admits further requests. The rest of [`MAX_AGE`] is for answering them.
+/// How long cached claims admit new requests. The remainder of [`MAX_AGE`] is left for answering.
 const REUSE_FOR: Duration = Duration::from_millis(1500);
-/// The member of a problem that names the claim.
+/// The problem field that names the claim.
 const CLAIM: &str = "claim";
 
 /// The claims that the policy takes from views.
@@ -62,7 +62,7 @@ fn fail_for<'a>(claims: impl Iterator<Item = &'a ViewClaim>) -> Result<(), Box<P
     Err(Box::new(problem.with(CLAIM, name)))
 }
 
-/// Before a 403: fails if a claim might yet allow the request.
+/// Called before a 403. Fails if a fresh lookup of a claim might allow the request.
 pub(super) fn require_confirmed(caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>> {
     let claims = caller.view_claims().iter();
     fail_for(
@@ -70,7 +70,7 @@ pub(super) fn require_confirmed(caller: &Caller, need: Need<'_>) -> Result<(), B
     )
 }
 
-/// Before a filtered response: fails if a claim without a reading could widen the filter.
+/// Fails if a claim whose values are unknown could widen the response's filter.
 pub(super) fn require_read(caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>> {
     let claims = caller.view_claims().iter();
     fail_for(
@@ -78,7 +78,7 @@ pub(super) fn require_read(caller: &Caller, need: Need<'_>) -> Result<(), Box<Pr
     )
 }
 
-/// Fails if any claim has no reading. For handlers that may check any permission.
+/// Fails if any claim's values are unknown. For handlers that may check any permission.
 pub(super) fn require_all(caller: &Caller) -> Result<(), Box<Problem>> {
     fail_for(
         caller
@@ -127,7 +127,7 @@ pub(super) async fn confirm(app: &App, caller: &Arc<Caller>, claim: &ViewClaim) 
     caller.with_claim(&claim.source.name, state)
 }
 
-/// Advances a pending claim one step: from unread to a recent reading, or else to a confirmed one.
+/// Looks up a pending claim. The first lookup may use recent values; the second reflects all committed events.
 async fn advance(
     app: &App,
     caller: &Arc<Caller>,
@@ -184,11 +184,11 @@ pub(super) async fn admit(
     while let Err(problem) = authorize(app, &caller, rules, parts) {
         let claim = pending(&caller, &problem).ok_or(problem)?;
         caller = match rules.is_stream {
-            // With a cached reading, a stream would miss the first events of a team that the caller has just joined.
+            // With cached claims, a stream would miss the first events that a new grant allows.
             true => confirm(app, &caller, claim).await,
             false => advance(app, &caller, claim, &after(app, parts)).await,
         };
-        // The attempt may have put a filter on the request.
+        // Undo any row filter that `authorize` added.
         parts.uri = sent.clone();
         parts.extensions.remove::<Arc<RowFilter>>();
     }

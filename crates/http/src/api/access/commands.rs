@@ -42,7 +42,7 @@ fn decide(app: &App, parts: &request::Parts, need: Need<'_>, body: &[u8]) -> Ver
     })
 }
 
-/// Whether a caller may send this, with the values that its claims have so far.
+/// Whether the caller may send `body`, given the claims looked up so far.
 pub(super) fn allows(app: &App, caller: &Caller, need: Need<'_>, body: &[u8]) -> bool {
     caller.may(need)
         || matches!(
@@ -51,7 +51,7 @@ pub(super) fn allows(app: &App, caller: &Caller, need: Need<'_>, body: &[u8]) ->
         )
 }
 
-/// No `command:` permission covers an erasure.
+/// The permission that a command needs. An erasure needs `erase:`, not `command:`.
 pub(super) fn need_of<'a>(target: &'a StreamName, command: &'a str) -> Need<'a> {
     let (kind, id) = (target.aggregate_type(), target.id());
     match command {
@@ -150,7 +150,8 @@ pub(crate) fn require_transaction(
     Err(unmet(app, parts, need, "transaction"))
 }
 
-/// Conditions reach only top-level fields, so the partition has to confine the ids in nested ones.
+/// Requires all participants to share a partition, because a grant's conditions cannot restrict ids in nested
+/// fields.
 fn require_one_partition(
     app: &App,
     parts: &request::Parts,
@@ -169,7 +170,7 @@ fn require_one_partition(
     Err(refuse(app, parts, detail))
 }
 
-/// The 403 for a body that meets the conditions of no grant.
+/// The 403 for a body that fails every grant's conditions.
 fn unmet(app: &App, parts: &request::Parts, need: Need<'_>, what: &str) -> Box<Problem> {
     if let Some(Err(undecided)) = caller(parts).map(|it| claims::require_confirmed(it, need)) {
         return undecided;

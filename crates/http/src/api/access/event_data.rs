@@ -1,7 +1,7 @@
-//! Withholds the data of events from replies. Events reveal what `present` hides, so for such a type their data
+//! Withholds event data from replies. If a type has `present`, its events reveal hidden state, so their data
 //! needs `history:`.
 //!
-//! Replies are filtered rather than requests, because a replay has the form that the first request asked for.
+//! The filter applies to replies, not requests, because a retry gets the stored reply, which may include data.
 
 use http::{HeaderMap, request};
 use phalanx_actors::request::{Accepted, EventView};
@@ -16,7 +16,8 @@ use crate::response::problem::Problem;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sender {
     Client,
-    /// The caller may have no permission for the aggregate, so the data needs at least `read:`.
+    /// A named transaction, which may reach aggregates that the caller cannot. Their event data needs at least
+    /// `read:`.
     NamedTransaction,
 }
 
@@ -46,7 +47,7 @@ pub(crate) fn withhold(
     true
 }
 
-/// Fails if an unread claim could allow the data that a command asks for.
+/// Fails if a claim that has not been looked up could permit event data in the reply.
 pub(super) fn require_claims(
     app: &App,
     caller: &Caller,

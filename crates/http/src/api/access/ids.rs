@@ -14,8 +14,8 @@ use crate::response::problem::Problem;
 
 /// Admits a request for events.
 ///
-/// Type-level grants never filter a stream, so that no consumer silently misses events. Id-level grants do, by
-/// design.
+/// A grant for a whole type never filters the stream, so that no consumer silently misses events. A grant for
+/// certain ids does.
 ///
 /// # Errors
 /// 403 for a type of which the caller may read nothing.

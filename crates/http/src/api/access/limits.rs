@@ -1,6 +1,6 @@
 //! Enforces a caller's rate limit and its share of the node's capacity.
 //!
-//! A request is charged on admission, and refunded if its response shows that it was a replay.
+//! A request is charged on admission, and refunded if it was an idempotent replay.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -37,8 +37,8 @@ pub(crate) fn refund_replay(parts: &request::Parts, reply: &Reply) {
     }
 }
 
-/// Charges a transaction's items; admission has charged the first. They run atomically, so they may overdraw
-/// the limit, and the caller's next requests wait.
+/// Charges the rate limit for a transaction's items after the first, which admission charged. The items are
+/// atomic, so they may exceed the limit and delay later requests.
 pub(crate) fn count_items(parts: &request::Parts, items: usize) {
     if let Some(caller) = caller(parts) {
         caller.charge(items.saturating_sub(1));
@@ -112,7 +112,7 @@ pub(crate) struct BatchLimits<'a> {
     /// How many items may run at once.
     width: usize,
     _permits: Vec<Permit>,
-    /// Read-locked by each running item that may turn out to be a replay.
+    /// Read-locked by each running item that may be refunded as an idempotent replay.
     undecided: RwLock<()>,
     refunds: AtomicUsize,
 }
@@ -169,7 +169,7 @@ impl<'a> BatchLimits<'a> {
         Ok(has_key.then_some(guard))
     }
 
-    /// Refunds an item that was a replay.
+    /// Refunds an idempotent replay.
     pub(crate) fn refund(&self) {
         if self.caller.is_some_and(Caller::refund_replay) {
             self.refunds.fetch_add(1, Ordering::Relaxed);

@@ -67,7 +67,8 @@ pub(super) fn restrict(
         parts.extensions.insert(Arc::new(filter));
         return Ok(());
     };
-    // A change stream's query filters only by key, and may drop a column named like a polyfill's parameter.
+    // A change stream's query string filters only by key, and may lose a column named like an `EventSource`
+    // polyfill's parameter.
     let is_key = app
         .served()
         .view_keys
@@ -80,7 +81,7 @@ pub(super) fn restrict(
         (true, true) => return Ok(()),
         (true, false) => {
             let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
-            // A member of release 0.4.0 would refuse the prefix, and the cursors that are made with it.
+            // Release 0.4.0 refuses this prefix, and cursors made with it.
             let is_marked = permission == Permission::ViewPage && app.router.accepts_format_now(5);
             let prefix = if is_marked { GRANTED_PREFIX } else { "" };
             format!("{prefix}{column}={value}&{sent}")
@@ -231,7 +232,7 @@ pub(crate) fn hide_foreign_row(
     Err(Box::new(missing.with("lag", row["lag"].clone())))
 }
 
-/// As on a page, a prefix matches no number or boolean.
+/// Whether `scope` allows `value`. As in page queries, a prefix matches only strings.
 fn is_in(scope: &Scope, value: &Value) -> bool {
     let is_value = |text: &str| match value {
         Value::Number(number) => {

@@ -1,5 +1,5 @@
-//! Checks the permission of a scheduled command: when it is scheduled, and again when it is due if it rests on a
-//! claim from a view.
+//! Authorizes a scheduled command. A permission that depends on a view-backed claim is checked again when the
+//! command is due.
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use super::{caller, claims, refuse};
 use crate::api::app::App;
 use crate::response::problem::Problem;
 
-/// Checks that a caller who may send a command may also schedule it. Returns the authority to store with it, if it
-/// must be checked again.
+/// Checks that the caller may schedule a command. Returns the `Authority` to store if delivery must check the
+/// permission again.
 ///
 /// # Errors
 /// 403 `forbidden`; 503 `not-ready` while a claim cannot be read.
@@ -83,7 +83,7 @@ async fn may_deliver(
     authority: Option<&str>,
 ) -> Result<bool, Failure> {
     let Some(authenticator) = &app.callers.authenticator else {
-        let detail = "its sender's permission must be checked, but the shard's leader has no `auth.policy_file`";
+        let detail = "the sender's permission must be checked, but the shard's leader has no `auth.policy_file`";
         return Err(Failure::new(FailureKind::Internal, detail));
     };
     let (target, JsonCommand { name, body }) = (&effect.delivery.target, &effect.delivery.command);
@@ -92,7 +92,7 @@ async fn may_deliver(
     if let Some(json) = authority {
         let authority: Authority = serde_json::from_str(json)
             .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
-        // Only an API token that is still in the policy has current roles.
+        // Use the stored roles, unless the sender is an API token that is still in the policy.
         if !authority.is_api_token || senders.is_empty() {
             senders = Vec::from_iter(authenticator.caller_with(&effect.principal, &authority));
         }
@@ -103,7 +103,7 @@ async fn may_deliver(
             return Ok(true);
         }
     }
-    // Conditions need the command's schema. A node that lacks it must wait for a deployment, not refuse.
+    // Grant conditions need the command's schema. If this node lacks it, retry later instead of denying.
     if name != ERASE_COMMAND {
         let types = app.router.current_types();
         types.check_command(target.aggregate_type(), name, body, true)?;

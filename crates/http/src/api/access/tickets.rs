@@ -1,7 +1,7 @@
 //! `POST /v1/stream-tickets`, and `?ticket=` on streams.
 //!
-//! A ticket is taken out of the query before anything else reads it, so it is neither forwarded nor logged. A
-//! node that has not issued it asks the one that has.
+//! A ticket is removed from the query first, so it is neither forwarded nor logged. Other nodes redeem it at
+//! the issuing node.
 
 use axum::extract::State;
 use http::header::CACHE_CONTROL;
@@ -163,7 +163,7 @@ async fn ask_issuer(app: &App, ticket: &StreamTicket) -> Result<Option<String>, 
         deadline: since + app.limits.answer_within(),
     };
     match Box::pin(queries.ask(&query, QueryTarget::Only(ticket.node))).await {
-        // Only the body of a 200 decrypts.
+        // No status check: an error body fails to decrypt.
         Ok((_, answer)) => Ok(ticket.open(&answer.body)),
         Err(Unanswered::NoMember(_)) => Ok(None),
         Err(_) => {

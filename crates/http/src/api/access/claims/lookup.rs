@@ -1,8 +1,8 @@
 //! Looks up claims from views, locally or at a member that has the view. One task per claim batches the lookups.
 //!
-//! A node cannot trust its own lag, because it may be partitioned without knowing. So a reading is timestamped
-//! just before the node requests every shard's head from its leader, and comes from rows that have reached
-//! those heads.
+//! A node cannot trust its own lag, because it may be partitioned without knowing. So a lookup notes the time, asks
+//! every shard's leader for its head position, and reads rows that have reached those heads. The result is a
+//! `Reading`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,11 +27,11 @@ use crate::api::query_proxy::{self, Forwarded};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// How long a reading is valid, and so how soon a removal takes effect.
+/// How long looked-up claims stay valid, which bounds the delay of a revocation.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(2);
 /// How long later lookups may reuse fetched shard heads.
 const REUSE_HEADS_FOR: Duration = Duration::from_millis(250);
-/// The age at which a reading in use is refreshed.
+/// Cached claims that are still in use are refreshed at this age.
 const READ_AHEAD_AT: Duration = Duration::from_secs(1);
 /// The most principals in one query.
 const MAX_BATCH: usize = 128;
@@ -80,7 +80,7 @@ impl ClaimLookups {
         app.claims.app.get_or_init(|| Arc::downgrade(app));
     }
 
-    /// Looks up a claim and caches the reading for the caller's token. The result is never pending.
+    /// Looks up a claim and caches its values for the caller's token. The result is never pending.
     pub(super) async fn read(
         &self,
         caller: &Arc<Caller>,
@@ -88,7 +88,7 @@ impl ClaimLookups {
         recency: Recency,
     ) -> ClaimState {
         let (reply, answer) = oneshot::channel();
-        // Each waiter is a request, a stream or a token, whose limits bound the queue. A failure drops `reply`.
+        // The limits on requests, streams and tokens bound the queue. A failed send drops `reply`.
         let _sent = self
             .queue(&claim.source)
             .send(Waiter {
@@ -104,8 +104,8 @@ impl ClaimLookups {
         state.unwrap_or_else(|_| ClaimState::Unavailable("the lookup was interrupted".into()))
     }
 
-    /// Replaces a reading in the background, so that a busy token never waits. Readings of the same heads fall due
-    /// together, and so share a query.
+    /// Refreshes a cached claim in the background, so that an active caller never waits. Claims with the same
+    /// timestamp are refreshed in one query.
     pub(super) fn read_ahead(&self, caller: &Arc<Caller>, name: &str) {
         if let Some(claim) = caller.view_claim(name)
             && let Some(reading) = claim.reading()

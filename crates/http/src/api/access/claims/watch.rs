@@ -1,6 +1,6 @@
 //! Keeps the claims of an open stream current.
 //!
-//! Invariant: a chunk is sent only if the readings are valid after it was produced.
+//! Invariant: a chunk is sent only if the claims are still valid after it was produced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +21,11 @@ use crate::api::access::caller;
 use crate::api::app::App;
 use crate::routes::{Permission, Rules};
 
-/// The age at which a reading is renewed. The rest of [`MAX_AGE`] outlasts the election of a leader.
+/// Claims are refreshed at this age, which leaves time for a leader election within [`MAX_AGE`].
 const RENEW_AT: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Follows the claims from views that were looked up for a request.
+/// Keeps refreshing the view-backed claims that a request used.
 pub(crate) struct ClaimWatch {
     app: Arc<App>,
     caller: Arc<Caller>,
@@ -44,7 +44,7 @@ fn oldest(caller: &Caller) -> Option<Instant> {
     readings.map(|it| it.as_of).min()
 }
 
-/// Tries for as long as the last reading is valid, so that one failed lookup does not end all streams.
+/// Retries the lookup until the cached claim expires, so that one failure does not end all streams.
 async fn read(app: &App, caller: &Arc<Caller>, claim: &ViewClaim) -> ClaimState {
     let mut cause = None;
     let attempts = async {
@@ -57,7 +57,7 @@ async fn read(app: &App, caller: &Arc<Caller>, claim: &ViewClaim) -> ClaimState 
         }
     };
     let state = timeout(MAX_AGE - RENEW_AT, attempts).await;
-    let late = || "it may be more than two seconds behind".into();
+    let late = || "the view may be more than two seconds behind".into();
     state.unwrap_or_else(|_| ClaimState::Unavailable(cause.unwrap_or_else(late)))
 }
 
@@ -87,12 +87,12 @@ impl ClaimWatch {
         })
     }
 
-    /// Whether all readings are still valid, so that data may be sent.
+    /// Whether all claims are fresh enough for sending data.
     pub(crate) fn is_current(&self) -> bool {
         oldest(&self.caller).is_none_or(|as_of| as_of.elapsed() < MAX_AGE)
     }
 
-    /// For each claim that has values, the positions that they reflect.
+    /// The shard positions at which the claims were read.
     pub(crate) fn heads(&self) -> impl Iterator<Item = &Position> {
         let readings = self
             .caller
@@ -102,7 +102,7 @@ impl ClaimWatch {
         readings.flat_map(|it| it.heads.iter())
     }
 
-    /// Waits for the next readings, and returns the updated caller if any value changed. Cancel-safe.
+    /// Waits for the next refresh, and returns the updated caller if any claim changed. Cancel-safe.
     pub(crate) async fn renew(&mut self) -> Option<Arc<Caller>> {
         let next = (&mut self.renewal).await;
         self.renewal = Box::pin(renewed(Arc::clone(&self.app), Arc::clone(&next)));
@@ -116,7 +116,7 @@ struct Guarded {
     watch: ClaimWatch,
     admitted: Arc<Caller>,
     pieces: BodyDataStream,
-    /// Whether gaining a value also ends the stream, so that the client reconnects with a wider filter.
+    /// Whether a new claim value also ends the stream, so that the client reconnects with a wider filter.
     is_filtered: bool,
     is_download: bool,
 }
@@ -144,10 +144,10 @@ impl Guarded {
     }
 }
 
-/// Ends a stream when its caller loses a value, or a claim cannot be read. A download then ends in an error.
+/// Ends a stream when its caller loses a claim value, or a claim cannot be read. A download then fails.
 pub(crate) fn guard(app: &Arc<App>, parts: &Parts, body: Body, is_download: bool) -> Body {
     let permission = parts.extensions.get::<Rules>().map(|it| it.permission);
-    // An `Authenticated` handler does its own authorization, and has its own watch.
+    // An `Authenticated` handler authorizes by itself, with its own `ClaimWatch`.
     let watch =
         ClaimWatch::new(app, parts).filter(|_| permission != Some(Permission::Authenticated));
     let Some(watch) = watch else {
