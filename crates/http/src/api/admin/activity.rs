@@ -34,7 +34,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::OPERATION,
                 "Read the command counters of all members",
             )
-            .reply::<ClusterActivity>(200, "Those of each member that answered.")
+            .reply::<ClusterActivity>(200, "The counters of each member that answered.")
             .problems(&[400]),
     ]
 }
@@ -51,19 +51,19 @@ struct ClusterActivity {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 struct NodeActivity {
     node: u64,
-    /// Commands that it decided.
+    /// Commands decided by the member.
     commands: u64,
-    /// Those of them that were rejected.
+    /// Commands rejected by the member.
     rejections: u64,
-    /// Requests that it answered on the route of commands.
+    /// HTTP command requests answered by the member.
     requests: u64,
-    /// A cumulative histogram of their durations.
+    /// A cumulative histogram of command request durations.
     latency: Vec<LatencyBucket>,
     /// The lag of its slowest view; 0 without views.
     view_lag_seconds: f64,
 }
 
-/// The number of requests that took at most so long.
+/// The number of requests that took at most `seconds`.
 #[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 struct LatencyBucket {
     seconds: f64,
@@ -124,7 +124,7 @@ fn own(app: &App) -> NodeActivity {
     parse(app.node_id, &app.prometheus.render())
 }
 
-/// The recorder gives its values only in Prometheus' text format.
+/// Parses Prometheus' text format, the metrics recorder's only output.
 fn parse(node: NodeId, text: &str) -> NodeActivity {
     let mut activity = NodeActivity {
         node,
@@ -163,7 +163,7 @@ fn parse(node: NodeId, text: &str) -> NodeActivity {
     activity
 }
 
-/// The value that follows `start`, or an empty one.
+/// The label value after `start`; empty if absent.
 pub(super) fn label<'a>(labels: &'a str, start: &str) -> &'a str {
     let rest = labels.split_once(start).map_or("", |(_, rest)| rest);
     rest.split_once('"').map_or("", |(value, _)| value)

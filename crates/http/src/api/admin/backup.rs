@@ -58,7 +58,7 @@ async fn status(State(app): AppState, _: NoQuery) -> Answered {
     rendered(&status.map_err(Problem::from)?)
 }
 
-/// Makes a point, and answers once it can be restored.
+/// Answers once the new restore point is usable.
 async fn make_point(
     State(app): AppState,
     _: NoQuery,

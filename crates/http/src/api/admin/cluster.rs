@@ -122,7 +122,6 @@ impl RequestBody for TransferBody {
     const EXPECTED: &str = r#"{"to": <id of a member>}"#;
 }
 
-/// Transfers a shard's leadership to another voter.
 async fn transfer(
     State(app): AppState,
     ShardPath(shard): ShardPath,
@@ -142,10 +141,10 @@ async fn transfer(
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 struct NodeBody {
-    /// Its `node.id`, never used before.
+    /// The new node's `node.id`, never used before.
     #[schemars(range(min = 1))]
     id: NodeId,
-    /// Where it listens for members, `host:port`.
+    /// The `host:port` where the node listens for members.
     address: String,
 }
 
@@ -193,7 +192,6 @@ fn changed(app: &App, outcome: Result<MemberChange, ChangeError>) -> Answered {
     Ok(reply)
 }
 
-/// Moves all leaders off a member.
 async fn drain(State(app): AppState, NodePath(node): NodePath, _: NoQuery) -> Answered {
     match app.manager.drain(node).await {
         Ok(drained) => rendered(&drained),
@@ -201,7 +199,6 @@ async fn drain(State(app): AppState, NodePath(node): NodePath, _: NoQuery) -> An
     }
 }
 
-/// Lets a member that was drained lead again.
 async fn undrain(State(app): AppState, NodePath(node): NodePath, _: NoQuery) -> Answered {
     let error = match app.manager.undrain(node).await {
         Ok(undrained) => return rendered(&undrained),

@@ -40,7 +40,7 @@ use crate::response::{Answered, rendered};
 use crate::routes::operation::{self, Tag};
 use crate::routes::{NodeRole, Permission};
 
-/// The longest time for a request. The command line and the console wait longer.
+/// The time limit of a request; shorter than the CLI's and the console's timeouts.
 const MAX_DURATION: Duration = Duration::from_secs(10);
 /// The most aggregates that a finding names.
 const MAX_NAMED: usize = 20;
@@ -82,7 +82,7 @@ async fn answer(State(app): AppState, uri: Uri) -> Answered {
     })
 }
 
-/// Also returns whether a search has run out of time.
+/// Returns the findings, and whether the search for erasure leftovers is unfinished.
 async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     let within = time_limit(app);
     let ((members, mut findings), health, search, effects, values, subscriptions, shape) = tokio::join!(
@@ -136,14 +136,15 @@ async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     (findings, searching)
 }
 
-/// A drill is meant to have no backup, and to stay paused.
+/// Whether the cluster is a restore drill, which is deliberately paused and has no backup.
 fn is_drill(app: &App) -> bool {
     app.backup
         .as_ref()
         .is_some_and(|it| it.timeline().is_drill())
 }
 
-/// A standby or a sealed cluster runs no effects, subscriptions, passes or purger, so their checks do not apply.
+/// False on a standby or a sealed cluster, which runs no effects, subscriptions, unique-value backfills or
+/// purges to check.
 fn is_serving(app: &App) -> bool {
     app.timeline.mode() == Mode::Serving
 }
@@ -161,7 +162,7 @@ fn member_ids(app: &App) -> BTreeSet<NodeId> {
     members.chain([app.node_id]).collect()
 }
 
-/// The reports of the members that answer, and the findings of all.
+/// Returns the members' reports and findings. An unresponsive member is a finding too.
 async fn ask_members(app: &App) -> (Members, Vec<Finding>) {
     let nodes = member_ids(app);
     let reports = join_all(nodes.iter().map(|node| member::ask(app, *node))).await;
@@ -177,7 +178,7 @@ async fn ask_members(app: &App) -> (Members, Vec<Finding>) {
     (members, findings)
 }
 
-/// The groups of members that agree, as `[1, 2] and [3]`, if there are several.
+/// If the members' digests differ, groups the members by digest, as in `[1, 2] and [3]`.
 fn differences(members: &Members, digest: fn(&MemberReport) -> Option<Digest>) -> Option<String> {
     let mut groups: BTreeMap<Digest, Vec<NodeId>> = BTreeMap::new();
     for (node, report) in members {
@@ -260,7 +261,10 @@ async fn of_effects(app: &App) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
     if counts.paused && !is_drill(app) {
-        findings.push(finding::EFFECTS_PAUSED.found("no saga, timer or schedule advances"));
+        findings.push(
+            finding::EFFECTS_PAUSED
+                .found("effects are paused, so no saga, timer or schedule advances"),
+        );
     }
     if counts.parked > 0 {
         findings.push(finding::EFFECTS_PARKED.found(format!("parked effects: {}", counts.parked)));
@@ -294,7 +298,7 @@ async fn of_subscriptions(app: &App) -> Vec<Finding> {
     findings
 }
 
-/// The advice of `GET /v1/cluster`.
+/// Findings about zones and the shard count.
 async fn of_shape(app: &App) -> Vec<Finding> {
     let (cluster, zones) = tokio::join!(app.manager.cluster(), app.manager.zone_advice());
     let shards = too_few_shards(&cluster, app.manager.replication_factor());

@@ -78,7 +78,6 @@ async fn live(State(app): AppState, uri: Uri) -> Answered {
     )))
 }
 
-/// Whether the node can take requests.
 async fn ready(State(app): AppState, uri: Uri) -> Answered {
     let verbose = verbose(&uri);
     let checks = serving_checks(&app);

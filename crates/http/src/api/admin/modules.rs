@@ -61,7 +61,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/v1/modules", list)
             .access(Permission::SomeDeploy, NodeRole::Any)
             .describe("listModules", Tag::MODULES, "List the modules")
-            .reply::<Listed>(200, "Those that the caller may deploy.")
+            .reply::<Listed>(200, "The modules that the caller may deploy.")
             .problems(&[400, 503]),
         Endpoint::post("/v1/modules", deploy_all)
             .access(Permission::SomeDeploy, NodeRole::Any)
@@ -128,7 +128,7 @@ struct Listed {
 struct ActiveModule {
     name: String,
     version: u64,
-    /// Of the source.
+    /// The source's hash.
     sha256: String,
     description: String,
     /// When this version was first deployed.
@@ -145,12 +145,12 @@ struct ActiveModule {
     calls: Vec<String>,
     views: Vec<String>,
     publications: Vec<String>,
-    /// All that are stored.
+    /// All stored versions.
     versions: Vec<u64>,
-    /// Not in the list of modules.
+    /// Omitted when listing modules.
     #[serde(skip_serializing_if = "Option::is_none")]
     check: Option<CheckStatus>,
-    /// For each of its types with unique values. Not in the list of modules.
+    /// One entry per type with unique values. Omitted when listing modules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     unique: Vec<UniqueStatus>,
     /// Why `unique` could not be read.
@@ -257,7 +257,7 @@ async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -
     rendered(&module)
 }
 
-/// It names ids, so it leaves out the types of other modules.
+/// Covers only this module's types, because the status reveals aggregate ids.
 async fn unique_status(
     app: &App,
     installed: &Installed,

@@ -148,7 +148,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// Admission takes this parameter out of the query.
+/// The `node` parameter. Admission removes it before the handler runs.
 fn node() -> Value {
     let description = "The member whose read models to use. By default this node or, if it has none, a \
         member with read models.";

@@ -158,7 +158,7 @@ fn refusal(error: SwitchError, is_change: bool) -> Problem {
     }
 }
 
-/// A failed change keeps the steps that it completed.
+/// Marks a failed change as outcome unknown, because its completed steps are not undone.
 fn interrupted(problem: Problem, is_change: bool) -> Problem {
     match is_change {
         true => problem.outcome_unknown(),

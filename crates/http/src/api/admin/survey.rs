@@ -1,4 +1,5 @@
-//! `GET /v1/cluster/survey`: the pages from which `phalanx cluster plan` derives boundaries.
+//! `GET /v1/cluster/survey`: which aggregate types share transactions. `phalanx cluster plan`
+//! derives boundaries from this.
 
 use axum::extract::State;
 use base64::Engine as _;
@@ -24,7 +25,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe("surveyTransactions", Tag::OPERATION, "Find the types that share transactions")
             .details("Each page reads pending effects or a log for up to a second. `phalanx cluster plan` adds up all pages.")
             .parameters([operation::cursor()])
-            .reply::<SurveyPage>(200, "What this page has found.")
+            .reply::<SurveyPage>(200, "One page of results.")
             .problems(&[400, 503]),
     ]
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct DoctorReport {
     /// Sorted by code. Empty only if every check has run, and found nothing.
     pub findings: Vec<Finding>,
-    /// Whether a search has run out of time. Ask the same node again within a minute, and it goes on.
+    /// Whether the check of erasures is unfinished. Ask the same node again within a minute to resume it.
     pub searching: bool,
 }
 
@@ -20,11 +20,11 @@ pub struct DoctorReport {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct Finding {
-    /// The stable name of its kind, such as `no-backup`.
+    /// A stable identifier, such as `no-backup`.
     pub code: String,
     pub detail: String,
     pub remedy: String,
-    /// The members that it concerns; empty for the cluster as a whole.
+    /// The affected members; empty for the whole cluster.
     pub nodes: Vec<NodeId>,
 }
 
@@ -73,7 +73,7 @@ pub(super) fn unchecked_member() -> Finding {
 
 const UNCHECKED: Kind = Kind(
     "unchecked",
-    "Ask again once every member and store is up and current. `phalanx cluster status` shows members and \
+    "Retry once every member and store is running and up to date. `phalanx cluster status` shows members and \
      leaders.",
 );
 pub(super) const NO_AUTH: Kind = Kind("no-auth", "Set `auth.policy_file` on every member.");
@@ -101,7 +101,7 @@ pub(super) const POLICY_WARNING: Kind = Kind(
 );
 pub(super) const PATTERNS_OVERLAP: Kind = Kind(
     "patterns-overlap",
-    "Use one form in all roles, or give each form its own prefix, as in `u-{subject}` and \
+    "Use one id pattern in all roles, or give each its own prefix, as in `u-{subject}` and \
      `t-{claim:tenant}!*`.",
 );
 pub(super) const SETTINGS_WARNING: Kind = Kind(
@@ -139,17 +139,17 @@ pub(super) const UNIQUE_DUPLICATES: Kind = Kind(
 );
 pub(super) const UNIQUE_UNREADABLE: Kind = Kind(
     "unique-unreadable",
-    "They are quarantined, or a `unique` function fails on their states. Correct the code, or repair or erase \
-     them.",
+    "The aggregates are quarantined, or a `unique` function fails on their states. Correct the code, \
+     or repair or erase them.",
 );
 pub(super) const UNIQUE_UNFINISHED: Kind = Kind(
     "unique-unfinished",
-    "Wait while the count grows. If it does not, check that every shard has a leader, and that all members \
-     run the same build.",
+    "Wait while the number of checked aggregates grows. Otherwise, check that every shard has a leader, \
+     and that all members run the same build.",
 );
 pub(super) const STORE_NOT_KEPT: Kind = Kind(
     "store-not-kept",
-    "Start one of its nodes, or list a member with the role `query` in its `nodes`.",
+    "Start one of the store's nodes, or list a member with the role `query` in its `nodes`.",
 );
 pub(super) const VIEW_STOPPED: Kind = Kind(
     "view-stopped",
@@ -218,7 +218,7 @@ pub(super) const DISK_NEARLY_FULL: Kind = Kind(
 );
 pub(super) const CLOCK_SKEW: Kind = Kind(
     "clock-skew",
-    "Correct the clock with NTP. A single node accepts the new time an hour after the step.",
+    "Correct the clock with NTP. A single node accepts the new time an hour after the clock jumps.",
 );
 pub(super) const CERTIFICATE_EXPIRING: Kind = Kind(
     "certificate-expiring",
@@ -234,8 +234,8 @@ pub(super) const CALL_FAILING: Kind = Kind(
 );
 pub(super) const WEBHOOKS_REFUSED: Kind = Kind(
     "webhooks-refused",
-    "Remove the cause, and have them sent again: GitHub does not redeliver automatically. This clears within 15 minutes \
-     of the last one. See \"Inboxes\" in docs/runbook.md.",
+    "Remove the cause, and have the webhooks resent: GitHub does not redeliver automatically. This clears \
+     within 15 minutes of the last refusal. See \"Inboxes\" in docs/runbook.md.",
 );
 pub(super) const PURGE_WAITS_FOR_TIMELINE: Kind = Kind(
     "purge-waits-for-timeline",
@@ -248,7 +248,7 @@ pub(super) const PURGE_WAITS_FOR_STANDBY: Kind = Kind(
 );
 pub(super) const STANDBY_FAILING: Kind = Kind(
     "standby-failing",
-    "Remove the cause, and the standby goes on. See docs/backup/standby.md.",
+    "Remove the cause; the standby then resumes. See docs/backup/standby.md.",
 );
 pub(super) const STANDBY_BEHIND: Kind = Kind(
     "standby-behind",

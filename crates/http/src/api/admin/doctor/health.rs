@@ -23,7 +23,7 @@ const MAX_DURATION: Duration = Duration::from_secs(5);
 /// Below this multiple of the disk reserve, views are no longer rebuilt.
 const MIN_FREE_RESERVES: u64 = 3;
 const MIN_CERTIFICATE_LIFE: SignedDuration = SignedDuration::from_hours(14 * 24);
-/// A shorter outage may only be a restart of the receiver.
+/// Shorter outages of a sink or endpoint are ignored as likely restarts.
 const MAX_OUTAGE_S: f64 = 60.0;
 
 pub(super) async fn check(app: &App) -> Vec<Finding> {
@@ -108,7 +108,8 @@ fn of_disk(doctor: &Doctor) -> Option<Finding> {
         .then(|| finding::DISK_NEARLY_FULL.found(detail))
 }
 
-/// Reads Prometheus' text format, which is the only form in which the recorder gives its values.
+/// Finds expiring certificates and failing calls in Prometheus text, the metrics recorder's only
+/// output.
 fn of_gauges(text: &str, now: Timestamp) -> Vec<Finding> {
     let check = |line: &str| {
         let (series, value) = line.rsplit_once(' ')?;

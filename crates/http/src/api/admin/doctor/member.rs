@@ -1,4 +1,4 @@
-//! What one member finds in its own settings, policy, backup and views.
+//! A member's checks of its own settings, policy, backup and views.
 
 use std::fmt;
 use std::sync::Arc;
@@ -200,14 +200,14 @@ fn of_calls(app: &App, doctor: &Doctor) -> Vec<Finding> {
         .keys()
         .filter(|it| types.call(it).is_none())
     {
-        let detail = format!("[calls.{name}] names no call of the program or of a module");
+        let detail = format!("[calls.{name}] names no call of this binary or of a module");
         findings.push(finding::SETTINGS_WARNING.found(detail));
     }
     findings
 }
 
 async fn of_backup(app: &App) -> Option<Finding> {
-    // Its own backup begins at its promotion.
+    // A standby has no backup until it is promoted.
     if app.timeline.mode() == Mode::Standby {
         return None;
     }
@@ -227,7 +227,7 @@ async fn of_backup(app: &App) -> Option<Finding> {
         return Some(finding::BACKUP_FAILING.found("the backup is more than a minute behind"));
     }
     let is_unread = status.shards.iter().any(|it| it.stored.is_none());
-    is_unread.then(|| unchecked("the backup", "a leader has not read the store yet"))
+    is_unread.then(|| unchecked("the backup", "a leader has not read the backup store yet"))
 }
 
 async fn of_views(app: &App) -> Vec<Finding> {

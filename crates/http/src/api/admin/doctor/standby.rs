@@ -1,4 +1,4 @@
-//! The findings about a standby, at the standby and at its source, and about an unfinished switch.
+//! Checks standbys and unfinished switches. Runs on both a standby and its source.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::finding::{self, Finding, unchecked};
 use super::{Doctor, has_backup, is_serving};
 use crate::api::app::App;
 
-/// As in the shipped alerts.
+/// Matches the bundled Prometheus alerts.
 const MAX_LAG_S: f64 = 300.0;
 const MAX_SILENCE_S: f64 = 300.0;
 
@@ -29,7 +29,7 @@ fn of_status(status: &SwitchStatus) -> Vec<Finding> {
     let own = of_progress("this standby", status.state, cause, status.lag_seconds);
     let mut findings = Vec::from_iter(own);
     findings.extend(of_switch(status));
-    // A successor no longer reports.
+    // A promoted standby no longer reports.
     let standbys = status.standbys.iter();
     for standby in standbys.filter(|it| Some(it.timeline) != status.successor) {
         let what = format!("the standby `{}`", standby.name);
@@ -86,7 +86,7 @@ mod tests {
 
     use super::*;
 
-    /// The codes for a cluster that differs in `changes` from one without standbys.
+    /// The finding codes for a default status with `changes` applied.
     fn codes(changes: &Value) -> Vec<String> {
         let mut status = json!({
             "state": "off", "timeline": 0, "positions": [], "blockers": [], "source_lost": false,
