@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use crate::metrics::late_reads;
 
-/// What counts as late in the metrics while no window is set.
+/// The threshold for the late-read metric if `http.after_write_window_s` is unset.
 const DEFAULT_WINDOW: Duration = Duration::from_secs(60);
 const SLOTS: u64 = 8192;
 /// The limit on concurrent lookups made only for the metrics. Further reads go uncounted.
@@ -23,7 +23,7 @@ const MAX_BACKGROUND_LOOKUPS: usize = 16;
 
 type Slot = Mutex<Option<(Position, Timestamp)>>;
 
-/// The window, and the times of recently seen writes by position.
+/// Enforces `http.after_write_window_s`, with a cache of write times by position.
 #[derive(Debug)]
 pub(crate) struct AfterWrite {
     window: Option<Duration>,
@@ -52,7 +52,8 @@ impl AfterWrite {
         }
     }
 
-    /// Whether `after=` justifies showing this state. Without a window it always does, and never waits.
+    /// Whether the aggregate's last write is recent enough for `after=` to justify a read. Immediately true
+    /// if no window is set.
     pub(crate) async fn admits(
         self: &Arc<Self>,
         router: &Router,

@@ -150,7 +150,7 @@ pub(super) fn parameters() -> Vec<Value> {
 /// A validated command, which may be submitted more than once.
 pub(crate) struct Command {
     pub(crate) stream: StreamName,
-    /// Its precondition is the first sequence number in `If-Match`.
+    /// The command, with the first `If-Match` sequence number as its precondition.
     pub(crate) envelope: CommandEnvelope,
     /// The other sequence numbers in `If-Match`.
     pub(crate) others: Vec<u64>,
@@ -206,7 +206,7 @@ impl Command {
                 Answer::SequenceMismatch {
                     current_sequence_number: current,
                 } if others.contains(&current) => {
-                    // Boxed: this is rare, and every command moves the future.
+                    // Boxed, so that this rare path does not enlarge every command's future.
                     let mut envelope = Box::new(envelope.clone());
                     envelope.request.precondition = Precondition::AtSequence(current);
                     answer = Box::pin(app.router.submit(stream, &envelope, within)).await?;
@@ -320,7 +320,7 @@ pub(crate) async fn answer(
     }
     let limit = app.limits.request_timeout();
     let answered = {
-        // Pinned here, or this future would hold it twice.
+        // Pinned here, so that the enclosing future does not store `routed` twice.
         let routed = std::pin::pin!(command.route(app, app.limits.answer_within()));
         timer.within(limit, routed).await
     };
@@ -409,7 +409,7 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     let headers = reply.headers_mut();
     headers.reserve(6);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    // A dry run's sequence number is of a state that was never stored; a replay's is real.
+    // A dry run's sequence number was never stored, unless the reply is an idempotent replay.
     if !dry_run || accepted.replayed {
         app.after_write.note(&app.router, accepted);
         headers.insert(ETAG, rendered.etag);

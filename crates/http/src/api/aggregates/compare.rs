@@ -233,7 +233,6 @@ fn is_unmodified(headers: &ReadHeaders<'_>, etag: u64) -> Result<bool, Problem> 
     Ok(if_none_match.is_some_and(|tags| tags.matches(etag, true)))
 }
 
-/// Parses `from` and `to`.
 fn moments(query: Option<&str>) -> Result<(u64, u64), Problem> {
     let [from, to] = query::parse(query, ["from", "to"])?;
     let number = |name: &'static str, value: Option<std::borrow::Cow<'_, str>>, least: u64| {

@@ -38,10 +38,10 @@ use crate::routes::operation::{
 };
 use crate::routes::{NodeRole, Permission};
 
-/// The longest time for one batch of releases. The command line waits longer.
+/// The time limit for releasing one batch of claims; shorter than the CLI's timeout.
 const MAX_RELEASE_DURATION: Duration = Duration::from_secs(10);
 
-/// What an erasure shares with a command.
+/// The command parameters that also apply to erasures.
 const COMMAND_PARAMETERS: [&str; 7] = [
     "dry_run",
     "Idempotency-Key",
@@ -52,7 +52,7 @@ const COMMAND_PARAMETERS: [&str; 7] = [
     "delay",
 ];
 
-/// None is specialized per type: that would rename the operation of a command called `Erase`.
+/// These are not specialized per type in OpenAPI: the operation id would clash with a command called `Erase`.
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let is_shared = |it: &Value| COMMAND_PARAMETERS.iter().any(|name| it["name"] == *name);
     let erased = json!({
@@ -80,8 +80,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     let count = |description: &str| json!({"type": "integer", "description": description});
     let progress = json!({
         "erased": count("Erased aggregates that wait for the next purge."),
-        "due": count("Those whose purge is due and has not begun."),
-        "blocked": count("Those whose purge is due and waits for their effects."),
+        "due": count("Aggregates whose due purge has not begun."),
+        "blocked": count("Aggregates whose due purge waits for their effects."),
         "shards": integer(),
         "shards_purged": count("Shards that have finished every purge that is due."),
         "waiting_for": waiting_for,
@@ -132,7 +132,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "The purge is due.",
                 object(
                     &["aggregates"],
-                    json!({"aggregates": count("Erased aggregates that waited for it.")}),
+                    json!({"aggregates": count("Erased aggregates that will be purged.")}),
                 ),
             )
             .problems(&[400, 500, 503, 504, 507]),
@@ -180,7 +180,8 @@ async fn erase(
     if state_until.is_some() {
         return Err(Problem::query("state", "an erased aggregate has no state").into());
     }
-    let detail = "an erasure has no fields; give `dry_run`, `wait`, `at` or `delay` in the query";
+    let detail =
+        "an erasure takes no body fields; give `dry_run`, `wait`, `at` or `delay` in the query";
     refuse_fields(body, detail).await?;
     // Some clients give an empty body the media type of a form.
     parts.headers.remove(CONTENT_TYPE);
@@ -238,7 +239,7 @@ async fn refuse_impossible(app: &App, command: &Command) -> Result<(), Problem> 
     }
 }
 
-/// Neither an erasure nor a purge may ignore a body such as `{"dry_run": true}`.
+/// Refuses a body with fields. Ignoring `{"dry_run": true}` would really erase or purge.
 async fn refuse_fields(body: Body, detail: &'static str) -> Result<(), Problem> {
     // The middleware has already read the body within its limits.
     let body = axum::body::to_bytes(body, usize::MAX).await;
@@ -274,7 +275,7 @@ fn at_position(mut reply: Reply, position: Position) -> Reply {
     reply
 }
 
-/// The body that the route would have given for the outcome of a scheduled erasure.
+/// Renders a scheduled erasure's outcome like the reply to an immediate erasure.
 pub(crate) fn scheduled_reply(
     app: &App,
     parts: &request::Parts,
@@ -302,7 +303,7 @@ pub(crate) async fn refuse_erased(app: &App, stream: &StreamName) -> Result<(), 
     if !app.router.accepts_format_3().await {
         return Ok(());
     }
-    // An erasure shows in every record without decoding it, so decoding failures mean "not erased".
+    // Erasure is detected before records are decoded, so a decoding failure means "not erased".
     let undecodable = [
         FailureKind::Quarantined,
         FailureKind::Internal,
@@ -374,7 +375,7 @@ async fn show_progress(State(app): AppState, _: NoQuery) -> Answered {
 async fn purge(State(app): AppState, _: NoQuery, body: Body) -> Answered {
     refuse_fields(
         body,
-        "a purge has no fields: it covers every erased aggregate",
+        "a purge takes no body fields: it covers every erased aggregate",
     )
     .await?;
     let limit = app.limits.request_timeout();
@@ -401,7 +402,7 @@ async fn release_claims(State(app): AppState, uri: Uri, body: Body) -> Answered 
         })?,
         None => ClaimCursor::default(),
     };
-    let detail = "a release has no fields; give `cursor` or `dry_run` in the query";
+    let detail = "this request takes no body fields; give `cursor` or `dry_run` in the query";
     refuse_fields(body, detail).await?;
     let limit = app.limits.request_timeout();
     let within = app.limits.answer_within().min(MAX_RELEASE_DURATION);

@@ -155,7 +155,7 @@ async fn read_back(
     }
 }
 
-/// Renders a batch. Names and ids need no escaping; the text of metadata might.
+/// Renders a CloudEvents batch. Only metadata needs escaping, not names or ids.
 fn batch(url: &str, stream: &StreamName, events: &[RecordedEvent], descends: bool) -> BytesMut {
     let data: usize = events.iter().map(|event| event.data.get().len()).sum();
     let mut out = BytesMut::with_capacity(data + 512 * (events.len() + 1));
@@ -174,8 +174,8 @@ fn batch(url: &str, stream: &StreamName, events: &[RecordedEvent], descends: boo
     out
 }
 
-/// Renders an event; `url` is where clients reach the node. `part` is above 0 for the later parts of a stored event that was split: they have
-/// its sequence number, and an id of their own.
+/// Renders an event. `url` is the node's public URL. If an upcaster split the stored event, `part` is the index of this
+/// part; the parts share a sequence number but have distinct ids.
 pub(crate) fn put_event(
     out: &mut BytesMut,
     url: &str,
@@ -217,7 +217,7 @@ pub(crate) fn put_event(
     } else {
         "unknown"
     };
-    // An attribute must not be empty: one that is unknown is left out.
+    // CloudEvents forbids empty attributes, so omit them.
     for (attribute, value) in [
         ("command", &*event.command),
         ("causationid", &event.causation_id),

@@ -14,7 +14,7 @@ use crate::response::render::put_number;
 
 const ROUTE: HeaderName = HeaderName::from_static("phalanx-route");
 
-/// Names this node, if it takes commands, and the leader of `shard`, if one is known.
+/// Adds the header with this node and, if known, the leader of `shard`. Only gateways send it.
 pub(crate) fn add(app: &App, shard: Option<ShardId>, reply: &mut Reply) {
     write(app, shard, false, reply);
 }
@@ -53,7 +53,7 @@ fn write(app: &App, shard: Option<ShardId>, is_by_type: bool, reply: &mut Reply)
     }
 }
 
-/// Starts with a letter, as an HTTP structured-field token must.
+/// Writes a node's name, starting with a letter as structured-field tokens must.
 fn put_name(out: &mut BytesMut, node: u64, timeline: u64) {
     out.put_u8(b'n');
     put_number(out, node);

@@ -167,7 +167,8 @@ pub(crate) async fn answer(
     let (view, node) = view.unwrap_or_else(|_| Err(Box::new(timed_out(false, limit))))?;
     let names_it =
         |tags: &Tags| !matches!(tags, Tags::Star) && tags.matches(view.sequence_number, true);
-    // The tag stays the sequence number, for `If-Match`. It names neither the caller nor the code.
+    // The ETag is only the sequence number, as `If-Match` requires. So never answer 304 if the caller or new
+    // code could change the state shown.
     if headers.if_none_match.as_ref().is_some_and(names_it)
         && (is_presented || Box::pin(may_be_refolded(app, &view)).await)
     {
@@ -182,7 +183,8 @@ pub(crate) async fn answer(
     Ok(reply)
 }
 
-/// Checks that a fresh read is served and justified. Returns the position that the read must reflect.
+/// Checks that the cluster is serving and a fresh read is justified. Returns the position that the read must
+/// reflect.
 fn justify(
     app: &App,
     stream: &StreamName,
@@ -253,7 +255,7 @@ fn timestamp(text: &str) -> Result<jiff::Timestamp, Problem> {
     })
 }
 
-/// The state from memory, and the node that holds it. Without an audience, it is the real state.
+/// Returns the in-memory state and its node. Without an `audience`, `present` is not applied.
 pub(crate) async fn fresh(
     app: &App,
     stream: &StreamName,

@@ -44,7 +44,7 @@ use crate::routes::{NodeRole, Permission};
 
 pub(crate) const NAMED_PATH: &str = "/v1/transactions/{transaction}";
 
-/// What a transaction shares with a command.
+/// The command parameters that also apply to transactions.
 const COMMAND_PARAMETERS: [&str; 4] = [
     "Idempotency-Key",
     "Prefer",
@@ -354,7 +354,7 @@ fn named_refusal(answer: TransactionAnswer) -> Problem {
         .with("aggregate_id", id)
 }
 
-/// Filters every result, and says whether any lost its event data. `name` is empty for a list.
+/// Removes the event data that the caller may not see; true if there was any. `name` is empty for a command list.
 fn withhold_data(app: &App, parts: &request::Parts, name: &str, results: &mut [Accepted]) -> bool {
     let sender = match name {
         "" => Sender::Client,
@@ -367,7 +367,7 @@ fn withhold_data(app: &App, parts: &request::Parts, name: &str, results: &mut [A
     withheld
 }
 
-/// Waits until the effects of each result settle, or until `deadline`.
+/// Waits until each result's effects finish, or until `deadline`.
 async fn settle(app: &App, results: &[Accepted], deadline: Instant) -> Vec<Settlement> {
     let mut waits = Vec::with_capacity(results.len());
     for result in results {
@@ -376,7 +376,7 @@ async fn settle(app: &App, results: &[Accepted], deadline: Instant) -> Vec<Settl
     join_all(waits).await
 }
 
-/// `settlements` has one for each result.
+/// `settlements` has one entry per result.
 fn render_results(
     position: Position,
     results: &[Accepted],
