@@ -1,7 +1,7 @@
 //! `POST /v1/commands`: many commands in one request, with a result for each.
 //!
-//! A batch is not atomic. The items of one aggregate run in order and stop at the first that fails; those of
-//! different aggregates run side by side. A batch of the wrong shape is refused whole, before anything runs.
+//! A batch is not atomic. Each aggregate's commands run in order and stop at the first failure; different
+//! aggregates run concurrently. If the batch is malformed, nothing runs.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -43,7 +43,7 @@ use crate::routes::operation::{Tag, object, reference};
 use crate::routes::{NodeRole, Permission};
 
 const MAX_COMMANDS: usize = 1000;
-/// Aggregates of one batch that are served at the same time.
+/// The most aggregates that one batch serves concurrently.
 pub(crate) const CONCURRENT_AGGREGATES: usize = 128;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -52,7 +52,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         "keys": {
             "type": "string",
             "enum": ["lasting"],
-            "description": "The keys, and the rejections under them, never expire.",
+            "description": "The idempotency keys never expire, and also replay rejections.",
         },
     });
     let mut batch = object(&["commands"], fields);
@@ -111,7 +111,7 @@ struct ItemResult {
     replayed: bool,
 }
 
-/// What the items of one request share.
+/// The context shared by a batch's items.
 struct Run<'a> {
     app: &'a App,
     parts: &'a request::Parts,
@@ -121,7 +121,7 @@ struct Run<'a> {
     limits: BatchLimits<'a>,
     deadline: Instant,
     started: std::time::Instant,
-    /// Evaluated once, for the first item with an unknown name.
+    /// Whether this node's modules may be outdated; checked lazily, once per batch.
     may_be_behind: OnceCell<bool>,
 }
 
@@ -198,7 +198,7 @@ fn refuse_item_headers(headers: &HeaderMap) -> Result<(), Problem> {
     }
 }
 
-/// The items, and whether their keys are lasting.
+/// Returns the items, and whether their idempotency keys never expire.
 fn parse(text: &[u8]) -> Result<(Vec<Item<'_>>, bool), Problem> {
     let malformed = |pointer: String, detail: String| {
         Problem::new(Code::MalformedBody, detail).with("pointer", pointer)
@@ -301,8 +301,8 @@ impl Run<'_> {
         let principal = origin.and_then(|origin| origin.principal.clone());
         let own = CommandHeaders::read(&item.headers()?, principal)?;
         if self.is_lasting && !own.condition.others.is_empty() {
-            // The mismatch of the first tag would be stored as the outcome.
-            let detail = "`if_match` takes one entity tag under lasting keys";
+            // Tags are tried in turn, but the first mismatch would be stored as the key's permanent outcome.
+            let detail = "`if_match` takes one entity tag if `keys` is `lasting`";
             return Err(Problem::header("If-Match", detail).into());
         }
         let body = item.body.map_or("{}", RawValue::get);

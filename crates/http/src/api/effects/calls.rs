@@ -1,4 +1,4 @@
-//! Shows each call with its breaker.
+//! `GET /v1/calls`: the calls to other services, with their circuit breakers.
 
 use axum::extract::State;
 use phalanx_cluster::effects::calls::status;
@@ -38,7 +38,6 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// `GET /v1/calls`.
 async fn list(State(app): AppState, _: NoQuery) -> Answered {
     rendered(&status::of_cluster(client(&app)).await)
 }

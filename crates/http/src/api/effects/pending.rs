@@ -150,11 +150,11 @@ struct Shown<'a> {
     state: &'static str,
     source: String,
     sequence_number: u64,
-    /// For a transaction, the aggregate that keeps its outcome.
+    /// For a transaction, the aggregate that stores the outcome.
     target: String,
     /// The name of the command or call, or `transaction:NAME`.
     command: &'a str,
-    /// `None` if it holds data of an erased aggregate.
+    /// `None` if the body holds an erased aggregate's data.
     #[serde(skip_serializing_if = "Option::is_none")]
     body: Option<&'a RawValue>,
     timer: Option<&'a str>,
@@ -251,7 +251,7 @@ fn effect_id(segment: &str) -> Result<EffectId, Problem> {
 }
 
 fn not_found() -> Problem {
-    let detail = "there is no such effect, or it has been settled";
+    let detail = "there is no such effect, or it has already finished";
     Problem::new(Code::EffectNotFound, detail)
 }
 

@@ -1,4 +1,4 @@
-//! `GET /v1/sagas`, which finds sagas by status and time, and the steps of one.
+//! Finds sagas by status and time (`GET /v1/sagas`), and lists a saga's steps.
 
 use axum::extract::State;
 use futures_util::future::try_join_all;
@@ -30,9 +30,9 @@ use crate::routes::operation::{
 };
 use crate::routes::{NodeRole, Permission};
 
-/// Sagas that one request follows at the same time.
+/// The most sagas that one request traces concurrently.
 const CONCURRENT_SAGAS: usize = 8;
-/// The status if the event's command sent no further commands. Later events may have begun sagas.
+/// The status if the requested event started no saga, although later events may have.
 const NO_SAGA: &str = "none";
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -131,7 +131,7 @@ struct Summary<'a> {
 #[derive(Serialize)]
 struct Steps<'a> {
     status: &'static str,
-    /// Whether all of its steps are shown.
+    /// Whether `steps` is the full list.
     complete: bool,
     steps: Vec<Shown<'a>>,
 }
@@ -142,14 +142,14 @@ struct Shown<'a> {
     state: StepState,
     source: String,
     sequence_number: u64,
-    /// For a transaction, the aggregate that keeps its outcome.
+    /// For a transaction, the aggregate that stores the outcome.
     target: String,
     /// The name of the command or call, or `transaction:NAME`.
     command: &'a str,
     body: Option<&'a RawValue>,
     time: Option<Timestamp>,
     rejection: Option<&'a str>,
-    /// Why it is parked, or was rejected.
+    /// Why the step was parked or rejected.
     reason: Option<&'a str>,
     target_sequence_number: Option<u64>,
     reply_sequence_number: Option<u64>,
@@ -269,8 +269,8 @@ fn summarize((start, saga): &(Record, Saga)) -> Summary<'_> {
     }
 }
 
-/// The source receives a rejection's code, so that is always shown. Its text and the target's sequence number
-/// require `shows_target`.
+/// A rejection's code is always shown, since the source aggregate receives it. The rejection's text and the
+/// target's sequence number need `shows_target`.
 fn show_step(step: &SagaStep, shows_target: bool) -> Shown<'_> {
     let (effect, delivery) = (&step.effect, &step.effect.delivery);
     let detail = match &step.refusal {

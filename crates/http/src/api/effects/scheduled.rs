@@ -110,7 +110,7 @@ pub(crate) async fn create(
     let (kind, name) = (target.aggregate_type(), &request.command);
     let is_erasure = name == ERASE_COMMAND;
     if let Err(failure) = types.check_command(kind, name, &request.body, is_erasure) {
-        // It may be the retry of a command that was scheduled under a looser schema.
+        // Accept a retry of a command that was scheduled under a looser schema.
         let parses = types.check_command(kind, name, &request.body, true).is_ok();
         if !(parses && Box::pin(key::has_schedule(app, &target, &request)).await?) {
             return Err(Box::new(match types.activated_by(kind) {
@@ -186,7 +186,8 @@ async fn show(
     let (stream, mut state) = permitted(&app, &parts, &id).await?;
     let delivery = delivery(&app, &stream, &state).await?;
     if !state.has_ended() && delivery == Delivery::None {
-        // No effect is open. If the state is still unchanged, the timer or command was discarded without a reply.
+        // No effect is pending. If a second read shows the same state, the effect was discarded, which counts as
+        // cancelled.
         let later = read(&app, &stream).await?;
         state = ScheduleState {
             is_cancelled: later.is_cancelled || later == state,
@@ -238,7 +239,7 @@ async fn cancel(
     match send(&app, &stream, &ScheduleCommand::Cancel {}, sender).await? {
         Answer::Accepted(_) => state.is_cancelled = true,
         Answer::Rejected { .. } => {
-            // The refusal stands, whether or not its cause can be looked up.
+            // If the lookup fails, give a generic reason.
             let detail = why_not_pending(&app, &stream).await;
             let detail = detail.unwrap_or("the command is past its due time, or was cancelled");
             return Err(Problem::new(Code::ScheduleNotPending, detail).into());
@@ -271,9 +272,9 @@ fn not_found() -> Problem {
     )
 }
 
-/// Loads a schedule if the caller may see and cancel it. The caller must be allowed to send its command and,
-/// because it holds a stored reply, be its principal or an operator. For an erased target, only scheduled
-/// erasures are visible.
+/// Loads a schedule if the caller may see and cancel it. The caller needs the command's permission. Since a
+/// schedule holds the reply, the caller must also be its creator or an operator. For an erased target, only
+/// scheduled erasures are visible.
 async fn permitted(
     app: &App,
     parts: &request::Parts,
@@ -288,18 +289,18 @@ async fn permitted(
     let caller = access::caller(parts).map(|caller| caller.principal());
     let is_own = scheduled.principal.is_none() || scheduled.principal.as_deref() == caller;
     if access::may(app, parts, Need::Operate) {
-        // An operator sees the target in the list anyway.
+        // This 403 may name the target, which operators can list anyway.
         access::claims::decide(app, parts, |parts| {
             access::require_body(app, parts, target, command, body)
         })
         .await?;
     } else if !(is_own && access::may_send(app, parts, target, command, body)) {
-        // 404, because ids derive from target and key, so a tenant could probe for another's. A caller without
-        // claims still gets 403, as in 0.2.0.
+        // Answer 404: ids derive from the target and idempotency key, so a 403 would reveal other tenants'
+        // schedules. A caller without claims gets 403, as in 0.2.0.
         if access::caller(parts).is_some_and(|caller| !caller.claims().is_empty()) {
             return Err(not_found().into());
         }
-        // Not by `require`, whose problem would name the target.
+        // Avoid `require`, whose 403 would name the target.
         let detail =
             "the command with this id belongs to another principal, or the caller may not send it";
         return Err(access::refuse(app, parts, detail));

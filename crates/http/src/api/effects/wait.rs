@@ -1,4 +1,4 @@
-//! `?wait=` on a command: the members `settled` and `outcome` of its reply.
+//! `?wait=` on a command, which adds `settled` and `outcome` to the reply.
 
 use phalanx_actors::request::Accepted;
 use phalanx_cluster::effects::client::EffectsClient;
@@ -29,7 +29,7 @@ struct Event<'a> {
     r#type: &'a str,
 }
 
-/// Waits until a stored command's effects settle. Returns `Unsettled` at `deadline` or on shutdown.
+/// Waits until a stored command's effects finish. Returns `Unsettled` at `deadline` or on shutdown.
 pub(crate) async fn until(app: &App, accepted: &Accepted, deadline: Instant) -> Settlement {
     let client = EffectsClient {
         within: deadline.saturating_duration_since(Instant::now()),
@@ -42,7 +42,7 @@ pub(crate) async fn until(app: &App, accepted: &Accepted, deadline: Instant) -> 
     }
 }
 
-/// The body of a command's reply, with the members for its settlement.
+/// Adds `settled` and `outcome` to a reply's JSON body.
 pub(crate) fn added_to(body: &[u8], settlement: &Settlement) -> Vec<u8> {
     let members = match settlement {
         Settlement::Unsettled => Members {

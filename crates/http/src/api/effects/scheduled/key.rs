@@ -1,8 +1,8 @@
-//! Chooses the id of a schedule, and reserves its idempotency key at its target.
+//! Chooses a schedule's id, and reserves its idempotency key at the target aggregate.
 //!
-//! Keys are scoped to an aggregate, so only the target can detect a conflict with an unscheduled command. The
-//! reservation is a rejection that holds the schedule's id, stored with the key as a lasting key. An
-//! unscheduled command then finds the key taken, and a retry finds the same id.
+//! Keys are per aggregate, so only the target can detect a conflict with an unscheduled command. The
+//! reservation is a rejection that holds the schedule's id, stored permanently under the key. An unscheduled
+//! command then finds the key taken, and a retry finds the same id.
 
 use phalanx_actors::format::lasting::{Outcome, Refusal};
 use phalanx_actors::format::{idempotency, schedule_id};
@@ -18,10 +18,11 @@ use crate::response::answers::refusal;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// The code of a reservation. It is stored, and never shown.
+/// The rejection code of a reservation; stored, but never shown.
 const RESERVED: &str = "scheduled";
 
-/// The same key for the same aggregate names the same schedule, for ever. An erased target gets none.
+/// Returns the schedule's id, which never changes for a given target and idempotency key. Fails for an erased
+/// target.
 pub(super) async fn schedule_id(
     app: &App,
     target: &StreamName,
@@ -33,7 +34,8 @@ pub(super) async fn schedule_id(
         None => uuid::Uuid::new_v4().simple().to_string(),
     };
     if target.partition().is_some() {
-        // The schedule's own id has no `!`, so its leader would not check the format.
+        // Partitioned ids need data format 3. Check here, since the schedule's own id has no partition for
+        // its leader to notice.
         app.router.require_format(3, "this").await?;
     }
     let is_format_3 = app.router.accepts_format_3().await;
@@ -49,14 +51,15 @@ pub(super) async fn schedule_id(
         true => schedule_id::beside(target, &format_2_id),
         false => format_2_id,
     };
-    // An id without events can be erased only if its own shard knows that something is stored for it.
+    // Without a key, still reserve if the schedule is in another shard: a target without events is erasable
+    // only if its own shard has a record of it.
     if key.is_some() || schedule_id::separate_shard(target, app.router.layout()).is_some() {
         return reserve(app, target, request, id, is_format_3).await;
     }
     refuse_erased(app, target).await.map(|()| id)
 }
 
-/// Whether the request's key names a schedule that exists. It reserves nothing.
+/// Whether a schedule exists for the request's idempotency key. Reserves nothing.
 pub(super) async fn has_schedule(
     app: &App,
     target: &StreamName,
@@ -84,7 +87,7 @@ async fn exists(app: &App, id: &str) -> Result<bool, Problem> {
     }
 }
 
-/// Returns the id that the key is reserved for: `id`, or that of an earlier attempt.
+/// Reserves the idempotency key. Returns `id`, or the id that an earlier attempt reserved.
 async fn reserve(
     app: &App,
     target: &StreamName,
