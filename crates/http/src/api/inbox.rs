@@ -72,14 +72,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// What became of the events of a request.
+/// The results of an inbox request.
 #[derive(Serialize, JsonSchema)]
 struct InboxReply {
-    /// One for each event, in their order.
+    /// One result per event, in order.
     results: Vec<EventResult>,
 }
 
-/// What became of an event.
+/// The result of one event.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "InboxEventResult")]
 struct EventResult {
@@ -87,7 +87,7 @@ struct EventResult {
     id: String,
     /// Whether the inbox does not know the event's type, or has no use for the event.
     ignored: bool,
-    /// The commands that it gave, in their order.
+    /// The resulting commands, in order.
     commands: Vec<CommandResult>,
 }
 
@@ -115,8 +115,8 @@ pub(crate) fn checks_signature(app: &App, rules: &Rules, parts: &Parts) -> bool 
     webhook_signature::has_signature(&parts.headers) && app.inboxes.verifier(&name).is_some()
 }
 
-/// Adds an inbox's consent to the reply to `OPTIONS`, if that is the validation request of a CloudEvents webhook
-/// (section 4 of that specification). Consent grants no access, so every origin gets it.
+/// Approves a CloudEvents webhook validation request (`OPTIONS`, section 4 of that specification). Approval
+/// grants no access, so every origin gets it.
 pub(crate) fn answer_handshake(app: &App, rules: &Rules, parts: &Parts, reply: &mut Reply) {
     if rules.permission != Permission::Inbox || roles::check(app, rules.role).is_err() {
         return;
@@ -204,7 +204,7 @@ async fn receive(
     reply(inbox, events, &commands, outcomes)
 }
 
-/// 503 if the settings name the inbox, because a sender may give up on a 404.
+/// The problem for an unknown inbox: 503 if it is configured, because senders may give up on a 404.
 fn missing(app: &App, name: &str) -> Problem {
     if app.inboxes.get(name).is_some() {
         let detail = "the settings name this inbox, but no module has it; deploy the module";

@@ -23,7 +23,7 @@ pub(super) const MAX_EVENTS: usize = 1000;
 const HEADER_PREFIX: &str = "ce-";
 const MEDIA_TYPES: &str =
     "application/cloudevents+json, application/cloudevents-batch+json, application/json";
-/// The data of an event that has none.
+/// The default if an event has no `data`.
 const NO_DATA: Bytes = Bytes::from_static(b"{}");
 
 /// How an event was sent.
@@ -43,7 +43,7 @@ pub(super) enum Form {
 pub(super) struct Event {
     pub(super) form: Form,
     pub(super) attributes: Attributes,
-    /// JSON. Unreadable data is an error only if the inbox takes the event's type.
+    /// JSON. An error here counts only if the inbox handles the event's type.
     pub(super) data: Result<Bytes, Box<Problem>>,
 }
 
@@ -79,7 +79,6 @@ fn malformed(pointer: String, detail: String) -> Box<Problem> {
     Box::new(Problem::new(Code::MalformedBody, detail).with("pointer", pointer))
 }
 
-/// The events of a request.
 pub(super) fn read(
     headers: &HeaderMap,
     body: &Bytes,
@@ -175,7 +174,7 @@ fn event(form: Form, json: &[u8]) -> Result<Event, Box<Problem>> {
         if json.starts_with(['{', '[']) && matches!(&*name, "source" | "id" | "type" | "subject") {
             return Err(form.invalid(&name, "must be a string"));
         }
-        // Numbers and booleans are text in the binary form too.
+        // Convert numbers and booleans to text, as in the binary form.
         let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
         values.insert(name, text);
     }

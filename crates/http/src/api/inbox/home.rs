@@ -1,4 +1,5 @@
-//! Finds the aggregate that keeps the key of an inbox's transaction. All attempts get the same one.
+//! Finds an inbox transaction's home: the aggregate that stores its idempotency key, the same for
+//! every retry.
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, Precondition};
@@ -8,7 +9,8 @@ use crate::api::app::App;
 use crate::response::answers::refusal;
 use crate::response::problem::Problem;
 
-/// The recorded home; otherwise it records the first participant. The caller limits the time.
+/// Returns the aggregate that stores the idempotency key. The first attempt chooses the first
+/// participant. Has no overall timeout.
 pub(super) async fn find(
     app: &App,
     sent: &InboxCommand,
@@ -32,7 +34,7 @@ pub(super) async fn find(
         let claimed = router.send(&claim, &command, Precondition::Any, within);
         match claimed.await.map_err(Problem::from)? {
             Answer::Accepted(_) => return Ok(home),
-            // A concurrent attempt has recorded another.
+            // A concurrent attempt chose another aggregate; read it.
             Answer::Rejected { .. } => {}
             other => return Err(Box::new(refusal(other))),
         }

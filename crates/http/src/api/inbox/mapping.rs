@@ -13,7 +13,7 @@ use crate::request::headers;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// The most commands that the events of one request may give.
+/// The most commands that one request may produce.
 const MAX_COMMANDS: usize = 10_000;
 
 /// Headers whose names contain one of these are hidden from mappings. Substrings, because proxies and
@@ -34,7 +34,7 @@ const CREDENTIALS: [&str; 10] = [
 /// Commands, each with the index of its event in the request.
 pub(super) type Mapped = Vec<(usize, InboxCommand)>;
 
-/// An inbox, and the types of the same revision.
+/// An inbox, and the aggregate types of the same module revision.
 pub(super) struct Mapper<'a> {
     pub(super) inbox: &'a InboxDefinition,
     pub(super) types: &'a TypeRegistry,

@@ -19,7 +19,8 @@ use crate::response::code::Code;
 
 /// The label for any inbox that is in neither the code nor the settings.
 const UNKNOWN: &str = "(unknown)";
-/// For requests with a signature or token, even an invalid one: the node's own secret may be wrong.
+/// How long refusals of requests with a signature or token are remembered. Invalid ones count too, since the
+/// node's secret may be wrong.
 const RETENTION: Duration = Duration::from_secs(15 * 60);
 const ANONYMOUS_RETENTION: Duration = Duration::from_secs(60);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -47,7 +48,7 @@ impl Refusals {
             .collect()
     }
 
-    /// Returns the count so far, if a log line is due.
+    /// Counts a refusal. Returns the total if a log line is due.
     fn add(
         &self,
         inbox: &str,
@@ -77,7 +78,7 @@ impl Refusals {
     }
 }
 
-/// Does nothing unless the path is at or below an inbox. A problem's detail is left out, as it may quote the body.
+/// Records a refusal if `path` is an inbox's. Omits the problem's detail, which may quote the body.
 pub(crate) fn record(app: &App, path: &str, headers: &HeaderMap, code: Code) {
     let Some(rest) = path.strip_prefix("/v1/inbox/") else {
         return;

@@ -25,7 +25,7 @@ pub enum InboxSetupError {
 }
 
 impl InboxSetupError {
-    /// A settings key of the section, used to locate its definition.
+    /// A settings key that locates the faulty section.
     pub fn key(&self) -> String {
         let (Self::Unknown { name, .. } | Self::Secret { name, .. }) = self;
         format!("inboxes.{name}.secret_files")
@@ -43,8 +43,8 @@ pub(super) struct Section {
 pub struct Inboxes(BTreeMap<String, Section>);
 
 impl Inboxes {
-    /// Reads the secrets. A misspelt section would leave a compiled-in inbox unprotected, so a section for a
-    /// module's inbox must set `signature`.
+    /// Reads the secrets. A section for a module's inbox must set `signature`. That distinguishes it from a
+    /// misspelt section, which would leave a compiled-in inbox unprotected.
     pub fn new(
         program: &InboxRegistry,
         settings: &BTreeMap<String, InboxSettings>,

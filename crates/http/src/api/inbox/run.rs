@@ -1,4 +1,4 @@
-//! Runs the commands of a request under their lasting keys.
+//! Runs an inbox request's commands under idempotency keys that never expire.
 //!
 //! The commands of one aggregate run in order, and stop at the first that gets no outcome. Different
 //! aggregates run concurrently, unless the request has a transaction. The sender's retry completes a failed request.
@@ -36,7 +36,7 @@ use crate::response::problem::Problem;
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "InboxCommandResult")]
 pub(super) struct CommandResult {
-    /// For a transaction, that of its first participant; `_transaction` if it was skipped after a conflict.
+    /// For a transaction, its first participant's type; `_transaction` if it was skipped after a conflict.
     aggregate_type: String,
     aggregate_id: String,
     /// The name of the command, or `transaction:NAME`.
@@ -66,7 +66,7 @@ impl CommandResult {
     }
 }
 
-/// What the commands of one request share.
+/// The context shared by a request's commands.
 pub(super) struct Run<'a> {
     app: &'a App,
     inbox: &'a InboxDefinition,
@@ -122,15 +122,16 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// [`Self::all`], unless these signed bytes already produced the same kinds of commands under another id.
+    /// Like [`Self::all`], but skips the commands if these signed bytes already produced the same command types
+    /// under another event id.
     pub(super) async fn signed_webhook(
         &self,
         signed: &[u8],
         event: &Event,
         commands: &[(usize, InboxCommand)],
     ) -> Result<Vec<CommandResult>, Box<Problem>> {
-        // A provider may send one body under two topics, which only a header tells apart. Claims are stored, so
-        // this form must never change.
+        // Include the command names: a provider may send one body under two topics, named only in a header. The
+        // claim is stored, so never change this encoding.
         let kinds = commands
             .iter()
             .map(|(_, it)| format!("{}/{} ", it.target.aggregate_type(), it.command.name));
@@ -151,7 +152,7 @@ impl<'a> Run<'a> {
         events: &[Event],
         commands: &[(usize, InboxCommand)],
     ) -> Result<Vec<CommandResult>, Box<Problem>> {
-        // A transaction may concern any of the other targets.
+        // A transaction may touch any other target, so it forces serial execution.
         let is_concurrent = commands
             .iter()
             .all(|(_, it)| it.command.transaction().is_none());
@@ -180,8 +181,8 @@ impl<'a> Run<'a> {
 
     async fn in_order(&self, steps: Vec<Step<'_>>) -> Vec<Finished> {
         let mut finished = Vec::with_capacity(steps.len());
-        // After a conflict, skip the event's later commands: a deployment may have inserted a command,
-        // shifting an applied one to an unused key.
+        // After a conflict, skip the event's remaining commands. A deployment may have shifted them to unused
+        // idempotency keys, so they could apply twice.
         let mut in_conflict: Option<&Event> = None;
         for (index, event, command) in steps {
             let result = match in_conflict.is_some_and(|it| std::ptr::eq(it, event)) {
@@ -226,7 +227,7 @@ impl<'a> Run<'a> {
                     None => "accepted",
                 };
             }
-            // The key has an outcome, so this is a repeat by `source` and `id`.
+            // This `source` and `id` were handled before; report a conflict.
             Ok(Answer::KeyReused) => {}
             Ok(Answer::Rejected { code, .. }) if sent.retryable.contains(&code) => {
                 inbox_commands(self.inbox.name, "retryable").increment(1);
@@ -247,7 +248,8 @@ impl<'a> Run<'a> {
         Ok(result)
     }
 
-    /// A stored rejection comes as a receipt, and a retryable one as [`Answer::Rejected`].
+    /// Submits the command. A stored rejection comes wrapped in `Accepted`, and a retryable one as
+    /// [`Answer::Rejected`].
     async fn decide(&self, event: &Event, sent: &InboxCommand) -> Result<Answer, Box<Problem>> {
         let request = self.request(event, &sent.command, Some(sent.key.clone()));
         let mut envelope = CommandEnvelope::new(request).lasting(None, None);
@@ -257,7 +259,7 @@ impl<'a> Run<'a> {
             let envelope = envelope.with_retryable(sent.retryable.clone());
             return self.send(&sent.target, envelope).await;
         }
-        // A leader of release 0.3.0 stores every rejection, except that of a dry run.
+        // A 0.3.0 leader would store a retryable rejection, so try a dry run first.
         let mut dry_run = envelope.clone();
         dry_run.request.dry_run = true;
         let answer = self.send(&sent.target, dry_run).await?;
@@ -268,7 +270,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Senders seldom read the body of a 200, so what was not applied is also counted and logged.
+    /// Counts outcomes and logs unapplied commands, because senders seldom read a 200's body.
     fn report(&self, event: &Event, sent: &InboxCommand, result: &CommandResult) {
         let is_repeat = result.replayed && result.position.is_some();
         let outcome = if is_repeat {
@@ -341,7 +343,7 @@ fn failed(event: &Event, sent: &InboxCommand, problem: Problem) -> Box<Problem> 
     Box::new(match problem.code() {
         // The original pointer refers to the command's body, not to the event.
         Code::MalformedBody => problem.with("pointer", event.form.data_pointer()),
-        // The shard's leader runs an older build. A sender would take 404 for a wrong address, and give up.
+        // The shard's leader runs older code. Answer 503, because senders give up on a 404.
         Code::UnknownCommand | Code::UnknownAggregateType | Code::UnknownTransaction => {
             Problem::new(Code::NotReady, problem.detail().to_owned())
         }
