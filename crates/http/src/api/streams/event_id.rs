@@ -1,13 +1,12 @@
 //! The ids of `GET /v1/events`: a reader's position in each shard that it reads.
 //!
-//! An id lists `shard:number.checksum`, or `shard:number.parts` between the parts of a split event.
-//! A node without checksum support reads a checksum as a count of parts that covers the whole
-//! event, so it resumes at the right place.
+//! An id lists `shard:number.checksum`, or `shard:number.parts` within an event that an upcaster
+//! split. An older node mistakes a checksum for a huge part count, and so still resumes after the
+//! event.
 //!
-//! An id of all shards omits those that are at their start. An id of some shards has the element
-//! `only` and names each of them, as in `only,0:17.483920,3:0`. It says nothing of the others, so it
-//! cannot resume them; releases up to 0.2.0 refuse it as malformed. Ids of disjoint selections,
-//! joined by a comma, are an id of their union.
+//! An id for all shards omits shards at position 0. An id for a subset starts with `only` and names
+//! each shard, as in `only,0:17.483920,3:0`. It cannot resume other shards, and releases up to 0.2.0
+//! refuse it as malformed. Ids of disjoint subsets can be joined with a comma.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +42,8 @@ pub(super) enum IdError {
 pub(super) struct Seen {
     /// The last position seen, at least in part.
     pub(super) number: u64,
-    /// The parts seen of a partly delivered split event; otherwise 0.
+    /// If an upcaster split the event and delivery is incomplete, the number of parts seen; otherwise
+    /// 0.
     pub(super) parts: usize,
     /// The checksum of the record at `number`, if known.
     pub(super) checksum: Option<Checksum>,
@@ -57,7 +57,7 @@ impl Seen {
         }
     }
 
-    /// Moves to the end of a record, unless it is further already.
+    /// Advances to the end of `record`; never moves back.
     pub(super) fn pass(&mut self, record: &Record) {
         if record.last_position() >= self.number {
             *self = Self::all(record.last_position());

@@ -137,8 +137,8 @@ async fn answer(
     Ok(sse::respond(&parts.method, reader))
 }
 
-/// An unknown shard with a checksum means that the id is from another history. Without a checksum it is
-/// treated as a typo.
+/// Refuses an id from a cluster with more shards. Without a checksum, an unknown shard is treated as a typo
+/// instead.
 fn check_shards(list: &str, shards: u32) -> Result<(), Problem> {
     let mut places = event_id::elements(list).filter_map(Seen::parse);
     match places.find(|(shard, seen)| *shard >= shards && seen.checksum.is_some()) {
@@ -195,7 +195,7 @@ pub(crate) async fn unreadable(
             return shards;
         }
         for shard in shards {
-            // An unused shard is unreadable until the feed follows it, which this call triggers.
+            // Called for its side effect: the feed starts following the shard, which makes it readable.
             feed.committed_position(shard);
         }
         tokio::time::sleep(REPLICA_MOVE_TIMEOUT / 75).await;
@@ -259,7 +259,7 @@ struct Reader {
     cursors: Vec<FeedCursor>,
     /// What the client has seen, by shard; a cursor may be ahead within its record.
     seen: Vec<Seen>,
-    /// `None` if the client may read all that it wants.
+    /// `None` if the client may read all requested aggregates.
     filter: Option<EventFilter>,
     types: Vec<String>,
     events: Vec<String>,
@@ -472,7 +472,7 @@ impl Reader {
     }
 }
 
-/// Ready when any shard has more than was read.
+/// Completes when any shard has unread records.
 fn more<'a>(feed: &'a dyn Feed, cursors: &'a [FeedCursor]) -> impl Future<Output = ()> + 'a {
     let waits = cursors
         .iter()

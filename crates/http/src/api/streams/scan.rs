@@ -34,12 +34,12 @@ const MIN_WINDOW: u64 = 128;
 const MAX_WINDOW: u64 = 8192;
 /// The limit on buffered matches per shard.
 const MAX_FOUND_BYTES: usize = 256 << 10;
-/// Positions on either side of the parameter `near`.
+/// How many positions to search on either side of `near`.
 const NEAR_POSITIONS: u64 = 1000;
 /// In a cursor, stands for a shard that the search leaves out.
 const UNSELECTED: &str = "-";
 
-/// Whether a search wants a record of a shard.
+/// A search's filter.
 pub(crate) type Wanted<'a> = &'a (dyn Fn(ShardId, &Record) -> bool + Sync);
 
 /// The parameters that all searches have.
@@ -54,7 +54,7 @@ pub(crate) fn parameters() -> [Value; 5] {
     ]
 }
 
-/// The schema of a page whose results are in the member `name`.
+/// The schema of a page whose results are in the field `name`.
 pub(crate) fn page_schema(name: &str, result: Value) -> Value {
     let mut members = json!({"next_cursor": nullable_string(), "searched_to": nullable_string()});
     members[name] = array(result);
@@ -66,14 +66,13 @@ pub(crate) fn given(value: Option<&str>) -> Option<&str> {
     value.map(str::trim).filter(|it| !it.is_empty())
 }
 
-/// The parameter `limit`.
 pub(crate) fn limit(value: Option<&str>) -> Result<usize, Problem> {
     let read = |text| query::number("limit", text, 1..=MAX_LIMIT);
     let limit = given(value).map_or(Ok(DEFAULT_LIMIT), read)?;
     Ok(usize::try_from(limit).unwrap_or_default())
 }
 
-/// The aggregate type and the times that a search is limited to. Hidden types and erased aggregates are never in it.
+/// A search's aggregate type and time range. Hidden types and erased aggregates never match.
 #[derive(Debug)]
 pub(crate) struct Scope<'a> {
     pub(crate) aggregate_type: Option<&'a str>,
@@ -142,14 +141,14 @@ pub(crate) struct Scan<'a> {
     tails: Vec<Tail>,
     stop_at: Instant,
     deadline: Instant,
-    /// A page never ends before it has moved the cursor.
+    /// Whether the cursor has advanced. Until then, `stop_at` is ignored.
     has_moved: bool,
 }
 
 /// The scan state of one shard.
 struct Tail {
     shard: ShardId,
-    /// The last position that has not been read.
+    /// The highest unread position; the scan runs backwards.
     unread: u64,
     /// Buffered matches after `unread`, oldest first.
     found: VecDeque<Record>,
@@ -162,7 +161,7 @@ struct Tail {
 }
 
 impl<'a> Scan<'a> {
-    /// From a page's `next_cursor`, or else from the newest records.
+    /// Starts at `cursor`, or else at the newest records.
     pub(crate) async fn open(
         app: &'a App,
         selection: &Selection,
@@ -294,7 +293,7 @@ impl Tail {
         }
     }
 
-    /// The last position that the next page has to look at.
+    /// The position where the next page resumes.
     fn position(&self) -> u64 {
         self.found.back().map_or(self.unread, Record::last_position)
     }
@@ -319,7 +318,7 @@ impl Tail {
                 if record.first_position > end {
                     break;
                 }
-                // A record may start before the window; a restore's gap record, long before.
+                // A record may start before the window, especially the gap record of a restore.
                 self.unread = self.unread.min(record.first_position.saturating_sub(1));
                 if !is_hidden(&record) {
                     oldest_us = oldest_us.or(Some(record.time_us));

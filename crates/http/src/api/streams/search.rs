@@ -65,7 +65,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 #[derive(Serialize)]
 struct Page {
     events: Vec<Box<RawValue>>,
-    /// Records that may match, and that this node cannot decode.
+    /// Possible matches that this node cannot decode.
     unreadable: Vec<Unreadable>,
     #[serde(flatten)]
     progress: Progress,

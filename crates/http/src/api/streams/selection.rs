@@ -14,7 +14,7 @@ const PARAMETER: &str = "shards";
 pub(crate) struct Selection {
     /// Ascending.
     shards: Vec<ShardId>,
-    /// The cluster's total.
+    /// The cluster's total shard count.
     shard_count: u32,
 }
 
@@ -33,7 +33,7 @@ impl Selection {
         }
     }
 
-    /// Reads every `shards` of a query, and returns the rest of the query too.
+    /// Parses all `shards` parameters. Also returns the remaining query.
     ///
     /// # Errors
     /// 400 for a malformed list or an unknown shard. Also for an empty list: a consumer that was
@@ -97,7 +97,7 @@ impl Selection {
         self.shards.binary_search(&shard).is_ok()
     }
 
-    /// Whether it leaves out a shard.
+    /// Whether any shard is unselected.
     pub(super) fn is_partial(&self) -> bool {
         self.shards.len() < self.shard_count as usize
     }

@@ -48,15 +48,15 @@ use crate::response::render::{put_identity, put_number};
 use crate::routes::operation::{Response, Tag};
 use crate::routes::{NodeRole, Permission};
 
-/// Events that one message names, at most.
+/// The most events per message.
 const MAX_EVENTS: usize = 256;
-/// Stored bytes of the events that one message names.
+/// The most stored event bytes per message.
 const MAX_BYTES: usize = 256 << 10;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
-/// The first state may miss an event that reached this node before the subscription but was not yet readable
-/// at the leader. One poll after this delay finds it.
+/// The delay of one extra poll after the initial state. That state may miss an event that reached this node before the
+/// watch began but was not yet readable at the leader.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
-/// How long to wait for the shard's leader to reach a client's id.
+/// How long to wait for the leader to reach a client's `Last-Event-ID`.
 const ID_AHEAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -166,7 +166,8 @@ async fn id_of(app: &App, view: &StateView, with_checksum: bool) -> String {
     number.to_string()
 }
 
-/// The starting sequence number, and the initial `state` message unless the client resumes with a state that still holds.
+/// Returns the starting sequence number and the initial `state` message. A resuming client whose state is still valid
+/// gets no message.
 async fn begin(
     app: &App,
     stream: &StreamName,
@@ -187,11 +188,11 @@ async fn begin(
         }
         let missed = |limit| read(app, stream, audience, known.saturating_add(1), limit);
         if audience.must_present && missed(1).await?.events.is_empty() {
-            // The client's state may have been presented under different roles or code.
+            // Resend the state: `present` may now run with different roles or code.
             sequence = known;
         } else if may_see_past || missed(MAX_EVENTS).await?.next_sequence.is_none() {
-            // Catching up over several pages shows the state after each, which would let a caller without
-            // `history:` read any past state.
+            // Catching up shows the state after each page of events. So more than one page needs `history:`, or a
+            // caller could read any past state.
             return Ok(resumed);
         }
     }

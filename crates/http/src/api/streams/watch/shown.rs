@@ -1,4 +1,4 @@
-//! Detects when a deployment changes the state folded from events that a watcher has already seen.
+//! Detects when a deployment changes a watched state without any new event.
 
 use bytes::Bytes;
 use phalanx_actors::names::StreamName;
@@ -28,15 +28,15 @@ pub(super) fn hash_of(view: &StateView) -> u64 {
     xxhash_rust::xxh3::xxh3_64(view.state.get().as_bytes())
 }
 
-/// The revision that has activated the aggregate's code; 0 for Rust.
+/// The module revision that activated the aggregate's code; 0 for Rust.
 fn code_revision(app: &App, stream: &StreamName) -> u64 {
     let types = app.router.current_types();
     types.activated_by(stream.aggregate_type()).unwrap_or(0)
 }
 
 impl Shown {
-    /// An initial state needs a check: the leader may not yet have installed this node's revision. A resumed
-    /// client's state needs one if a deployment followed the event `seen`.
+    /// Schedules a recheck of an initial state, since the leader may have run an older module revision. A
+    /// resumed client's state is rechecked only if a deployment followed event `seen`.
     pub(super) async fn new(
         app: &App,
         stream: &StreamName,
@@ -90,7 +90,8 @@ impl Shown {
             .router
             .marked_revision(shard, app.limits.answer_within())
             .await?;
-        // Until the background check ends, a long stream may be replayed from older code's snapshot.
+        // Until a deployment's background check ends, a long stream may be replayed from older code's
+        // snapshot.
         let is_verified = match app.modules.as_ref().filter(|_| seen > SHORT_STREAM_EVENTS) {
             Some(modules) => modules.is_checked().await?,
             None => true,
@@ -102,7 +103,7 @@ impl Shown {
             message = Some(app.buffers.answer(state_message(&id, &view))?);
             self.hash = hash;
         }
-        // Imported modules have no marker.
+        // `marked` is 0 if the modules were imported, not deployed.
         if is_verified && (marked >= revision || marked == 0) {
             self.revision = revision;
             self.backoff.reset();
