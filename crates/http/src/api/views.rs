@@ -199,7 +199,6 @@ async fn list(
     Ok(rendered(page, applied))
 }
 
-/// Answers with one row.
 async fn row(
     State(app): AppState,
     Segments([view, key]): Segments<2>,
@@ -231,7 +230,7 @@ async fn row(
     Ok(rendered(body, applied))
 }
 
-/// The name of a view, and its store on this node. A request keeps to that store if the view moves meanwhile.
+/// Resolves a view's name and local store. The request keeps using that store even if the view moves.
 fn find<'v>(app: &App, view: &'v str) -> Result<(Cow<'v, str>, Views), Problem> {
     let name = decode(view).ok_or(ViewError::Unknown)?;
     let views = app.views.of(&name)?;

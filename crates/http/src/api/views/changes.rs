@@ -4,9 +4,8 @@
 //! read the rows with ordinary queries. Any gap is announced by a `reset`. Invariant: a client that
 //! resumes from an `id` either gets every change exactly once or is told to reread the rows.
 //!
-//! Only the node that writes the rows knows their changes. Other nodes fetch them from it page by
-//! page, by position (`relay`), so a reader costs the relaying node one page of memory, and the
-//! writer nothing between pages.
+//! Only the node that writes the rows knows their changes. Other nodes fetch them from it in pages (`relay`). The
+//! relaying node holds one page per client, and the writer keeps no state between pages.
 
 mod id;
 mod relay;
@@ -61,7 +60,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// Answers with a stream: of this node's rows, or of those of another member.
+/// Streams the changes of local rows, or relays another member's stream.
 async fn answer(
     State(app): AppState,
     Extension(connection): Connection,
@@ -181,7 +180,8 @@ fn follow(
     let from = from.map(|id| parse_id(app, id)).transpose()?;
     loop {
         let followed = known.follow_within(&view, &pairs, from.clone(), row_filter(parts).cloned());
-        // Drop a polyfill's parameter only once the view has refused it: the key column may have that name.
+        // Drop a parameter of an `EventSource` polyfill only if the view refuses it: the key column may have that
+        // name.
         let added = match &followed {
             Err(ViewError::Query { parameter, .. }) if sse::is_polyfill_parameter(parameter) => {
                 pairs.iter().rposition(|(name, _)| name == parameter)
@@ -199,12 +199,12 @@ fn follow(
 struct Source {
     subscription: ChangeSubscription,
     checksums: Checksums,
-    /// Whether the next `reset` answers an id of another history.
+    /// Whether the client's id is from another log, which the next `reset` reports.
     id_was_unknown: bool,
 }
 
 impl Source {
-    /// Resumes at the client's id, or begins with a `reset` if that is of another history.
+    /// Resumes at the client's id, or sends a `reset` if the id is from another log.
     async fn open(
         app: &App,
         parts: &request::Parts,
@@ -225,7 +225,7 @@ impl Source {
         };
         if id_was_unknown {
             followed = follow(app, parts, options, view, None)?;
-            // Rows in an external database can outlive the log. Resetting to them would only cause another reset.
+            // Rows in an external database may also be from another log. Resetting to them would loop.
             if let Ok(subscription) = &followed
                 && !id::is_known(app, &subscription.id(), &mut checksums, deadline).await?
             {
@@ -316,7 +316,7 @@ impl sse::Reader for Reader {
 }
 
 impl Reader {
-    /// Includes the id, so that a reader of a rarely changed row stays within the retained changes.
+    /// Includes the current id, so that an idle client's id does not become too old to resume.
     async fn heartbeat(&mut self) -> Bytes {
         let id = self
             .source

@@ -1,7 +1,7 @@
 //! `Accept: text/csv`: rows, groups or edges as in RFC 4180.
 //!
-//! The node that took the request converts one JSON page after another. So any member can have the rows, and a slow
-//! client holds no connection to the store. Invariant: a body that lacks rows ends in an error.
+//! The receiving node converts JSON pages one at a time, so any member can supply the rows, and a slow client holds
+//! no database connection. Invariant: an incomplete download ends in an error.
 
 mod form;
 
@@ -120,7 +120,7 @@ pub(crate) async fn respond(
         Some(row) => columns_of(row),
         None => declared_columns(app, &view_of(asked.uri.path()).unwrap_or_default(), &pairs),
     };
-    // The names are made of identifiers, and need no escapes.
+    // Column names are identifiers, so they need no escaping.
     let first = Bytes::from(format!(
         "{}{}\r\n{}",
         form.byte_order_mark(),
@@ -195,7 +195,7 @@ impl Rest {
     }
 }
 
-/// Turns the headers of a JSON answer into those of CSV, which has no other place for the lag.
+/// Converts a JSON response's headers for CSV, and adds the lag, which CSV cannot carry.
 fn describe(headers: &mut HeaderMap, form: Form, lag: &Object<'_>, is_truncated: bool) {
     headers.remove(ETAG);
     headers.remove(CONTENT_LENGTH);
@@ -231,7 +231,7 @@ fn declared_columns(app: &App, view: &str, pairs: &Pairs<'_>) -> Vec<String> {
         let by = listed(pairs, "group[by]")
             .into_iter()
             .filter_map(|it| it.split(':').next());
-        // A column named `count` must differ from the count.
+        // Distinguish a column named `count` from the group's row count.
         let by = by.map(|name| if name == "count" { "by:count" } else { name });
         let selected = listed(pairs, "group[select]");
         let default = selected.is_empty().then_some("count");
@@ -286,7 +286,7 @@ impl<'a> Page<'a> {
                 line.push(',');
             }
             line.pop();
-            // Readers skip a blank line.
+            // CSV readers skip blank lines, so write an empty quoted field.
             lines.push_str(if line.is_empty() { "\"\"" } else { &line });
             lines.push_str("\r\n");
         }

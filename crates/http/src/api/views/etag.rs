@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::response::{Content, Reply};
 
-/// Tags a row or a page, and empties it if `If-None-Match` has that tag.
+/// Adds the ETag, and turns the reply into a 304 if `If-None-Match` matches.
 pub(crate) fn apply(request: &HeaderMap, mut reply: Reply) -> Reply {
     if reply.status() != StatusCode::OK {
         return reply;
@@ -30,7 +30,8 @@ pub(crate) fn apply(request: &HeaderMap, mut reply: Reply) -> Reply {
     reply
 }
 
-/// `lag` is a flat object near the end. No column has its name, and quotes in texts are escaped.
+/// Locates the flat `lag` object. A text search is safe: no column is named `lag`, and quotes in
+/// strings are escaped.
 pub(super) fn find_lag(body: &[u8]) -> Option<Range<usize>> {
     const LAG: &[u8] = b"\"lag\":{";
     let start = body.windows(LAG.len()).rposition(|window| window == LAG)?;

@@ -103,8 +103,8 @@ async fn open(
     Ok(sse::respond(&parts.method, reader))
 }
 
-/// Refuses the stream if this node's modules may be outdated, or an older member may hold a view, so that the
-/// client can fall back.
+/// Refuses the stream if this node's modules may be outdated, or a needed member may predate live queries. The
+/// client can then fall back.
 async fn require_servable(app: &App, targets: &[&Target]) -> Result<(), Problem> {
     let (since, served) = (std::time::Instant::now(), app.served());
     let is_known = |target: &&Target| served.view_keys.contains_key(target.view.as_str());
@@ -136,7 +136,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Authorizes each query for the present caller, and follows it under those permissions.
+    /// Authorizes and subscribes each query with the caller's current permissions.
     fn subscribe_all(&mut self) {
         self.revision = self.app.router.revisions().number();
         for subscriber in &mut self.subscribers {
@@ -144,7 +144,8 @@ impl Reader {
         }
     }
 
-    /// Waits for an update. While claims are expired nothing may be sent, so only their renewal counts.
+    /// Waits for an update. If the caller's claims have expired, nothing may be sent, so waits for their renewal
+    /// instead.
     async fn wait(&mut self, has_current_claims: bool) {
         let mut changed = None;
         let renewed = OptionFuture::from(self.claims.as_mut().map(ClaimWatch::renew));

@@ -1,5 +1,5 @@
-//! Chooses the node that serves a view query: this one if its view is whole (has caught up), otherwise a
-//! member whose view is.
+//! Chooses the node that serves a view query. It prefers a view that has caught up (`Coverage::Whole`), first
+//! locally, then at another member.
 //!
 //! Without such a member, the request is routed as usual. A partial view then refuses, and a stale one answers
 //! but never reports a row as missing.
@@ -19,10 +19,10 @@ use crate::response::problem::Problem;
 use crate::response::{Answered, Reply};
 use crate::routes::{Permission, Rules};
 
-/// Between nodes only. In a request: refuse unless the view is whole. In a response: whether it was.
+/// Between nodes only. A request with this header needs a caught-up view; the response says whether it had one.
 pub(crate) const WHOLE: &str = "phalanx-whole";
 
-/// Earlier releases do not send [`WHOLE`]. Up to this lag their views count as whole.
+/// Earlier releases do not send [`WHOLE`]. Up to this lag their views count as caught up.
 const MAX_UNMARKED_LAG_SECONDS: f64 = 2.0;
 
 /// Where the rows for a client come from.
@@ -35,7 +35,7 @@ pub(crate) enum Source {
     },
 }
 
-/// What is read of the body of a member's answer.
+/// The relevant part of a member's response.
 #[derive(Debug, Default, Deserialize)]
 struct Summary {
     lag: Option<Lag>,
@@ -46,7 +46,7 @@ struct Lag {
     seconds: f64,
 }
 
-/// The view that a path, or a path with its query, is about.
+/// The view named in a request path.
 pub(crate) fn view_of(target: &str) -> Option<Cow<'_, str>> {
     target
         .starts_with("/v1/views/")
@@ -59,7 +59,7 @@ pub(crate) fn is_stale(app: &App, view: &str) -> bool {
     views.is_ok_and(|views| views.coverage(view) == Some(Coverage::Stale))
 }
 
-/// Whether to look for a member with a whole view. Nodes that share a database have the same rows.
+/// Whether to look for a member whose view has caught up. Pointless if the nodes share a database.
 pub(crate) fn needs_member(app: &App, view: &str) -> bool {
     match app.views.of(view) {
         Ok(views) if views.is_shared() => false,
@@ -69,7 +69,8 @@ pub(crate) fn needs_member(app: &App, view: &str) -> bool {
     }
 }
 
-/// The answer of a member whose rows are whole, which may be a 503 of its own. `None` if there is no such member.
+/// Queries a member whose view has caught up, and returns its response, even a 503. `None` if there is no such
+/// member.
 pub(crate) async fn ask_for_whole(app: &App, query: &Query) -> Option<QueryResponse> {
     let mut query = query.clone();
     query.headers.push((WHOLE.to_owned(), b"true".to_vec()));

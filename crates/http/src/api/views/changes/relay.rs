@@ -51,8 +51,8 @@ pub(crate) async fn from_whole(
     Ok(answer.map(|answer| reader.respond(parts, answer)))
 }
 
-/// The client's request with its id in the header and without the stream's options in the query, where
-/// an older member would take them for filters.
+/// Builds the forwarded query. Moves the resume id to its header and drops the stream options, which
+/// an older member would mistake for filters.
 fn first_query(app: &App, parts: &request::Parts, options: &Options<'_>) -> Result<Query, Problem> {
     let mut query = query_of(app, parts);
     let target = format!("{}?{}", parts.uri.path(), options.other_parameters());

@@ -1,7 +1,7 @@
-//! The forms of CSV, and how they keep a spreadsheet from running a value as a formula.
+//! The CSV variants, and their protection against formula injection.
 //!
-//! A reader that splits at semicolons or tabs ignores a quote that follows a comma. So for it, a cell also begins
-//! after each such separator or line break within a quoted field.
+//! A spreadsheet that splits at semicolons or tabs ignores quotes after a comma. So any such separator or line
+//! break may start a new cell, even within a quoted field.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ const TAB_OR_LINE_BREAK: [char; 3] = ['\t', '\r', '\n'];
 /// The parameter `form` of `text/csv`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// Formulas are escaped. Programs read it too, so it changes as little as it can.
+    /// Formulas are escaped, with minimal changes, since programs read this form too.
     Default,
     /// Formulas are escaped, and a byte order mark tells Excel the encoding.
     Spreadsheet,
@@ -53,7 +53,8 @@ impl Form {
         if text.starts_with(TAB_OR_LINE_BREAK) || trimmed.starts_with(|it| self.is_sign(it)) {
             text.insert(0, '\'');
         }
-        // Read with another separator, `-5,1+A1` is one cell, and a formula with a decimal comma. Quotes break it.
+        // If split at semicolons, the line `-5,1+A1` is one formula with a decimal comma. Quoting this field
+        // prevents that.
         let follows_sign = line.starts_with('-');
         push_field(line, &text, follows_sign);
     }
@@ -63,8 +64,8 @@ impl Form {
         if self == Self::Exact {
             return push_field(line, json, false);
         }
-        // Raw tabs and line breaks are only whitespace in JSON. Without them, a cell can begin only within a
-        // string, where escapes are valid.
+        // Replace raw tabs and line breaks, which are mere whitespace in JSON. Any remaining cell separator is
+        // then inside a string, where `\u` escapes are valid.
         let json = json.replace(TAB_OR_LINE_BREAK, " ");
         let json = self.escape_inner(&json, |out, sign| {
             write!(out, "\\u{:04x}", u32::from(sign)).ok();
@@ -72,7 +73,7 @@ impl Form {
         push_field(line, &json, false);
     }
 
-    /// Escapes each sign that would begin a cell if the text were split.
+    /// Escapes each formula character that follows a possible cell separator.
     fn escape_inner(self, text: &str, escape: impl Fn(&mut String, char)) -> String {
         let mut out = String::with_capacity(text.len());
         let mut begins_cell = false;

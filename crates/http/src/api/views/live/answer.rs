@@ -11,7 +11,7 @@ use crate::response::problem::Problem;
 
 #[derive(Debug, Clone)]
 pub(super) struct Answer {
-    /// The JSON before and after the member `lag`, which is added when it is sent. `None` for a missing row.
+    /// The JSON before and after the `lag` field, which is filled in on sending. `None` for a missing row.
     pub(super) around_lag: Option<(Bytes, Bytes)>,
     pub(super) hash: u128,
     pub(super) cursor: LiveCursor,
@@ -20,7 +20,7 @@ pub(super) struct Answer {
 
 impl Answer {
     /// # Errors
-    /// 503 `overloaded` when there is no memory left for it.
+    /// 503 `overloaded` when `buffers` is full.
     pub(super) fn new(
         mut body: Vec<u8>,
         cursor: LiveCursor,

@@ -72,7 +72,7 @@ impl LiveRequest {
     /// Each query's name with its target or its permanent error.
     ///
     /// # Errors
-    /// 503 when this node cannot tell whether a position is of this history.
+    /// 503 when this node cannot verify a position.
     pub(super) async fn targets(
         self,
         app: &App,
@@ -122,7 +122,7 @@ fn require_shard(app: &App, position: Position) -> Result<(), Problem> {
     Err(Problem::new(Code::PositionUnknown, detail).with("position", position.to_string()))
 }
 
-/// What one query asks for.
+/// One parsed query.
 #[derive(Debug)]
 pub(super) struct Target {
     pub(super) uri: Uri,
@@ -133,7 +133,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Also gives the positions in `after`.
+    /// Returns the query and its `after` positions.
     fn parse(app: &App, path: &str) -> Result<(Self, Vec<Position>), Problem> {
         let invalid = || {
             let detail = "a query must be /v1/views/VIEW or /v1/views/VIEW/KEY with its parameters, percent-encoded, in at most 8 KiB";
@@ -171,7 +171,8 @@ impl Target {
         ))
     }
 
-    /// The query as this caller may run it, and the views that it reads, its own first.
+    /// Returns the query with the caller's row filters, and the views that it reads, linked views
+    /// last.
     pub(super) fn authorize(
         &self,
         app: &App,

@@ -1,7 +1,7 @@
-//! Gets the updates of a view and the results of its queries: here, or from the member that writes its rows.
+//! Fetches a view's updates and query results, locally or from the member that writes its rows.
 //!
-//! Invariant: a query runs where the updates come from. Another node's transactions end at other events, so its rows
-//! may pass through values that these updates never name.
+//! Invariant: a query runs on the node that supplies the updates. Another node batches events differently, so its
+//! rows may have intermediate values that the updates never mention.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ enum MemberRequest {
     Run(LiveQuery),
 }
 
-/// Whether this node needs no member to follow a view.
+/// Whether this node can serve the view's live queries by itself.
 pub(super) fn is_local(app: &App, view: &str) -> bool {
     let store = app.views.of(view);
     store.is_ok_and(|it| it.standing().state == StoreRole::Writing) && !needs_member(app, view)

@@ -1,6 +1,6 @@
 //! Chooses and renders the next message for one of a client's queries.
 //!
-//! Invariant: a result reflects every event that an earlier one, or the client's cursor, may have reflected.
+//! Invariant: a result is never older than an earlier result or the client's cursor.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::request::trace::new_trace_id;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// From this lag on, a view does not count as following.
+/// At this lag or more, `status` reports `following: false`.
 const MAX_FOLLOWING_LAG: Duration = Duration::from_secs(2);
 
 /// The last result or error that the client got.
@@ -34,7 +34,7 @@ enum Sent {
 }
 
 pub(super) struct Subscriber {
-    /// As a JSON string.
+    /// The query's name, JSON-encoded.
     name: String,
     target: Target,
     max_lag: Option<MaxLag>,
@@ -103,7 +103,7 @@ impl Subscriber {
             true => None,
             false => self.waiting_since.or_else(|| Some(Instant::now())),
         };
-        // It describes the result that the client has, which may be from before a swap.
+        // The flag describes the client's result, which may predate a view rebuild.
         health.is_outdated =
             (answer.as_ref()).map_or(self.sent_health.is_outdated, |it| it.is_outdated);
         match answer {
@@ -145,8 +145,8 @@ impl Subscriber {
         vec![head.into(), before, tail.into()]
     }
 
-    /// The cursor of an unchanged result, capped at the claims' heads: a write that they do not reflect yet
-    /// may add rows.
+    /// The cursor of an unchanged result. It stops where the caller's claims were read, because a later
+    /// grant may add rows.
     fn confirmed(&self, mut lower: Offsets, claims: Option<&ClaimWatch>) -> LiveCursor {
         for head in claims.into_iter().flat_map(ClaimWatch::heads) {
             lower.limit_to(*head);

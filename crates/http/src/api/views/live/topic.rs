@@ -1,8 +1,8 @@
-//! Keeps the answers to a view's live queries current, once for all streams of this node.
+//! Keeps the results of a view's live queries current, shared by all streams of this node.
 //!
-//! One task polls the view's updates and marks the queries that they concern. Each distinct query has a task that reruns
-//! it. Both end with their last subscription. Invariant: an answer that no update has outdated holds at the offsets of
-//! the last update.
+//! One task polls the view's updates and invalidates the affected queries. Each distinct query has a task that reruns
+//! it. Both end with their last subscription. Invariant: until invalidated, a result is valid at the latest update's
+//! offsets.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -23,7 +23,7 @@ use crate::response::problem::Problem;
 
 /// The least time between two polls, and between two runs of a query with a key or an equality filter.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
-/// The same for other queries.
+/// The least time between runs of a query that has no key or equality filter, or reads several views.
 const BROAD_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The most forwarded queries in flight per topic.
@@ -33,7 +33,7 @@ const MAX_FORWARDED: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Topics {
     open: Mutex<HashMap<Vec<String>, Weak<OpenTopic>>>,
-    /// A budget separate from that of requests, because results live as long as their streams.
+    /// A separate memory budget, because results live as long as their streams.
     buffers: Arc<Buffers>,
 }
 
@@ -68,7 +68,7 @@ type QueryKey = Arc<str>;
 
 #[derive(Default)]
 struct State {
-    /// What the last poll gave.
+    /// The last poll's result.
     polled: Option<Result<Polled, Box<Problem>>>,
     queries: HashMap<QueryKey, SharedQuery>,
     by_term: BTreeMap<Term, BTreeSet<QueryKey>>,
@@ -179,7 +179,7 @@ impl Topic {
         };
         let result = source::run(&self.app, source, query).await?;
         if !result.cursor.lower.covers(offsets) {
-            let detail = "the view's rows were replaced by ones that have yet to catch up";
+            let detail = "the view was replaced by a copy that is still catching up";
             return Err(Box::new(Problem::new(Code::NotReady, detail)));
         }
         let answer = Answer::new(
@@ -231,7 +231,8 @@ impl State {
         }
     }
 
-    /// Where to run a query, and what the result must reflect. `None` unless it is due and has a source.
+    /// Returns where to run a query and the offsets that it must reflect. `None` if no run is due or the last poll did
+    /// not succeed.
     fn begin_run(&mut self, key: &QueryKey) -> Option<(Source, Offsets)> {
         let polled = self.polled.as_ref()?.as_ref().ok()?;
         self.queries.get_mut(key)?.due_at.take()?;
@@ -244,7 +245,7 @@ impl State {
         due: &Arc<Notify>,
         run: Result<(Answer, Interest), Box<Problem>>,
     ) {
-        // An aborted task runs on until its next `await`, and an equal query may have taken its place.
+        // Ignore a stale task: it runs until its next `await` after an abort, and the key may have been reused.
         let Some(query) = self
             .queries
             .get_mut(key)
@@ -257,7 +258,7 @@ impl State {
             Err(problem) => (Err(problem), Interest::default()),
         };
         query.outdated_at = query.due_at;
-        // Changes during the run were matched against the previous interest.
+        // Changes during the run were matched against the old `interest`, so some may have been missed.
         let may_have_missed = interest != query.interest && !query.interest.is_broad();
         if may_have_missed
             || answer
@@ -314,12 +315,12 @@ pub(super) struct Subscription {
 pub(super) struct Snapshot {
     pub(super) answer: Option<Answer>,
     pub(super) health: Health,
-    /// For how long the answer has waited for its rerun, or the source has been silent.
+    /// The time since the result was invalidated or the source last answered, whichever is longer.
     pub(super) delay: Duration,
 }
 
 impl Subscription {
-    /// Raises `floor` to what the view has reached, so that a shared answer is as fresh as that of a GET.
+    /// Subscribes, and raises `floor` to the view's offsets, so that a shared result is as fresh as a GET.
     pub(super) fn new(
         app: &Arc<App>,
         query: LiveQuery,
@@ -361,7 +362,7 @@ impl Subscription {
         }
     }
 
-    /// If the answer is older than `floor`, the stream is woken when that may have changed.
+    /// Returns the current result. If it is older than `floor`, the next update wakes the stream.
     pub(super) fn snapshot(&self, floor: &Offsets) -> Result<Snapshot, Box<Problem>> {
         let state = &mut *self.open.topic.state.lock();
         let (Some(polled), Some(query)) = (&state.polled, state.queries.get(&self.key)) else {
