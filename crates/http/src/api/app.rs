@@ -50,7 +50,7 @@ use crate::response::{Reply, json};
 /// What the HTTP layer serves.
 #[derive(Debug, Clone)]
 pub struct HttpApp {
-    /// Commands, reads and histories, of this node and of others.
+    /// Routes commands and reads to shard leaders.
     pub router: Router,
     /// Members, shards, and who leads them.
     pub steward: Arc<ClusterManager>,
@@ -65,7 +65,7 @@ pub struct HttpApp {
     pub queries: Option<Queries>,
     /// The longest time for which a query may wait for a view.
     pub max_wait: Duration,
-    /// Committed events for event streams; `None` when this node shows none.
+    /// Committed events for event streams; `None` if this node serves no events.
     pub feed: Option<Arc<dyn Feed>>,
     /// The node's roles. Requests that need another role are refused.
     pub roles: BTreeSet<Role>,
@@ -95,20 +95,20 @@ impl HttpApp {
     }
 }
 
-/// The shared parts, made once per node.
+/// The state shared by all requests of a node.
 #[derive(Debug)]
 pub struct App {
     pub router: Router,
     pub manager: Arc<ClusterManager>,
     pub views: ViewsHandle,
-    /// `None` in a server that no node has started.
+    /// `None` if the server runs without a node.
     pub modules: Option<Arc<Modules>>,
     pub(crate) queries: Option<Queries>,
-    /// `None` in a server that no node has started.
+    /// `None` if the server runs without a node.
     pub outbox: Option<Arc<Outbox>>,
-    /// `None` in a server that no node has started.
+    /// `None` if the server runs without a node.
     pub doctor: Option<Doctor>,
-    /// `None` in a server that no node has started.
+    /// `None` if the server runs without a node.
     pub switch: Option<Arc<Switch>>,
     pub inboxes: Inboxes,
     pub(crate) max_wait: Duration,
@@ -136,12 +136,12 @@ pub struct App {
     pub(crate) tickets: Tickets,
     pub(crate) claims: ClaimLookups,
     pub(crate) after_write: Arc<AfterWrite>,
-    /// Separate, so that unauthenticated requests cannot crowd known callers' denials out of the log.
+    /// Separate from `denial_log`, so that unauthenticated requests cannot crowd out other denials.
     pub(crate) unauthenticated_log: LogThrottle,
     pub(crate) denial_log: LogThrottle,
     pub(crate) inbox_refusals: Refusals,
     pub(crate) public_url: PublicUrl,
-    /// `None` in a server that is not part of a node.
+    /// `None` if the server runs without a node.
     pub(crate) backup: Option<Arc<Backup>>,
     pub(crate) timeline: Timeline,
     /// Permits for open streams.
@@ -150,7 +150,7 @@ pub struct App {
     pub(crate) stop_signal: watch::Sender<bool>,
     /// Set once the node has been ready.
     pub(crate) started: AtomicBool,
-    /// Set once the listener is closed: each answer is its connection's last.
+    /// Set once the listener is closed; connections then close after their next response.
     pub(crate) closing: AtomicBool,
 }
 
@@ -204,7 +204,7 @@ impl App {
         }
     }
 
-    /// The number of the current revision of the modules, with all types and views.
+    /// The current module revision's number, types and views.
     pub(crate) fn current(&self) -> (u64, Arc<TypeRegistry>, Vec<Arc<ProjectionDefinition>>) {
         let Some(revision) = self.router.revisions().current() else {
             return (0, self.router.current_types(), self.definitions.clone());

@@ -21,7 +21,7 @@ const MAX_DISCARDED_BYTES: usize = 256 * 1024;
 /// The timeout for draining a body.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reads the whole body. One that arrived with its head is passed on without a copy.
+/// Reads the whole body. A single-frame body is not copied.
 ///
 /// # Errors
 /// 413 over the size limit (immediately if `Content-Length` shows it), 408 on timeout, 400 `malformed-request`
@@ -53,7 +53,7 @@ pub(crate) async fn read_up_to(
     let read = async {
         let mut first = Bytes::new();
         let mut all = BytesMut::new();
-        // A body that arrives in one frame, as nearly all do, needs no reservation.
+        // Only multi-frame bodies, which are rare, count against the memory budget.
         let mut held = None;
         let mut hold = |bytes| {
             let held = held.get_or_insert_with(|| app.buffers.begin());
@@ -75,7 +75,7 @@ pub(crate) async fn read_up_to(
             } else {
                 hold(data.len())?;
                 if all.is_empty() {
-                    // Growing by doubling could allocate twice the reservation.
+                    // Allocate once: doubling could use twice the budgeted memory.
                     all.reserve(announced.unwrap_or(0));
                 }
                 all.extend_from_slice(&std::mem::take(&mut first));

@@ -61,7 +61,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 query("after", from_link, string()),
                 query("until", from_link, at_least(0)),
             ])
-            // Without content: client generators drop a response of this media type.
+            // No media type is declared, because client generators drop NDJSON responses.
             .response(Response::new(
                 200,
                 "A page of `application/x-ndjson`, possibly empty.",
@@ -79,7 +79,7 @@ pub enum ExportError {
     #[error("there is no aggregate type `{0}`")]
     UnknownFilter(String),
     #[error(
-        "this program has no aggregate type for {0}; use a program that has it, or name the types to export"
+        "this program has no aggregate type for {0}; use a binary that includes the type, or name the types to export"
     )]
     UnknownType(StreamName),
     #[error("the events of {stream} cannot be read: {reason}")]
@@ -93,7 +93,7 @@ pub enum ExportError {
 #[derive(Debug)]
 pub struct Exporter<'a> {
     types: &'a TypeRegistry,
-    /// Empty for all.
+    /// The types to export; empty for all.
     wanted: Vec<&'a str>,
     /// The base of `dataschema`.
     url: &'a str,
@@ -114,7 +114,7 @@ impl<'a> Exporter<'a> {
         }
     }
 
-    /// Appends a line for each event of a record, in the event's current form.
+    /// Appends one line per event of the record, after upcasting.
     pub fn put(
         &self,
         out: &mut BytesMut,
@@ -257,7 +257,7 @@ async fn wait_for_erasures(
     Ok(())
 }
 
-/// At least one record, which may have to come from another member first.
+/// Reads at least one record, waiting for replication if needed.
 pub(super) async fn read(
     app: &App,
     cursor: &mut FeedCursor,

@@ -22,8 +22,7 @@ pub(crate) type AppState = axum::extract::State<Arc<App>>;
 /// Extracts the state of the request's connection: `Extension(connection): Connection`.
 pub(crate) type Connection = axum::Extension<Arc<ConnectionState>>;
 
-/// The parameters of the path, still percent-encoded. axum's `Path` would refuse one that is not UTF-8 with an error
-/// of its own.
+/// The path parameters, still percent-encoded. axum's `Path` would answer invalid UTF-8 with its own error format.
 #[derive(Debug)]
 pub(crate) struct Segments<const N: usize>(pub(crate) [String; N]);
 

@@ -1,11 +1,11 @@
-//! Checks that a position which a client sends belongs to this log.
+//! Checks that a client's position belongs to this log.
 //!
-//! A position must have been reached. A stream id also carries a checksum of the record at its
-//! position, which identifies the history: a record is created once, so two logs that hold the same
-//! record agree up to it. That tells apart other clusters, wiped directories and the branches after
-//! a restore, and it is the same on every replica without anything being stored for it.
+//! The log must have reached the position. An SSE id also carries a checksum of the record there. Two logs that
+//! hold the same record agree up to it, so the checksum tells apart other clusters, wiped directories and
+//! branches after a restore. Every replica computes the same checksum, and nothing extra is stored.
 //!
-//! Plain positions have no checksum, but those that a restore has lost lie in a gap (`phalanx_base::timeline`).
+//! Plain positions have no checksum, but a restore leaves a gap over the positions that it lost
+//! (`phalanx_base::timeline`).
 //!
 //! Invariant: `position-unknown` is decided by the shard's leader or by a committed record, never
 //! because this node lags.
@@ -30,7 +30,7 @@ use super::timeline::undecided;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// How long a new id waits for its record to reach this node. After that it is sent without a checksum.
+/// How long to wait for a record to reach this node before sending its SSE id without a checksum.
 pub(crate) const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Stored bytes that one lookup reads ahead.
 const READ_BYTES: usize = 16 << 10;
@@ -56,7 +56,7 @@ impl Checksum {
         Self::of_bytes(fields.as_flattened())
     }
 
-    /// One checksum for those of several shards.
+    /// Combines the checksums of several shards.
     pub(crate) fn combine(checksums: &[Self]) -> Self {
         let bytes: Vec<u8> = checksums.iter().flat_map(|c| c.0.to_le_bytes()).collect();
         Self::of_bytes(&bytes)
@@ -97,8 +97,8 @@ pub(crate) async fn require_reached(
     require_kept(app, position, deadline).await
 }
 
-/// Like [`require_reached`], for a resume position that a node issued. That may be the end of a range that a
-/// restore left out.
+/// Like [`require_reached`], but also accepts the end of a range that a restore omitted, where a reader may
+/// resume.
 ///
 /// # Errors
 /// 409 `position-unknown`; 503 when the leader is unreachable.
@@ -111,8 +111,7 @@ pub(crate) async fn require_resumable(
     refuse_gap(app, position, true, deadline).await
 }
 
-/// Refuses a position that lies in the gap of a restore. Reads the log only for one that is older than
-/// this timeline.
+/// Refuses a position that a restore lost. Reads the log only if the position predates this timeline.
 ///
 /// # Errors
 /// 409 `position-unknown`; 503 when the record cannot be read here.
@@ -135,7 +134,7 @@ async fn refuse_gap(
         return Ok(());
     }
     let found = Box::pin(Checksums::new(app).find(position, deadline)).await?;
-    // A reader that has passed a gap holds the gap's last position.
+    // A reader that has skipped a gap resumes from the gap's last position.
     let is_passed = position.number == *found.positions.end();
     if !found.is_gap || (is_passed && (is_of_reader || !found.is_left_out)) {
         return Ok(());
@@ -147,7 +146,7 @@ async fn refuse_gap(
     Err(unknown(app, position, detail))
 }
 
-/// 409 `position-unknown`, unless the position may be valid at the cluster that serves.
+/// 409 `position-unknown`, or 503 if a switch to a standby leaves the position undecided.
 fn unknown(app: &App, position: Position, detail: String) -> Problem {
     undecided(&app.timeline.role(), app.timeline.start()).unwrap_or_else(|| {
         Problem::new(Code::PositionUnknown, detail).with("position", position.to_string())
@@ -192,7 +191,7 @@ pub(crate) async fn may_be_refolded(app: &App, view: &StateView) -> bool {
     !found.is_ok_and(|it| it.revision >= Some(active))
 }
 
-/// The refusal of an id whose checksum is not that of the record at its position.
+/// The 409 for an SSE id whose checksum does not match the record at its position.
 pub(crate) fn other_history(position: Position) -> Problem {
     let detail = format!(
         "the event at position {position} is not the one that the id was issued for: the id comes \
@@ -215,7 +214,7 @@ struct ReadAhead {
     records: VecDeque<Found>,
 }
 
-/// What a lookup keeps of a record.
+/// A record's metadata.
 #[derive(Debug, Clone)]
 struct Found {
     positions: RangeInclusive<u64>,

@@ -33,10 +33,10 @@ pub(crate) const PAGE_WAIT: HeaderName = HeaderName::from_static("phalanx-page-w
 /// The id at which to resume after a page of changes. Between nodes only.
 pub(crate) const RESUME_ID: HeaderName = HeaderName::from_static(RESUME_ID_NAME);
 pub(crate) const RESUME_ID_NAME: &str = "phalanx-place";
-/// See [`queries::ASK`].
+/// Names the member to ask instead; see [`queries::ASK`].
 pub(crate) const ASK: HeaderName = HeaderName::from_static(queries::ASK);
 
-/// Names a view, to select the store, when the request's target names none.
+/// The header that names the view, and thus the store, if the request path does not.
 pub(crate) const SUBJECT: &str = "phalanx-view";
 
 /// Request headers that are forwarded to the member.
@@ -54,7 +54,7 @@ pub(crate) const RELAYED_RESPONSE_HEADERS: [&str; 5] = [
 /// and a member of an earlier release refuses the request instead of answering it unfiltered.
 pub(crate) const FILTER_SEPARATOR: char = ' ';
 
-/// The largest answer: a page of rows ends soon after 4 MiB.
+/// The response size limit; generous, since pages end soon after 4 MiB.
 pub(crate) const MAX_ANSWER: usize = 32 << 20;
 
 /// Marks a request that another member forwarded, with its time budget.
@@ -85,7 +85,6 @@ impl Forwarded {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct InProcess;
 
-/// Whether the in-process client made a request.
 pub(crate) fn is_in_process(parts: &request::Parts) -> bool {
     parts.extensions.get::<InProcess>().is_some()
 }
@@ -126,13 +125,13 @@ pub(crate) fn forward_target(
     })
 }
 
-/// Any other member, if this node keeps no read models, or not the store of this view.
+/// `Some(Any)` if queries must be forwarded, because this node lacks the view's store.
 pub(crate) fn any_other(app: &App, view: &str) -> Option<QueryTarget> {
     let lacks_all = !app.roles.contains(&Role::Query) && !app.views.has_stores();
     (lacks_all || app.views.is_elsewhere(view)).then_some(QueryTarget::Any)
 }
 
-/// The view or projection that a target is about; empty if it names none.
+/// The view or projection in a request path; empty if there is none.
 pub(crate) fn subject(target: &str) -> Cow<'_, str> {
     let rest = target.strip_prefix("/v1/views/");
     let rest = rest.or_else(|| target.strip_prefix("/v1/projections/"));
@@ -140,7 +139,7 @@ pub(crate) fn subject(target: &str) -> Cow<'_, str> {
     name.and_then(decode).unwrap_or_default()
 }
 
-/// Takes the parameter `node` out of the query.
+/// Removes and returns the query parameter `node`.
 fn take_node(parts: &mut request::Parts) -> Result<Option<u64>, Box<Problem>> {
     let mut named = None;
     let mut rest: Vec<&str> = Vec::new();
@@ -190,7 +189,7 @@ pub(crate) fn query_of(app: &App, parts: &request::Parts) -> Query {
     }
 }
 
-/// The row filter that this node, or the member that forwarded the request, has put on it.
+/// The request's row filter, set by this node or the forwarding member.
 pub(crate) fn row_filter(parts: &request::Parts) -> Option<&Arc<RowFilter>> {
     parts.extensions.get()
 }

@@ -31,16 +31,16 @@ const REQUEST_HEADER: &str = "phalanx-sql";
 #[derive(Debug, Serialize, Deserialize)]
 struct SqlRequest {
     query: SqlQuery,
-    /// The views in the statement that the sending node knows.
+    /// The known views that the statement mentions.
     views: Vec<String>,
     after: Vec<Position>,
     wait: Duration,
 }
 
-/// Runs a statement on the node that would serve a page of its views.
+/// Runs a statement on the node that serves its views.
 ///
 /// # Errors
-/// The problems of a page, with `invalid-query` for a statement that is refused.
+/// As for a view query, with `invalid-query` for a refused statement.
 pub(crate) async fn run(
     app: &App,
     query: &SqlQuery,
@@ -98,8 +98,8 @@ pub(crate) async fn run(
     Ok(serde_json::from_slice(&answer.body).map_err(internal)?)
 }
 
-/// The views that a statement may read, all in one store. An exact view name selects the store in preference
-/// to a word that only starts with one, such as a private table.
+/// The views that a statement may read, all in one store. To choose the store, an exact view name beats a
+/// prefix match, such as a view's private table.
 fn views_of(app: &App, query: &SqlQuery) -> Result<Vec<&'static str>, ViewError> {
     let mut views: Vec<&str> = app.served().view_keys.keys().copied().collect();
     views.retain(|view| query.mentions(view));
@@ -135,7 +135,7 @@ async fn run_here(
     for position in &after {
         require_kept(app, *position, deadline).await?;
     }
-    // The wait must end first, to be reported as `view-behind`.
+    // End the wait before the deadline, so that the error is `view-behind`, not a timeout.
     let fresh = Freshness {
         after,
         wait: Forwarded::until(deadline).remaining_wait(fresh.wait),

@@ -83,7 +83,7 @@ impl StreamSlot {
         })
     }
 
-    /// Whether the stream is to end.
+    /// Whether the stream must end.
     pub(crate) fn is_over(&self) -> bool {
         self.is_cut_off || self.end.is_set()
     }

@@ -32,7 +32,7 @@ use crate::routes::operation::{
 };
 use crate::routes::{NodeRole, Permission};
 
-/// A longer `wait` is cut to this.
+/// The cap on `wait`.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
@@ -67,7 +67,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         })
         .access(Permission::Operate, NodeRole::Any)
         .describe(id, Tag::SUBSCRIPTIONS, summary)
-        .details("Leaves out those that are being retried already.")
+        .details("Ignores dead letters that are already being retried.")
         .reply_schema(
             200,
             "The dead letters whose retry has started.",
@@ -260,7 +260,7 @@ struct AckBody {
 }
 
 impl RequestBody for AckBody {
-    const EXPECTED: &str = r#"{"ack_token": "<that of the pull>"}"#;
+    const EXPECTED: &str = r#"{"ack_token": "<from the pull's response>"}"#;
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -285,7 +285,7 @@ pub(crate) fn operations(app: &App) -> Result<&Operations, Problem> {
     outbox.ok_or_else(|| Problem::new(Code::NotFound, "this server runs without an outbox"))
 }
 
-/// A name that is not UTF-8 matches nothing.
+/// Invalid UTF-8 decodes to an empty name, which matches nothing.
 fn decoded(segment: &str) -> Cow<'_, str> {
     decode(segment).unwrap_or_default()
 }

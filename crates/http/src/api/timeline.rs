@@ -1,7 +1,7 @@
 //! The `Phalanx-Timeline` header, which guards against the reuse of sequence numbers and ETags after a restore.
 //!
-//! A client that has seen none is on timeline 0. A standby has its source's sequence numbers, so it stands in for that
-//! timeline, and still accepts it after a planned switch.
+//! No header means timeline 0. A standby has its source's sequence numbers, so it reports the source's timeline, and
+//! still accepts that timeline after a planned switch.
 
 pub(crate) mod inherited;
 pub(crate) mod mode;
@@ -21,7 +21,7 @@ pub(crate) fn announce(app: &App, headers: &mut HeaderMap) {
     let mut timeline = app.timeline.start();
     if app.timeline.mode() == Mode::Standby {
         let role = app.timeline.role();
-        // It may have been promoted between the two reads.
+        // Check again: the standby may just have been promoted.
         if role.mode == Mode::Standby {
             timeline = role.source.unwrap_or(0);
             headers.insert(STANDBY, HeaderValue::from_static("true"));
@@ -66,17 +66,17 @@ fn require_accepted(role: &ClusterRole, timeline: u64, expected: u64) -> Result<
     Err(undecided(role, timeline).unwrap_or_else(|| {
         let detail = format!(
             "the request expects timeline {expected}, and this cluster is on timeline {timeline}: \
-             sequence numbers from there may name other events here"
+             the same sequence number may refer to different events"
         );
         Problem::new(Code::PositionUnknown, detail).with("timeline", timeline)
     }))
 }
 
-/// The 503 to send in place of `position-unknown`, if this node cannot speak for the cluster that serves. The 409 would
-/// make a client drop a session that is still valid there.
+/// The 503 that replaces `position-unknown` on a standby, a sealed cluster, or a node unsure of its promotion. A 409
+/// would make the client drop a session that may still be valid.
 pub(crate) fn undecided(role: &ClusterRole, timeline: u64) -> Option<Problem> {
     let may_be_promoted = timeline >= STANDBY_GAP && !role.is_confirmed;
-    let detail = "this node has not yet learned which timelines its cluster continues";
+    let detail = "this node does not know yet whether its cluster was promoted from a standby";
     mode::refusal(role.mode)
         .or_else(|| may_be_promoted.then(|| Problem::new(Code::NotReady, detail)))
 }

@@ -7,7 +7,7 @@ use crate::api::timeline::mode;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// Whether a request that began at this time may have been checked against outdated modules.
+/// Whether a request that began at `since` may have been checked against outdated modules.
 pub(crate) async fn may_be_behind(app: &App, since: Instant) -> bool {
     match &app.modules {
         Some(modules) => Box::pin(modules.may_be_behind(since)).await,
@@ -17,11 +17,11 @@ pub(crate) async fn may_be_behind(app: &App, since: Instant) -> bool {
 
 pub(crate) fn not_ready() -> Problem {
     let detail =
-        "this node has yet to load the cluster's modules, or cannot tell whether it has them";
+        "this node has yet to load the cluster's modules, or cannot confirm that they are current";
     Problem::new(Code::NotReady, detail)
 }
 
-/// The problem, or a 503 if the cluster's modules may allow what it refuses.
+/// Returns `problem`, or a 503 if outdated modules on this node may have caused it.
 pub(crate) async fn unless_behind(
     app: &App,
     since: Instant,

@@ -16,15 +16,15 @@ use phalanx_actors::replay::fold;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Omitted {
     pub claims: i64,
-    /// Scheduled commands included.
+    /// Pending timers, including scheduled commands.
     pub timers: i64,
-    /// Commands of effects that have no outcome yet.
+    /// Undelivered commands of effects.
     pub commands: i64,
-    /// Erased aggregates, whose ids an imported cluster would accept.
+    /// Erased aggregates, whose ids become usable again after an import.
     pub erasures: i64,
     /// Whether a page came from a release that does not count erasures.
     pub may_lack_erasures: bool,
-    /// Commands of inboxes, which an imported cluster would apply again.
+    /// Idempotency keys of inbox commands, without which a redelivery applies twice.
     pub inbox_keys: i64,
 }
 
@@ -53,7 +53,7 @@ impl Omitted {
         self.erasures += i64::from(record.first_sequence == 1 && !is_hidden_type);
     }
 
-    /// Counts a record's inbox key and claim.
+    /// Updates `inbox_keys` and `claims` from a record.
     pub(super) fn count(&mut self, record: &Record) {
         self.inbox_keys += i64::from(has_inbox_key(record));
         // A claim's events alternate between taking and releasing it, so it is held after an odd number.
@@ -75,7 +75,8 @@ fn has_inbox_key(record: &Record) -> bool {
         && RecordView::open(&record.bytes).is_ok_and(|it| it.head.key.starts_with("inbox "))
 }
 
-/// Whether this is an inbox's claim of a signature or of a transaction's home, which is never released.
+/// Whether an inbox owns this claim, to pin a signature or a transaction's key holder. Such claims are never
+/// released.
 fn is_signature(claim: &Record) -> bool {
     let events = RecordView::open(&claim.bytes).and_then(|it| fold::decode_events::<Claim>(&it));
     events.is_ok_and(|events| {
@@ -113,7 +114,7 @@ impl fmt::Display for Omitted {
 #[derive(Debug, Default)]
 pub struct OmittedCounter {
     counted: Omitted,
-    /// With its name, if the effect is a timer.
+    /// Maps each pending effect to its timer name, if any.
     pending: HashMap<EffectId, Option<String>>,
     timers: HashMap<(StreamName, String), EffectId>,
 }

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 pub(crate) struct EndSignal {
     stop_signal: watch::Receiver<bool>,
     mode: watch::Receiver<Mode>,
-    /// `None` if the cluster was sealed after the request's admission.
+    /// The cluster's mode when the stream opened; `None` if already sealed, which ends the stream.
     opened_in: Option<Mode>,
 }
 

@@ -11,14 +11,13 @@ use crate::routes::operation::{header, query, string};
 
 /// The query parameter that stands for `Last-Event-ID`.
 const ID_PARAMETER: &str = "lastEventId";
-/// The same, as npm's `eventsource-polyfill` sends it.
+/// `Last-Event-ID` as npm's `eventsource-polyfill` sends it.
 const ID_ALIAS: &str = "evs_last_event_id";
 const CHECKPOINTS: &str = "checkpoints";
-/// Added by polyfills of `EventSource` on their own, and ignored: a cache buster, and hints for the
-/// buffers of old browsers.
+/// Ignored parameters that `EventSource` polyfills add: a cache buster, and buffering hints for old
+/// browsers.
 const POLYFILL_PARAMETERS: [&str; 4] = ["r", "padding", "evs_preamble", "evs_buffer_size_limit"];
 
-/// Whether polyfills add this query parameter on their own.
 pub(crate) fn is_polyfill_parameter(name: &str) -> bool {
     POLYFILL_PARAMETERS.contains(&name)
 }
@@ -45,7 +44,7 @@ pub(crate) fn resume_parameters() -> [Value; 3] {
 #[derive(Debug)]
 pub(crate) struct Options<'a> {
     pub(crate) last_event_id: Option<LastEventId>,
-    /// Whether an id without an event of its own is sent as a message with data.
+    /// Whether to send `checkpoint` messages instead of bare `id` lines.
     pub(crate) checkpoints: bool,
     /// The other `name=value` pairs of the query, still encoded.
     others: Vec<&'a str>,
@@ -105,8 +104,8 @@ impl<'a> Options<'a> {
         })
     }
 
-    /// The query without these options, for a route whose parameter names are chosen by users and may
-    /// equal those of a polyfill.
+    /// The query without these options. Polyfill parameters remain, since a view's column may have the
+    /// same name.
     pub(crate) fn other_parameters(&self) -> String {
         self.others.join("&")
     }

@@ -69,7 +69,7 @@ fn describe(publication: &PublicationDefinition) -> Value {
     })
 }
 
-/// What the `dataschema` of a public event points to.
+/// Serves a public event's `dataschema`.
 async fn schema(State(app): AppState, Segments(names): Segments<3>, _: NoQuery) -> Answered {
     let [publication, event, version] = names.each_ref().map(|name| decoded(name));
     let publications = operations(&app)?.publications();
@@ -96,7 +96,8 @@ async fn schema(State(app): AppState, Segments(names): Segments<3>, _: NoQuery) 
     Ok(typed(StatusCode::OK, SCHEMA_JSON, schema.to_string()))
 }
 
-/// A build has only its own version's schema. Versions only add, so without `required` it fits the earlier ones too.
+/// Derives an earlier version's schema from the current one by dropping `required`. This works because versions only
+/// add fields.
 fn make_fields_optional(schema: &mut Value) {
     if let Ok(schema) = <&mut Schema>::try_from(schema) {
         RecursiveTransform(|part: &mut Schema| drop(part.remove("required"))).transform(schema);

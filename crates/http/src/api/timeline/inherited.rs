@@ -1,7 +1,7 @@
-//! Translates the positions that clients got from a predecessor: a cluster that this one has replaced by a planned switch.
+//! Translates inherited positions: those issued by a predecessor cluster, before a planned switch to this one.
 //!
-//! The events have new positions here, so an inherited position stands for everything that was copied.
-//! Invariant: a position that may have been lost is left as it is, for the caller to refuse.
+//! Copied events have new positions, so an inherited position maps to the end of the copied events in every shard.
+//! Invariant: a position that may have been lost is left unchanged, for the caller to refuse.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use super::undecided;
 use crate::api::app::App;
 use crate::response::problem::Problem;
 
-/// For this long after a switch, every `after` also covers the copy. A client that keeps the highest position of each
-/// shard overwrites an inherited one with its first write here.
+/// For this long after a switch, every `after` also waits for all copied events. Clients keep one position per shard,
+/// so their first write here replaces the old cluster's position.
 const OVERLAP_US: i64 = 60_000_000;
 
-/// The positions of this log that a read must reflect for `after`.
+/// Translates `after` into positions of this cluster's log.
 ///
 /// # Errors
-/// 503 for a position from before this timeline, while the node cannot tell whether it is inherited.
+/// 503 for a position from before this timeline, until the node knows its predecessor clusters.
 pub(crate) fn translate(app: &App, after: Vec<Position>) -> Result<Vec<Position>, Problem> {
     let start = app.timeline.start();
     if start < STANDBY_GAP || after.is_empty() {
@@ -44,11 +44,11 @@ pub(crate) fn for_fresh_read(
         let role = app.timeline.role();
         require_decided(&role, start, &[after])?;
         match &role.promotion {
-            // A shard serves only once it has its whole copy.
+            // Nothing to wait for: a shard serves only after copying all events.
             Some(promotion) if is_inherited(promotion, after) => {
                 return Ok(Some(Position { shard, number: 0 }));
             }
-            // The aggregate may have changed shards. The caller refuses the position as lost, not as invalid.
+            // The aggregate may have changed shards, so let the caller report a lost position, not a wrong shard.
             Some(_) if after.shard < app.router.shards() => return Ok(Some(after)),
             _ => {}
         }
@@ -56,7 +56,7 @@ pub(crate) fn for_fresh_read(
     Ok((after.shard == shard).then_some(after))
 }
 
-/// Decides from one snapshot of the role, which a promotion may replace at any time.
+/// Uses one snapshot of the cluster's role, since a promotion may change it at any time.
 fn translate_as(
     role: &ClusterRole,
     start: u64,
@@ -91,7 +91,7 @@ fn require_decided(role: &ClusterRole, start: u64, after: &[Position]) -> Result
     Ok(())
 }
 
-/// Whether the position is from before the timeline. The end of the gap is not: it is the head of a new log.
+/// Whether the position predates this timeline. `start - 1` does not: it is the head of a new log.
 fn is_before(start: u64, position: Position) -> bool {
     (1..start.saturating_sub(1)).contains(&position.number)
 }
@@ -116,7 +116,8 @@ pub(super) mod tests {
     const ENDS: [(ShardId, u64); 2] = [(0, START + 10), (1, START + 20)];
     const LATER_US: i64 = OVERLAP_US + 1;
 
-    /// The role of two shards that were promoted at time 0. Each predecessor has one shard: its timeline and its seal.
+    /// A two-shard cluster promoted at time 0. Each predecessor has one shard, and is given as (timeline, seal
+    /// position).
     pub(crate) fn promoted(predecessors: &[(u64, u64)]) -> ClusterRole {
         let predecessor = |&(timeline, seal): &(u64, u64)| Predecessor {
             timeline,

@@ -29,12 +29,12 @@ pub(crate) fn check(app: &App, rules: &Rules) -> Result<(), Problem> {
     }
 }
 
-/// For commands and fresh reads.
+/// Refuses a command or fresh read on a standby or a sealed cluster.
 pub(crate) fn require_serving(app: &App) -> Result<(), Problem> {
     refusal(app.timeline.mode()).map_or(Ok(()), Err)
 }
 
-/// For the reads that a standby serves too, except during its first copy and a planned switch.
+/// Refuses a read on a sealed cluster, or on a standby during its initial copy or a planned switch.
 pub(crate) fn require_readable(app: &App) -> Result<(), Problem> {
     match app.timeline.mode() {
         Mode::Standby if app.timeline.is_standby_readable() => Ok(()),
@@ -42,7 +42,7 @@ pub(crate) fn require_readable(app: &App) -> Result<(), Problem> {
     }
 }
 
-/// Whether the endpoint shows or changes what aggregates hold, or deploys their code.
+/// Whether the endpoint reads or writes aggregate data, or deploys code.
 fn uses_data(rules: &Rules) -> bool {
     match rules.permission {
         Permission::Deploy | Permission::SomeDeploy => !rules.is_read_only,
@@ -51,7 +51,7 @@ fn uses_data(rules: &Rules) -> bool {
     }
 }
 
-/// Fresh reads are refused later: by the `State` handler, or by the typed client in a `Route`.
+/// `State` and `Route` endpoints pass here, and refuse fresh reads themselves.
 fn is_served_by_standby(rules: &Rules) -> bool {
     matches!(
         rules.role,
@@ -66,7 +66,7 @@ fn is_served_by_standby(rules: &Rules) -> bool {
 mod tests {
     use super::*;
 
-    /// Whether a standby, and whether a sealed cluster, admits the endpoint.
+    /// Whether the endpoint is admitted by (a standby, a sealed cluster).
     fn admitted(line: &str) -> (bool, bool) {
         let mut endpoints = crate::api::endpoints();
         let found = endpoints.find(|it| format!("{} {}", it.method, it.rules.template) == line);
