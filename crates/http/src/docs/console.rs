@@ -12,7 +12,7 @@ use crate::response::problem::Problem;
 use crate::response::{Answered, Reply, typed};
 
 const PAGE: &str = include_str!("console/index.html");
-/// The hash is that of the page's one inline script.
+/// The Content Security Policy. The hash allows the page's inline script.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; style-src 'self'; \
      script-src 'self' 'sha256-jfd2IyaL+APSfaHo0C3GMh1EhgzEwld3uX35E7Jjlrs='; \

@@ -12,7 +12,7 @@ import { may, serves, session } from "./session.js";
 const MAX_VIEW_LAG_S = 10;
 const MAX_DELIVERY_LAG_S = 60;
 const MAX_REPLICA_LAG_ENTRIES = 10_000;
-/** Findings of the doctor that the checks below report sooner. */
+/** Doctor findings to skip, because this file detects them sooner. */
 const CHECKED_HERE = ["member-down", "quorum-lost", "disk-full", "sink-failing", "call-failing"];
 
 /** @param {Member | undefined} member */
@@ -20,7 +20,7 @@ export function isUp(member) {
   return member?.state === "this" || member?.state === "connected";
 }
 
-/** Whether its leader and a majority of its voters are up. @param {Shard} shard @param {Member[]} members */
+/** Whether a shard's leader and a majority of its voters are up. @param {Shard} shard @param {Member[]} members */
 export function isLed(shard, members) {
   const up = members.filter(isUp).map((member) => member.id);
   return up.some((id) => id === shard.leader) && 2 * shard.voters.filter((id) => up.includes(id)).length > shard.voters.length;

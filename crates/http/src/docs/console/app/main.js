@@ -80,7 +80,7 @@ function icon(outline) {
   return svg("svg", { class: "icon", viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d: outline }));
 }
 
-/** Shows the verdict in the frame and on the browser's tab. */
+/** Shows the cluster's health in the sidebar and the browser tab. */
 function showHealth() {
   const { tone, title } = verdict();
   patch(health, h("a", { class: `badge ${tone}`, href: "#/" }, title));
@@ -123,7 +123,7 @@ function openView() {
 
 /** Brings the open view up to date after a deployment, unless that would discard the user's work. @param {AbortSignal} signal */
 async function followDeployments(signal) {
-  // The verdict already reports a node that does not answer.
+  // Ignore errors: the health badge already reports an unreachable node.
   if (!(await refresh().catch(() => false)) || signal.aborted) return;
   if (!showNavigation()?.showsTypes) return;
   if (isTouched) main.prepend(outdated);
@@ -155,7 +155,7 @@ function frame() {
       h("footer", {},
         h("span", { title: roles.join(", ") }, principal && [h("strong", {}, principal), " on "], `node ${session.node}`),
         h("span", {}, `Times in ${zone(new Date())}`),
-        // A link cannot carry a token.
+        // With authentication, omit the docs link, which could not send the token.
         session.needsToken ? leave : h("a", { href: "docs" }, "API reference"))),
     main, toasts);
 }

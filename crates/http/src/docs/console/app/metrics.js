@@ -1,4 +1,4 @@
-// Turns two readings of the members' counters into the rates and the latency of the cluster.
+// Computes the cluster's rates and latency from two samples of the members' counters.
 
 /** @import { Activity, NodeActivity } from "../lib/types.js" */
 /** @typedef {Activity & {time: number}} Reading */
@@ -21,7 +21,7 @@ function added(pairs, counter) {
   return pairs.reduce((sum, [before, now]) => sum + counter(now) - counter(before), 0);
 }
 
-/** Rates across members that are in both readings and have not restarted; null if none. @param {Reading} before @param {Reading} now */
+/** Rates across members that are in both samples and have not restarted; null if none. @param {Reading} before @param {Reading} now */
 export function rates(before, now) {
   const seconds = (now.time - before.time) / 1000;
   /** @type {[NodeActivity, NodeActivity][]} */

@@ -1,4 +1,4 @@
-// Polls the node for as long as the console is open, so that the verdict and the charts outlive a change of view.
+// Polls the node while the console is open, so that health and charts survive navigation.
 
 import { ApiError, describe, send } from "../lib/api.js";
 import { WINDOW_MS } from "../lib/chart.js";
@@ -29,7 +29,7 @@ const MAX_MOVES = 8;
  * @property {{findings: Finding[]}} [health]
  */
 
-/** Fires `update` after each round. */
+/** Fires `update` after each poll. */
 export const monitor = Object.assign(new EventTarget(), {
   /** The latest responses. @type {Status} */
   status: {},
@@ -60,7 +60,7 @@ async function read(target) {
 
 /** @returns {Promise<Reading>} */
 async function readActivity() {
-  // Use the request time: a hung member delays the response, but not the others' readings.
+  // Use the request time: a hung member delays the response, but the others are sampled immediately.
   const time = Date.now();
   return { time, .../** @type {Activity} */ (parse(await read("/v1/cluster/activity"))) };
 }
@@ -79,7 +79,7 @@ async function update(part, target) {
   }
 }
 
-/** Updates a part, or clears it unless the cluster serves. @param {keyof Status} part @param {string} target */
+/** Polls `status[part]`, or clears it on a standby or a sealed cluster. @param {keyof Status} part @param {string} target */
 async function updateIfServing(part, target) {
   if (!idleMode()) await update(part, target);
   if (!idleMode()) return;
@@ -130,7 +130,7 @@ export function startMonitor(signal) {
       ]),
     ]);
     recordMoves(leaders);
-    // Rounds that follow a user's action are too close together for a rate.
+    // A user action triggers extra polls, too close together to compute a rate.
     if (!before || !now || now.time - before.time >= 1000) {
       recordSample(before, now);
       before = now;
@@ -139,7 +139,7 @@ export function startMonitor(signal) {
   });
   if (!may("operate")) return;
   poll(signal, async () => {
-    // One at a time: without a quorum each waits, and a browser has six connections.
+    // Sequential: without a quorum these requests hang, and would exhaust the browser's six connections.
     if (serves("/v1/doctor")) await update("health", "/v1/doctor?health_only=true");
     if (serves("/v1/effects")) await updateIfServing("effects", "/v1/effects?state=parked&limit=1");
     if (serves("/v1/calls")) await updateIfServing("calls", "/v1/calls");

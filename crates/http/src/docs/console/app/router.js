@@ -1,4 +1,4 @@
-// View URLs. Routes live in the fragment, so they work under any path prefix.
+// The URLs of console pages. Routes live in the fragment, so they work under any path prefix.
 
 /** @typedef {Record<string, string | number | null | undefined>} Query */
 

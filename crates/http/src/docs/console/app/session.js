@@ -26,7 +26,7 @@ export const session = {
   api: { paths: {}, components: { schemas: {} } },
 };
 
-/** The types and changed views when the OpenAPI document was last fetched. The document is too large to poll. */
+/** Tells when to refetch the OpenAPI document, which is too large to poll. */
 let fingerprint = "";
 /** Views whose columns differ from the OpenAPI document, which `/v1/types` does not reveal. @type {Map<string, string>} */
 const changedViews = new Map();
@@ -59,7 +59,7 @@ export async function refresh() {
   return differs;
 }
 
-/** The parts of each permission of a kind, without its conditions, which the node applies. @param {string} kind */
+/** The user's permissions of one kind, split at `/`. Conditions are left to the node. @param {string} kind */
 function granted(kind) {
   const { permissions, unbound = [] } = session.caller;
   const usable = permissions.filter((grant) => !unbound.some(({ permission }) => permission === grant));
@@ -93,7 +93,7 @@ function covers(part, value) {
 }
 
 /**
- * Whether a permission is granted, as in `may("read", type, id)`. A null part asks for any value, "*" for all.
+ * Whether a permission is granted, as in `may("read", type, id)`. Null means at least one value, and "*" every value.
  * @param {string} kind @param {(string | null)[]} wanted
  */
 export function may(kind, ...wanted) {

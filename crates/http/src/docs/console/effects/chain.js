@@ -1,8 +1,8 @@
-// Finds the steps of a saga: its events, and the commands that stored none.
+// Finds the steps of a saga: its events, and the commands that stored no event.
 //
-// There is no index by correlation id. The chain is found by following causation ids, by reading forward in each
-// aggregate that they name, and by asking for the commands that its events sent. The other events of a
-// transaction are its neighbours in the log with the same timestamp.
+// There is no index by correlation id. So this follows causation ids, reads forward in each aggregate found, and
+// fetches the commands that those events sent. A transaction's other events are nearby in the log, with the same
+// timestamp.
 
 import { may, maySearch, typeNamed } from "../app/session.js";
 import { call, path } from "../lib/api.js";
@@ -52,7 +52,7 @@ class Chain {
   wanted = new Set();
   /** The event ids already requested. @type {Set<string>} */
   asked = new Set();
-  /** The aggregates whose events were stored together with the first cause. @type {string[]} */
+  /** The aggregates whose events share a transaction with the chain's first event. @type {string[]} */
   participants = [];
   isPartial = false;
 
@@ -74,7 +74,7 @@ class Chain {
       this.asked.add(eventId);
       /** @type {CloudEvent[]} */
       const events = await call(path`/v1/aggregates/${type}/${id}/events?from_sequence=${sequence}&limit=${MAX_EVENTS}`).catch((error) =>
-        // A client's idempotency key may look like an event's id.
+        // The causation id may be a client's idempotency key that only resembles an event id.
         (error.status === 404 || error.status === 400 ? [] : Promise.reject(error)));
       this.isPartial ||= events.length >= MAX_EVENTS && events.at(-1)?.correlationid === this.correlation;
       for (const event of events.filter((one) => one.correlationid === this.correlation)) {
@@ -100,7 +100,7 @@ class Chain {
     this.participants = [...new Set(together.map(aggregateOf))];
   }
 
-  /** One response covers all of an event's consequences, up to a timer. */
+  /** Fetches the saga steps. One response covers an event's consequences, excluding timers. */
   async readSteps() {
     const covered = new Set();
     let sagas = 0;

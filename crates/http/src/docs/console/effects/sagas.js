@@ -14,7 +14,7 @@ const STATUSES = {
   parked: ["bad", "parked"],
   rejected: ["warn", "a step was rejected"],
   done: ["good", "done"],
-  unknown: ["quiet", "too long to tell"],
+  unknown: ["quiet", "too many steps to check"],
 };
 
 /** @param {SagaSummary[]} sagas */
@@ -36,7 +36,7 @@ export function sagasView(page) {
   const choices = Object.entries(STATUSES).map(([status, [, text]]) => /** @type {[string, string]} */ ([status, text]));
   const statuses = select([["", "Any"], ...choices], page.query.get("status"));
   return [
-    heading("Sagas", "Commands that have set off others, and what became of them."),
+    heading("Sagas", "Commands that triggered other commands, and their outcomes."),
     searchCard(page, {
       title: "Find sagas",
       route: "/v1/sagas",

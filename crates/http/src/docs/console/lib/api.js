@@ -44,7 +44,7 @@ export function setToken(value) {
     if (value) sessionStorage.setItem(TOKEN_KEY, value);
     else sessionStorage.removeItem(TOKEN_KEY);
   } catch {
-    // As above.
+    // Storage is blocked; the token stays in memory.
   }
 }
 

@@ -7,7 +7,7 @@ import { duration } from "./format.js";
 
 export const WINDOW_MS = 300_000;
 const MIN_WINDOW_MS = 30_000;
-/** Samples that are further apart are not joined: nothing is known of the time between. */
+/** A longer gap between samples breaks the line. */
 const MAX_GAP_MS = 15_000;
 const [WIDTH, HEIGHT] = [300, 70];
 

@@ -37,7 +37,7 @@ export function replace(parent, ...children) {
 
 /**
  * Makes an element's content equal to `children` in place, so that focus, selection and scroll positions
- * survive a refresh. Of event handlers only `onclick` is carried over, so forms do not belong in it.
+ * survive a refresh. Only `onclick` handlers are updated, so do not use this for forms.
  * @param {Element} parent @param {Children} children
  */
 export function patch(parent, ...children) {
@@ -52,7 +52,7 @@ export function patch(parent, ...children) {
   for (const surplus of old.slice(fresh.length)) surplus.remove();
 }
 
-// Set by the user or by a running action, not by the data.
+// Attributes that a refresh preserves, because the user or a running action set them.
 const TRANSIENT = new Set(["open", "aria-busy"]);
 
 /** @param {Element} present @param {Element} fresh */

@@ -1,4 +1,4 @@
-// Buttons that act: confirmation before, one request at a time, and a message afterwards.
+// Action buttons, with a confirmation dialog, one request at a time, and a result message.
 
 import { describe } from "./api.js";
 import { h, replace } from "./dom.js";
@@ -13,7 +13,7 @@ const ERROR_TOAST_MS = 20_000;
 
 export const toasts = h("div", { class: "toasts", "aria-live": "polite" });
 
-/** Shows a message in place of the last one, which it may contradict. @param {Tone} tone @param {string} text */
+/** Shows a message, replacing the previous and possibly outdated one. @param {Tone} tone @param {string} text */
 export function toast(tone, text) {
   const element = h("div", { class: `notice ${tone}` }, text);
   replace(toasts, element);
@@ -42,7 +42,7 @@ export function confirm({ title, text, verb, refusal = "Cancel" }) {
 /**
  * A button that runs `work` and shows the message that it returns, or its error.
  * @param {string} label @param {() => Promise<string>} work
- * @param {{ask?: Question, className?: string, name?: string}} [options] `name` is read out in place of the label.
+ * @param {{ask?: Question, className?: string, name?: string}} [options] `name` is the label for screen readers.
  */
 export function action(label, work, { ask, className, name } = {}) {
   const button = h("button", { type: "button", class: className, "aria-label": name, title: name }, label);

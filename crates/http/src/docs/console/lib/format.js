@@ -39,7 +39,7 @@ export function amount(cents) {
 export function clock(time) {
   const date = new Date(time);
   const isToday = date.toDateString() === new Date().toDateString();
-  // Swedish notation is ISO 8601.
+  // The Swedish locale gives ISO 8601.
   return isToday ? date.toLocaleTimeString("sv") : date.toLocaleString("sv");
 }
 

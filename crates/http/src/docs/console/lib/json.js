@@ -8,7 +8,7 @@ export function randomHex() {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
-// A large integer passes through the built-in parser as a string with this prefix, which no data has.
+// Large integers pass through the built-in parser as strings with this random prefix.
 const MARK = randomHex();
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 const MARKED = new RegExp(`"${MARK}(-?\\d+)"`, "g");

@@ -8,7 +8,7 @@ import { leaves, pair, stringify } from "./json.js";
 /** @import { Pair } from "./json.js" */
 
 const MAX_INLINE_FIELDS = 8;
-/** Longer id parts are elided in the middle. Ids that begin with a time or prefix differ in the tail. */
+/** Long id segments are elided in the middle, because ids often differ only at the end. */
 const [MAX_ID_PART, ID_HEAD, ID_TAIL] = [24, 6, 6];
 /** Text without spaces that has a UUID or a digest in it. */
 const GENERATED_ID = /^(?=[!-~]{32,300}$).*[\da-f-]{32}/i;
@@ -39,7 +39,7 @@ function isInteger(value) {
   return typeof value === "bigint" || Number.isInteger(value);
 }
 
-/** A value. An integer whose name ends in `_cents` also appears as an amount. @param {Json | undefined} value @param {string} [name] */
+/** Renders a value. An integer whose name ends in `_cents` also appears as an amount. @param {Json | undefined} value @param {string} [name] */
 export function scalar(value, name = "") {
   if (value === undefined) return h("span", { class: "quiet" }, "–");
   if (typeof value === "string" && GENERATED_ID.test(value)) return h("span", { class: "id" }, identifier(value));
@@ -79,7 +79,7 @@ export function difference(before, after) {
     one.before !== undefined && [scalar(one.before), " → "], scalar(one.after), " ", delta(one))));
 }
 
-/** A state, with the fields marked that differ from `before`. @param {Json} state @param {Json} [before] */
+/** Renders a state, highlighting fields that differ from `before`. @param {Json} state @param {Json} [before] */
 export function fields(state, before = state) {
   const present = pair(before, state).filter((one) => one.after !== undefined);
   return h("dl", { class: "fields" }, present.map((one) =>

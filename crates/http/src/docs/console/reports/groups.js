@@ -1,4 +1,4 @@
-// A view's rows in groups: the form that asks for them, their charts and their table.
+// Grouped queries of a view: form, charts and table.
 
 import { go, withQuery } from "../app/router.js";
 import { session } from "../app/session.js";

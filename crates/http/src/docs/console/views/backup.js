@@ -17,7 +17,7 @@ import { badge, card, empty, heading, notice, stats, table } from "../lib/widget
  */
 
 const MAX_ERRORS = 3;
-/** As in the doctor and the alerts. */
+/** Matches the doctor's and the alerts' threshold. */
 const MAX_SILENCE_S = 300;
 
 /** @param {Progress} progress */
@@ -31,7 +31,7 @@ function lagOf({ state, lag_seconds: seconds }) {
   return seconds === null ? "unknown" : duration(seconds);
 }
 
-/** The cluster as a standby, and as the source of others. */
+/** Renders this cluster's standby status, and its own standbys. */
 async function drawStandby() {
   /** @type {Switch} */
   const status = await call("/v1/standby");
@@ -59,7 +59,7 @@ async function draw() {
   if (backup.drill) return card("Store", null, empty("The backup is off", ["This cluster comes from ", h("code", {}, "restore --drill"), "."]));
   if (!backup.lag && idleMode() === "standby") return card("Store", null, empty("The backup is off", "A standby's own backup begins at its promotion."));
   if (!backup.lag) return card("Store", null, empty("The backup is off", ["Set ", h("code", {}, "[backup] url"), " on every node to turn it on."]));
-  // Shards usually fail for one reason.
+  // Deduplicate: shards usually share one error.
   const errors = [...new Set(backup.shards.flatMap((shard) => shard.error ?? []))].slice(0, MAX_ERRORS);
   return [
     card("Store", h("span", { class: "text" }, backup.url), stats([
@@ -73,6 +73,6 @@ async function draw() {
 
 /** @param {Page} page */
 export function backupView({ signal }) {
-  return [heading("Backup", "The lag is what a loss of all disks would lose now."), live(signal, draw).element,
+  return [heading("Backup", "The lag shows what would be lost if all disks failed now."), live(signal, draw).element,
     serves("/v1/standby") && live(signal, drawStandby).element];
 }

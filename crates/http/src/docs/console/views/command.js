@@ -13,7 +13,7 @@ import { card, failure, field, form, notice, select } from "../lib/widgets.js";
 /** @import { Json, Variant } from "../lib/types.js" */
 /** @import { AggregatePage } from "./aggregate.js" */
 /** @typedef {{sequence_number: number, events: {type: string, data?: Json}[]}} Reply */
-/** @typedef {{stored: string | null, lines: Child}} Summary `stored` continues the word "Stored", and is null without events. */
+/** @typedef {{stored: string | null, lines: Child}} Summary `stored` is appended to "Stored"; null without events. */
 
 /** The same command within this time of its reply counts as the same submission. */
 const REPEAT_MS = 1000;

@@ -26,7 +26,7 @@ export function deadLetters(owner, letters, total, attemptAll) {
     const text = `Event ${letter.sequence_number} of ${name} is left out, and its later events are handled without it.`;
     return [
       aggregateLink(name, letter.sequence_number), `${letter.event_type ?? "unreadable"} (${letter.sequence_number})`,
-      [letter.provisional && badge("warn", "retried by itself"), h("div", { class: "reason" }, letter.reason)], letter.attempts, time(letter.parked_at),
+      [letter.provisional && badge("warn", "auto-retry"), h("div", { class: "reason" }, letter.reason)], letter.attempts, time(letter.parked_at),
       letter.state === "retrying" ? badge("info", "retrying") : h("div", { class: "actions end" },
         action("Retry", attempt("retry")), action("Skip", attempt("skip"), { ask: { title: "Skip this event?", text, verb: "Skip" } })),
     ];

@@ -13,13 +13,13 @@ import { badge, card, heading, notice, stats, table } from "../lib/widgets.js";
 /** @typedef {{state: "erased" | "purged", waiting_for: string[]}} Erasure */
 /** @typedef {{erased: number, due: number, blocked: number, shards: number, shards_purged: number, waiting_for: string[], views_to_rebuild?: Record<string, number[]>}} Purges */
 
-/** By the first word of an entry of `waiting_for`. @type {Record<string, string>} */
+/** Explanations of `waiting_for` entries, by their first word. @type {Record<string, string>} */
 const OBSTACLES = {
   purge: "No purge has covered it yet.",
   effects: "An effect of an erased aggregate is pending or parked.",
   node: "This member is still at work, or does not answer.",
   backup: "The backup still holds the data, perhaps as old versions, or does not answer.",
-  timeline: "The backup has this folder of another timeline. Delete it.",
+  timeline: "This backup folder belongs to another timeline. Delete it.",
 };
 
 /** Null if the aggregate is not erased. @param {string} target @returns {Promise<Erasure | null>} */
@@ -39,7 +39,7 @@ function eraseButton({ type, id, target }) {
     /** @type {{outcome?: {rejections: string[]}}} */
     const { outcome } = await post(`${target}/erase?wait=5s`);
     if (outcome?.rejections.includes("erasure-refused")) {
-      throw new Error(`${name} is erased, but an aggregate of its cascade has refused its own erasure.`);
+      throw new Error(`${name} is erased, but a dependent aggregate has refused its own erasure.`);
     }
     return `${name} is erased.`;
   };

@@ -20,7 +20,7 @@ const MAX_SHOWN = 100;
 const REDRAW_MS = 400;
 const MAX_SHARDS_WITH_BACKLOG = 64;
 
-/** Positions a little before the end of each shard, so that a quiet cluster shows its last events. Only operators can read them. */
+/** Positions just before each shard's end, so that a quiet cluster shows recent events. Non-operators get "now". */
 async function recentPositions() {
   /** @type {Projections | null} */
   const status = may("operate") ? await call("/v1/projections").catch(() => null) : null;
@@ -112,7 +112,7 @@ function tailCard({ query, signal }) {
         received += 1;
         isDirty = true;
         if (!matches(event)) return;
-        // Shards arrive independently of each other.
+        // Insert by time, since shards deliver events independently.
         const key = sortKey(event);
         kept.splice(kept.findLastIndex((one) => one.key <= key) + 1, 0, { key, event });
         if (kept.length > MAX_KEPT) kept.shift();

@@ -28,7 +28,7 @@ import { alarm, badge, card, empty, heading, notice, stats, table, tabs, time } 
  */
 
 const LOG_ENTRIES = 100;
-/** A longer source is usually a bundle, mostly of libraries. */
+/** Longer sources, usually bundled libraries, are not displayed. */
 const MAX_SOURCE_CHARACTERS = 100_000;
 /** @type {Record<string, Tone>} */
 const TONES = { done: "good", unknown: "warn", warn: "warn", error: "bad", failure: "bad" };
@@ -43,7 +43,7 @@ function links(names, addressOf) {
   }));
 }
 
-/** Its aggregates, views and publications, with links to those that the user may open. @param {Module} module */
+/** A module's aggregates, views and publications, linked where permitted. @param {Module} module */
 function contents({ aggregates, views, publications }) {
   return [
     links(aggregates, (name) => typeNamed(name) && mayOpen(name, null) && href(["aggregates", name])),
@@ -102,7 +102,7 @@ function uniqueCard({ aggregate_type: type, takes_values: takesValues, unfinishe
   const rows = [...duplicates.map(({ unique, ids }) => [linked(ids), `have the same ${unique}`]),
     ...unreadable.map((id) => [linked([id]), "its values cannot be computed"])];
   return card(`Unique values of ${type}`, takesValues && !shards.length ? badge(rows.length ? "warn" : "good", "done") : badge("info", "running"),
-    !takesValues && notice("warn", "Commands that gain a value get 503 until all aggregates are checked."),
+    !takesValues && notice("warn", "Commands that set a new unique value get 503 until all aggregates are checked."),
     stats([["Aggregates checked", checked], ["Findings", alarm(rows.length)]]),
     rows.length > 0 && table(["Aggregates", "Finding"], rows),
     hasMore && notice("warn", "More appear as these are fixed."));
@@ -128,7 +128,7 @@ function stateChanges({ aggregate_type: type, compared, changed, fields }) {
   return [`Sampled states of ${type}: ${changed} of ${compared} differ.`, ...lines].join("\n");
 }
 
-/** A paragraph for each entry. @param {Plan} plan */
+/** Describes a deployment plan, in paragraphs. @param {Plan} plan */
 function planText({ states, views, modules, pending }) {
   return [
     ...states.map(stateChanges),
@@ -147,7 +147,7 @@ async function dryRun(target, version) {
     return { tried: await post(`${target}?dry_run=true`, { version }), refolds: false };
   } catch (error) {
     if (!(error instanceof ApiError && error.problem.code === "module-incompatible")) throw error;
-    // Throws unless a refold resolves every incompatibility.
+    // Retry with `refold`, which accepts changed states; other incompatibilities still throw.
     return { tried: await post(`${target}?refold=true&dry_run=true`, { version }), refolds: true };
   }
 }
@@ -158,7 +158,7 @@ function activation(name, version) {
   return action(`Activate version ${version}`, async () => {
     const { tried: { plan, warnings }, refolds } = await dryRun(target, version);
     const effect = refolds
-      ? `That takes a refold, which replaces the present states with those that version ${version} gives for the stored events.`
+      ? `That takes a refold: version ${version} recomputes the current states from the stored events.`
       : "It has passed the checks of a deployment, and will decide every command.";
     const text = h("span", { class: "reason" }, [effect, ...(plan ? planText(plan) : []), ...warnings.map((one) => `Warning: ${one}.`)].join("\n\n"));
     if (!(await confirm({ title: `Activate version ${version} of ${name}?`, text, verb: refolds ? "Refold" : "Activate" }))) return "Nothing was activated.";

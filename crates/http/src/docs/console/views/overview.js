@@ -1,4 +1,4 @@
-// The verdict, the charts and the map of the cluster.
+// The overview page: health, charts and cluster map.
 
 import { verdict } from "../app/health.js";
 import { monitor } from "../app/monitor.js";

@@ -20,7 +20,7 @@ const REFRESH_MS = 5000;
 const OPERATORS = [["", "="], ["[ne]", "≠"], ["[gt]", ">"], ["[gte]", "≥"], ["[lt]", "<"], ["[lte]", "≤"], ["[in]", "one of"], ["[is]", "is"],
   ["[prefix]", "begins with"], ["[has]", "has"], ["[lacks]", "lacks"], ["[search]", "has the words"], ["[match]", "matches"]];
 
-/** The aggregate type whose ids a column holds, by convention: one named after a type, or else `id`. @param {string} view @param {string[]} columns */
+/** Maps id columns to aggregate types, guessing from the names: `account_id`, `account`, or else `id`. @param {string} view @param {string[]} columns */
 function linkedColumns(view, columns) {
   const sources = session.types.filter((type) => type.views.includes(view));
   const linked = new Map(columns.flatMap((column) => {

@@ -14,7 +14,7 @@ import { card, empty, failure, field, form, notice, time } from "../lib/widgets.
  */
 
 const PAGE_SIZE = 50;
-/** Requests for one click. Each reads the logs for about a second. */
+/** The most requests per click. Each reads the logs for about a second. */
 const MAX_REQUESTS = 10;
 const MAX_WARNINGS = 5;
 
@@ -45,7 +45,7 @@ export function searchCard({ query, signal }, { title, route, member, filters, d
   /** @param {T[]} results @param {Found} last */
   async function search(results, last) {
     const [mine, goal, unreadable] = [++run, results.length + PAGE_SIZE, last.unreadable ?? []];
-    // Logs are nearly in time order, so going further back than `since` is left to the user.
+    // Stop at `since`. Logs are only roughly in time order, so the user may search further.
     const isPast = () => Date.parse(last.searched_to ?? "") < Date.parse(asked.since ?? "");
     /** @type {unknown} */
     let error = null;

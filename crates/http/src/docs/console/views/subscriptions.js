@@ -1,4 +1,4 @@
-// Subscriptions with their lag, and the dead letters of one.
+// The subscription list, and each subscription's lag and dead letters.
 
 import { href } from "../app/router.js";
 import { call, path, post } from "../lib/api.js";

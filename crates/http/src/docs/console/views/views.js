@@ -1,4 +1,4 @@
-// The views with the state of their projections, and the operations on one.
+// The list of views, and each projection's status and operations.
 
 import { href } from "../app/router.js";
 import { may, session, viewNames } from "../app/session.js";
@@ -37,7 +37,7 @@ function storeOf({ store = DEFAULT_STORE, moving_to: next }) {
   return next ? `${store}, moving to ${next}` : store;
 }
 
-/** The view's store and the nodes that fill it, as far as the answer names them. @param {Projection} projection */
+/** The view's store and the nodes that write to it, if known. @param {Projection} projection */
 function placement(projection) {
   const [store, shards] = [storeOf(projection), projection.shards];
   const nodes = [...new Set(shards.flatMap(({ node }) => node ?? []))].toSorted((a, b) => a - b);
@@ -86,7 +86,7 @@ async function operations(name) {
   const letters = projection.dead_letters ? await call(`${target}/dead-letters`) : { dead_letters: [] };
   const { state, rebuild, shards, node } = projection;
   const order = (/** @type {string} */ verb, /** @type {string} */ done) => () => post(`${target}/${verb}`).then(() => `View ${name} ${done}.`);
-  const text = "All events are read again. The present rows keep answering until the new ones are complete.";
+  const text = "All events are read again. Queries use the current rows until the new ones are complete.";
   const failures = new Set([rebuild?.failure, ...shards.map((shard) => shard.failure)].filter(Boolean));
   return [
     card(`Projection on node ${node}`, [

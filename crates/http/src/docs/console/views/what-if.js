@@ -71,7 +71,7 @@ export function whatIfTab({ type, target, query, signal }) {
     }
   });
 
-  // The first kind of event usually creates the aggregate, and so is the least likely to be inserted.
+  // Default to the second event type, since the first usually creates the aggregate.
   const kind = select(type.events.map(({ name }) => name), inserted.at(-1)?.type ?? type.events[1]?.name);
   const after = h("input", { type: "number", min: 0, value: inserted.at(-1)?.after_sequence ?? 1, required: true });
   const [neighbour, history] = [h("small"), h("div")];
