@@ -1,8 +1,8 @@
 //! Generates the OpenAPI 3.1 document from the declared endpoints, the aggregate types, the transactions and the views.
 //!
-//! Every endpoint appears under its template. One that is `specialized_as` appears again for each type, command,
-//! transaction or view, with that one's schemas in its slots. All members list the same routes, because each forwards the requests
-//! that it cannot serve itself.
+//! Every endpoint appears under its path template. A `specialized_as` endpoint appears again for each type, command,
+//! transaction or view, with its placeholders (`slot`) filled in. All members list the same routes, because each
+//! forwards the requests that it cannot serve.
 
 mod operations;
 mod resources;
@@ -73,7 +73,7 @@ pub(crate) fn document(
     let tags = tags
         .iter()
         .map(|Tag(name, description)| json!({"name": name, "description": description}));
-    // `.` is relative to the document, so it also keeps a prefix that a proxy strips unannounced.
+    // `.` is relative to the document, so it works behind a proxy that strips an unconfigured prefix.
     let server = match public_url.path() {
         "" => ".",
         prefix => prefix,
@@ -114,7 +114,7 @@ pub(crate) fn document(
     document
 }
 
-/// An endpoint and its operation, whose slots are empty.
+/// An endpoint and its OpenAPI operation, with placeholders unfilled.
 struct Rendered<'a>(&'a Endpoint, Value);
 
 impl Rendered<'_> {
@@ -249,7 +249,7 @@ fn add_view(
     }
 }
 
-/// Replaces the slots that `slots` names. A list is spliced into the list around it, and null removes the member.
+/// Fills in placeholders from `slots`. An array is spliced into its parent array, and null removes the field.
 fn filled(value: Value, slots: &Value) -> Value {
     match value {
         Value::Object(members) => {

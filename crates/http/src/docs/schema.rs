@@ -25,7 +25,7 @@ pub(crate) struct Components {
 }
 
 impl Components {
-    /// Adds a schema as it is and returns a reference to it. A name that is taken gets a number.
+    /// Adds a schema unchanged, and returns a reference to it. A duplicate name gets a numeric suffix.
     pub(crate) fn add(&mut self, name: &str, schema: Value) -> Value {
         let name = self.reserve(name);
         let added = reference(&name);
@@ -33,7 +33,7 @@ impl Components {
         added
     }
 
-    /// Adds the derived schema of a type as `prefix.name`, and its parts as `prefix.part`.
+    /// Adds a derived schema as `prefix.name`, and its `$defs` under the same prefix.
     pub(crate) fn import(&mut self, prefix: &str, name: &str, schema: &Value) -> Value {
         let name = self.reserve(&format!("{prefix}.{name}"));
         let mut import = Import::new(self, prefix);
@@ -43,8 +43,8 @@ impl Components {
         reference(&name)
     }
 
-    /// Adds the derived schemas of an enum's variants, which share their parts. Returns references in
-    /// the same order.
+    /// Adds the derived schemas of an enum's variants, which share `$defs`. Returns references in the same
+    /// order.
     pub(crate) fn import_variants(&mut self, prefix: &str, all: &[(&str, &Value)]) -> Vec<Value> {
         let reserve = |(name, _): &(&str, _)| self.reserve(&format!("{prefix}.{name}"));
         let names: Vec<String> = all.iter().map(reserve).collect();
@@ -85,7 +85,7 @@ pub(crate) fn folded(name: &str) -> String {
     kept.map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// The parts of derived schemas, by the decoded `$ref` that points to each.
+/// The `$defs` of derived schemas, by decoded `$ref`.
 type Definitions<'a> = BTreeMap<String, &'a Value>;
 
 /// The decoded `$ref` of a derived schema.
@@ -99,11 +99,11 @@ struct Import<'a> {
     components: &'a mut Components,
     prefix: &'a str,
     definitions: Definitions<'a>,
-    /// The component of each definition that has been reached.
+    /// The component name of each visited definition.
     names: BTreeMap<String, String>,
-    /// Objects whose members are still to be linked.
+    /// Objects still waiting for `link_children`.
     objects: VecDeque<(String, Value)>,
-    /// The stack of components being linked. Objects are queued instead, so a cycle here contains no object.
+    /// The stack of non-object components in `link_children`, for detecting cycles that contain no object.
     open: Vec<String>,
 }
 
@@ -145,7 +145,7 @@ impl<'a> Import<'a> {
         self.components.schemas.insert(name.to_owned(), schema);
     }
 
-    /// Makes every reference below `schema` point to a component, and every object below it into one.
+    /// Rewrites nested `$ref`s to components, and extracts nested objects into components.
     fn link_children(&mut self, name: &str, schema: &mut Value) {
         for (label, child) in subschemas(schema) {
             let name = format!("{name}.{label}");
@@ -166,8 +166,8 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// `None` leaves the value untyped: the target is not among the definitions (a variant that contains
-    /// its own enum), or closes a cycle without an object in it, which generators cannot express.
+    /// The component for a `$ref`. `None` (untyped) if the target is undefined, as for a variant containing
+    /// its own enum, or closes an object-free cycle, which generators cannot express.
     fn component_of(&mut self, target: &str) -> Option<String> {
         if let Some(name) = self.names.get(target) {
             return (!self.open.contains(name)).then(|| name.clone());

@@ -12,10 +12,10 @@ function make(tag, attributes, ...children) {
   return element;
 }
 
-// The document that references lead into.
+// The OpenAPI document.
 let api = null;
 
-// Follows references into the document.
+// Resolves `$ref`s.
 function resolve(value) {
   const seen = new Set();
   while (value && typeof value.$ref === "string" && !seen.has(value.$ref)) {
@@ -26,8 +26,8 @@ function resolve(value) {
   return value || {};
 }
 
-// A body that fits a schema, to start from: its required fields in the order of their declaration.
-// Each timestamp is an hour after the one before, so that an end follows its start.
+// An example body with the schema's required fields, in declaration order. Timestamps are an hour apart,
+// so that an end follows its start.
 function example(schema, depth, clock = { ms: Date.now() }) {
   schema = resolve(schema);
   if (schema.examples && schema.examples.length) return schema.examples[0];

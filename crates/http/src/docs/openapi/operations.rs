@@ -1,4 +1,4 @@
-//! Renders a declared endpoint as an OpenAPI operation, with what admission adds to it.
+//! Renders an endpoint as an OpenAPI operation, including its authentication parameters and errors.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ impl<'a> Renderer<'a> {
         }
     }
 
-    /// The operation, with its slots still empty.
+    /// Renders the operation, leaving `slot` placeholders unfilled.
     pub(super) fn render(&mut self, endpoint: &Endpoint) -> Value {
         let (declared, permission) = (&endpoint.operation, endpoint.rules.permission);
         let segments = endpoint.rules.template.split('/');
@@ -56,7 +56,7 @@ impl<'a> Renderer<'a> {
             problems.insert(421);
         }
         if !endpoint.method.is_safe() {
-            // The request may come from a page of another site.
+            // The CSRF check may refuse the request.
             problems.insert(403);
         }
         if let Some((name, required)) = self
@@ -153,7 +153,7 @@ fn path_parameter(name: &str) -> Value {
     }
 }
 
-/// The response for each status that problems have.
+/// One OpenAPI response per error status.
 pub(super) fn problem_responses() -> Map<String, Value> {
     let mut codes: BTreeMap<u16, Vec<&str>> = BTreeMap::new();
     for code in Code::ALL

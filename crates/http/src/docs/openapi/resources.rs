@@ -1,6 +1,6 @@
 //! The named schemas of projections, effects, batches, transactions and subscriptions.
 //!
-//! They are not derived, because they require fewer members than are sent. Generated clients depend on that.
+//! They are written out because generated clients depend on some always-sent fields being optional.
 
 use phalanx_actors::transaction::MAX_ITEMS;
 use serde_json::{Value, json};
@@ -44,8 +44,7 @@ fn add_projections(components: &mut Components) {
         "max": any_object(),
         "avg": numbers,
     });
-    let about =
-        "The values that some rows share, and what `group[select]` computes of them, by column.";
+    let about = "One group of rows: its key values, and the results of `group[select]` by column.";
     components.add("Group", described(object(&["by"], group), about));
     let age = "The age of the oldest unprocessed event. A disconnected node reports at least the time since it lost contact.";
     let lag = json!({
@@ -145,7 +144,7 @@ fn add_projections(components: &mut Components) {
         "attempted": described(count.clone(), "Dead letters that this request attempted."),
         "failed": described(count.clone(), "Attempted dead letters that remain."),
         "handled": described(count, "Events that were applied."),
-        "reason": described(nullable_string(), "Of the first failure."),
+        "reason": described(nullable_string(), "The first failure's reason."),
         "next_cursor": described(nullable_string(), "Unless null, some are left: send it as `cursor` to the same node."),
     });
     let required = ["node", "attempted", "failed", "handled", "next_cursor"];
@@ -193,7 +192,7 @@ fn add_effects(components: &mut Components) {
         "body": any_object(),
         "timer": nullable_string(),
         "due": nullable_string(),
-        "cron": described(string(), "Of a timer that repeats; `due` is its next time."),
+        "cron": described(string(), "A repeating timer's schedule; `due` is its next time."),
         "zone": described(string(), "The time zone of `cron`."),
         "time": string(),
         "correlationid": string(),

@@ -11,7 +11,7 @@ pub(super) fn add(components: &mut Components) {
     let any = json!({"type": "object", "additionalProperties": true});
     let mut any_rejection = rejection();
     any_rejection["additionalProperties"] = true.into();
-    // Without types: outside a transaction, a rejection may have fields of its own with these names.
+    // Untyped, because outside a transaction a rejection may define its own fields with these names.
     for (name, description) in [
         (
             "index",
@@ -37,7 +37,7 @@ pub(super) fn add(components: &mut Components) {
     components.add("JsonPatch", json_patch());
 }
 
-/// The members that every problem has.
+/// The fields that every problem has.
 fn problem_base(description: &str, code: &Value, outcome: &Value) -> Value {
     json!({
         "type": "object",
@@ -60,7 +60,7 @@ fn problem_base(description: &str, code: &Value, outcome: &Value) -> Value {
     })
 }
 
-/// Every problem but a rejection, so that `code` tells the two apart.
+/// The schema of all problems except rejections, so that `code` distinguishes the two schemas.
 fn problem() -> Value {
     let codes = Code::ALL.iter().filter(|c| **c != Code::CommandRejected);
     let codes: Vec<&str> = codes.map(|code| code.describe().name).collect();

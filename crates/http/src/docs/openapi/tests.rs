@@ -1,4 +1,4 @@
-//! The document against the declarations and the rules of OpenAPI 3.1.
+//! Checks the document against the endpoint declarations and OpenAPI 3.1.
 
 use phalanx_domain::move_money::MoveMoney;
 use phalanx_domain::{Account, Order, Prescription, WorkshopDay};

@@ -1,5 +1,5 @@
-//! The schemas of one aggregate type: its state and commands, and its events and rejections as
-//! discriminated unions in each of their wire forms. Likewise those of a transaction.
+//! The schemas of one aggregate type or transaction. Events and rejections become discriminated unions, one
+//! per wire form.
 
 use phalanx_actors::runtime::types::{TransactionDescription, TypeDescription, VariantDescription};
 use serde_json::{Map, Value, json};
@@ -8,7 +8,7 @@ use super::schemas::{cloud_event, command_reply, inserted_event, rejection, repl
 use crate::docs::schema::Components;
 use crate::routes::operation::{any_object, reference, string};
 
-/// The slot values of the generic aggregate and transaction endpoints.
+/// The placeholder values for the generic aggregate and transaction endpoints.
 pub(super) fn general_slots() -> Value {
     json!({
         "state": any_object(),
@@ -26,7 +26,7 @@ pub(super) fn general_slots() -> Value {
     })
 }
 
-/// Adds the components of a type. Returns its slot values and its commands' body schemas.
+/// Adds a type's components. Returns its placeholder values and its commands' body schemas.
 pub(super) fn slots(
     description: &TypeDescription,
     presented: Option<&Value>,
@@ -86,7 +86,7 @@ pub(super) fn slots(
     (slots, commands)
 }
 
-/// Adds the components of a transaction, and returns its slot values.
+/// Adds a transaction's components, and returns its placeholder values.
 pub(super) fn transaction_slots(
     description: &TransactionDescription,
     components: &mut Components,
@@ -123,8 +123,7 @@ fn import(
     components.import_variants(prefix, &named.collect::<Vec<_>>())
 }
 
-/// Adds each variant as `name.variant`, with its name as the value of the member `tag`, and their union
-/// as `name`.
+/// Adds the union `name`, discriminated by the field `tag`, and each variant as `name.variant`.
 fn union<'a>(
     components: &mut Components,
     name: &str,

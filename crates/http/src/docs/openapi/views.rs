@@ -7,12 +7,12 @@ use serde_json::{Map, Value, json};
 use crate::docs::schema::Components;
 use crate::routes::operation::{any_object, query, reference, string};
 
-/// The slot values of the generic view endpoints.
+/// The placeholder values for the generic view endpoints.
 pub(super) fn general_slots() -> Value {
     json!({"row": any_object(), "filters": [], "key_filters": [], "dimension": string(), "measure": string()})
 }
 
-/// Adds the row schema of a view, and returns its slot values.
+/// Adds a view's row schema, and returns its placeholder values.
 pub(super) fn slots(
     definition: &ProjectionDefinition,
     table: &Table,
@@ -173,7 +173,7 @@ fn row_schema(definition: &ProjectionDefinition, table: &Table) -> Value {
     lag["description"] = "Only when a single row is read.".into();
     properties.insert("lag".to_owned(), lag);
     let depth =
-        json!({"type": "integer", "description": "Only in a walk: 1 for the edges of its start."});
+        json!({"type": "integer", "description": "Only in a walk: the hop count, starting at 1."});
     properties.insert("_depth".to_owned(), depth);
     json!({
         "type": "object",

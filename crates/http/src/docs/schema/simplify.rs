@@ -61,7 +61,7 @@ fn simplify(
     definitions: &Definitions<'_>,
     inlined: &mut Vec<String>,
 ) {
-    // `serde_json::Value` is derived as `true`, which generators do not take for a schema.
+    // `serde_json::Value` derives the schema `true`, which client generators reject.
     if let Value::Bool(accepts) = *schema {
         *schema = if accepts {
             json!({})
@@ -101,7 +101,7 @@ fn simplify(
     inlined.truncate(depth);
 }
 
-/// Adds the members of `other`, and those of its keywords that are missing.
+/// Copies missing properties and keywords from `other`.
 fn merge(keywords: &mut Keywords, other: &Keywords) {
     for (keyword, theirs) in other {
         match (keyword.as_str(), keywords.get_mut(keyword), theirs) {
@@ -120,8 +120,8 @@ fn merge(keywords: &mut Keywords, other: &Keywords) {
     }
 }
 
-/// A struct with a flattened enum has members beside its alternatives, and generators keep only one of
-/// the two. Each alternative gets the members.
+/// Copies a struct's properties into each alternative of its flattened enum. Client generators cannot handle
+/// both side by side.
 fn distribute_members(keywords: &mut Keywords) {
     if keywords.get("type").is_none_or(|name| name != "object") {
         return;
@@ -145,8 +145,8 @@ fn distribute_members(keywords: &mut Keywords) {
     keywords.insert(union, alternatives);
 }
 
-/// Documented unit variants are derived as one `const` each. A Python client fails on all but the first
-/// of them, so they become one `enum`, and their documentation a list.
+/// Merges the `const` alternatives of documented unit variants into one `enum`, and lists their descriptions. A
+/// Python client would accept only the first `const`.
 fn join_constants(keywords: &mut Keywords) {
     let Some(Value::Array(alternatives)) = keywords.get_mut("oneOf") else {
         return;
@@ -182,7 +182,7 @@ fn join_constants(keywords: &mut Keywords) {
 /// Generators know only `additionalProperties`, and TypeScript applies its type to named members too.
 fn simplify_map(keywords: &mut Keywords) {
     const VALUES: &str = "additionalProperties";
-    // Keys that are numbers.
+    // A map with numeric keys.
     if let Some(Value::Object(patterns)) = keywords.remove("patternProperties") {
         let closed = keywords.get(VALUES).is_some_and(|rest| *rest == false);
         let only = patterns.values().next();
@@ -200,8 +200,8 @@ fn simplify_map(keywords: &mut Keywords) {
     }
 }
 
-/// Generators name classes by `title`, which two aggregate types may share. They make a member with a
-/// `default` required (TypeScript) or refuse the default (Python, for objects). Both become text.
+/// Moves `title` and `default` into the description. Generators name classes by `title`, which may clash. A
+/// `default` makes a field required in TypeScript, and Python refuses object defaults.
 fn move_annotations(keywords: &mut Keywords) {
     if let Some(title) = keywords.remove("title") {
         keywords.entry("description").or_insert(title);
