@@ -1,12 +1,12 @@
 //! Protection against cross-site request forgery and DNS rebinding, and CORS for trusted origins.
 //!
-//! Browsers send `Origin` with every request that can change something, and `Sec-Fetch-Site` to HTTPS
-//! and loopback URLs. Pages can set neither. A request without both is not from a page and passes.
+//! Browsers send `Origin` with every request that can change something, and `Sec-Fetch-Site` to HTTPS and
+//! loopback URLs. Pages cannot forge them. A request with neither is not from a page, and passes.
 //!
-//! A rebound page is same-origin as far as the browser knows, so `Origin` equal to `Host` proves
-//! nothing. But it must use plain HTTP, since no certificate here has its name, and a DNS name. So a
-//! plain HTTP page is trusted only under an IP address, `localhost` or a configured name. Its reads look
-//! like those of any program; only `http.allowed_hosts` stops them.
+//! After DNS rebinding, a hostile page is same-origin, so `Origin` equal to `Host` proves nothing. But such
+//! a page needs a DNS name and plain HTTP, since no certificate here has its name. So a plain HTTP page is
+//! trusted only under an IP address, `localhost` or a configured name. A hostile page's reads look like any
+//! client's; only `http.allowed_hosts` stops them.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -53,8 +53,8 @@ pub(crate) struct BrowserPolicy {
 
 impl From<&HttpSettings> for BrowserPolicy {
     fn from(settings: &HttpSettings) -> Self {
-        // Loaded settings are validated. In settings built by code, an invalid host stays in the list and
-        // matches nothing, because an empty list would admit every name.
+        // Settings built in code may have an invalid host. Keep it: it matches nothing, whereas an empty
+        // list would admit every name.
         let host = |text: &String| parse_host(text).unwrap_or_else(|_| text.clone());
         let origins = settings.allowed_origins.iter();
         let public_url = PublicUrl::parse(&settings.public_url).unwrap_or_default();
@@ -109,8 +109,8 @@ impl BrowserPolicy {
         if self.allowed_origins.contains(&origin) || self.public_origin.as_ref() == Some(&origin) {
             return None;
         }
-        // Browsers send `Sec-Fetch-Site` to every HTTPS URL. Without it, an HTTPS page may be posting a form
-        // over plain HTTP to its own explicit port. With the default port, `Host` would differ.
+        // Browsers send `Sec-Fetch-Site` to every HTTPS URL. If it is missing, an HTTPS page may be posting
+        // over plain HTTP to its own host and port. That needs an explicit port, or `Host` would differ.
         let is_proxied = parts
             .headers
             .get(X_FORWARDED_PROTO)

@@ -3,8 +3,8 @@
 //!
 //! The command model's permits cover a request from its complete body to its response. Before and
 //! after that, the client controls how long the bytes stay, so they are counted here. Invariant:
-//! the total never exceeds the limit, except that a lone buffer is always admitted, since an
-//! oversized one could otherwise never be.
+//! the total never exceeds the limit, except for a lone buffer, so that an oversized body can still
+//! be served.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -29,7 +29,7 @@ enum Identity {
 pub(crate) struct NamedByProxy(pub(crate) String);
 
 impl Caller {
-    /// The name in its token. Without `[auth]`, the value of `http.principal_header`, if there is one.
+    /// The name in the caller's token. Without `[auth]`, the value of `http.principal_header`, if any.
     #[must_use]
     pub fn principal(&self) -> Option<&str> {
         match &self.identity {
@@ -45,7 +45,7 @@ impl Caller {
         &self.roles
     }
 
-    /// Whether [`Self::roles`] has this one.
+    /// Whether [`Self::roles`] contains `role`.
     #[must_use]
     pub fn has_role(&self, role: &str) -> bool {
         self.roles.iter().any(|own| own == role)

@@ -45,7 +45,7 @@ impl Tags {
         }
     }
 
-    /// Joins a further field line of the same name.
+    /// Merges a repeated header.
     ///
     /// # Errors
     /// 400 `invalid-header` when `*` is combined with another value.
@@ -135,8 +135,8 @@ fn canonical_number(text: &[u8]) -> Option<u64> {
 pub(crate) struct CommandCondition {
     /// Tried first.
     pub(crate) first: Precondition,
-    /// Further sequence numbers at which the command may run; a list in `If-Match` names several.
-    /// A sequence number only grows, so trying the one that a mismatch reports terminates.
+    /// The other sequence numbers in `If-Match`, tried if a mismatch reports one of them. The
+    /// retries end, because sequence numbers only grow.
     pub(crate) others: Vec<u64>,
 }
 

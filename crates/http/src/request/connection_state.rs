@@ -15,7 +15,7 @@ use super::timer::LazyTimer;
 /// client may lose the response.
 pub(crate) const LINGER_BYTES: usize = 4 * 1024 * 1024;
 
-/// A head that was refused, left for the service to answer.
+/// A refused request head, which the service must answer.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) violation: Violation,

@@ -94,7 +94,7 @@ impl HeadScanner {
     }
 
     fn check_size(&self, received: usize, max_bytes: usize) -> Scanned {
-        // Method and version take 32 bytes at most; the rest of a long first line is the target.
+        // Allow 32 bytes for the method and version.
         if !self.seen_request_line && received > (MAX_TARGET_BYTES + 32).min(max_bytes) {
             return Scanned::Refused(Violation::UriTooLong);
         }

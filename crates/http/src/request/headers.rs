@@ -37,7 +37,7 @@ pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent"
 pub(crate) enum Return {
     /// The reply carries the events' data.
     Representation,
-    /// The reply names the events.
+    /// The reply lists the events without data.
     Minimal,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct CommandHeaders {
     /// What the reply should carry.
     pub(crate) prefer: Option<Return>,
     pub(crate) trace: Option<TraceParent>,
-    /// Who sent the command and when it happened.
+    /// The command's principal and business time.
     pub(crate) origin: Option<Box<Origin>>,
 }
 
@@ -193,8 +193,8 @@ fn join_tags(
     Ok(())
 }
 
-/// The idempotency key of a request to an application's own route. Quotes are kept: the aggregate matches both
-/// spellings.
+/// The idempotency key of a request to an application's own route. Quotes are kept, since the aggregate treats
+/// quoted and unquoted keys alike.
 ///
 /// # Errors
 /// 400 `invalid-header`.

@@ -9,20 +9,19 @@ use phalanx_base::settings::HttpSettings;
 pub struct HttpLimits {
     /// Connections that may be open at the same time; further ones are answered 503 and closed.
     pub max_connections: usize,
-    /// From the first byte of a head (on a new connection: from its start) to its end.
+    /// The timeout for a request head, from its first byte or the start of a new connection.
     pub header_timeout_ms: u64,
-    /// From the end of a head to the end of its body; also how long an answer may wait for a
-    /// client that does not read.
+    /// The timeout for receiving a body, and for a client that stops reading its response.
     pub body_timeout_ms: u64,
-    /// Between two requests of a connection.
+    /// The idle timeout between requests.
     pub idle_timeout_ms: u64,
-    /// From the complete request to its answer.
+    /// The timeout for answering a complete request.
     pub request_timeout_ms: u64,
     /// How long idle connections stay open after the listener closes.
     pub shutdown_linger_ms: u64,
     /// The largest body.
     pub max_body_bytes: usize,
-    /// Stored bytes of the events of one page of a history.
+    /// The most stored event bytes per history page.
     pub max_history_bytes: usize,
     /// The total size of partly received bodies and unsent responses.
     pub max_buffered_bytes: usize,
@@ -93,7 +92,7 @@ impl HttpLimits {
         time - (time / 10).min(Duration::from_millis(100))
     }
 
-    /// Time for a last request of a connection while the node stops.
+    /// How long idle connections stay open during shutdown.
     pub(crate) fn shutdown_linger(&self) -> Duration {
         Duration::from_millis(self.shutdown_linger_ms)
     }
@@ -115,10 +114,10 @@ pub(crate) struct GuardLimits {
 /// Timeouts of one HTTP/2 connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FrameLimits {
-    /// For a header block. The first is timed from the start of the connection.
+    /// The timeout for a header block. The first is timed from the connection's start.
     pub(crate) header_timeout: Duration,
-    /// For any other frame from its start, and for a client that does not read.
+    /// The timeout for completing a non-header frame, and for a client that stops reading.
     pub(crate) frame_timeout: Duration,
-    /// Between frames that belong to a request.
+    /// The longest gap between request frames.
     pub(crate) idle_timeout: Duration,
 }

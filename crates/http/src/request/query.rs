@@ -14,7 +14,7 @@ use phalanx_actors::names::ShardId;
 
 use crate::response::problem::Problem;
 
-/// Values in the order of the names that a route knows.
+/// Parameter values, in the order of `known`.
 pub(crate) type Values<'a, const N: usize> = [Option<Cow<'a, str>>; N];
 
 /// Reads a query against the parameters that a route knows.

@@ -100,7 +100,7 @@ impl TypeReasons {
         }
         let holder = caller.map(Caller::holder);
         reason.limit.take(rate, holder, now_ns()).map_err(|wait| {
-            let shared = holder.map_or("", |_| ", some of which are kept for other callers");
+            let shared = holder.map_or("", |_| ", some of which are reserved for other callers");
             let detail = format!(
                 "the justification `{}` allows {rate} reads per second on this node{shared}",
                 reason.declared.name

@@ -50,7 +50,7 @@ impl fmt::Debug for TraceParent {
 }
 
 tokio::task_local! {
-    /// The `traceparent` of the request to an application's own route that this task serves.
+    /// The `traceparent` of the current request, inside an application's handler.
     pub(crate) static TRACEPARENT: Option<Box<str>>;
 }
 
