@@ -74,7 +74,7 @@ impl From<RequestError> for Problem {
     }
 }
 
-/// The problem of an answer that is neither a state nor an acceptance.
+/// Converts an unsuccessful `Answer` into a problem.
 pub fn refusal(answer: Answer) -> Problem {
     match answer {
         Answer::Rejected {

@@ -97,7 +97,7 @@ codes! {
     CrossPartition "cross-partition" BAD_REQUEST false NotApplied
         "The aggregates of the transaction have no common partition"
         "A transaction over several aggregates needs the same text before the `!` of all their ids, as in \
-         `acme!a-1` and `acme!a-2`. A cluster of one shard takes any ids. So does a boundary, whose types \
+         `acme!a-1` and `acme!a-2`. Any ids work in a one-shard cluster, or within a boundary, whose types \
          cannot share a transaction with other types."
         "Give aggregates that change together ids of one partition, or use a saga across partitions. Or run one shard: \
          set `cluster.shards = 1`, and move existing data there with `phalanx restore --shards 1`.";
@@ -247,7 +247,7 @@ codes! {
         "Wait for it to finish. /v1/projections shows its progress.";
     SkipRefused "skip-refused" CONFLICT false NotApplied
         "The event cannot be skipped"
-        "The policy takes a claim from this view, and the event may take a permission away."
+        "The access policy reads a claim from this view, and the event may revoke a permission."
         "Fix the view's handler, and retry the dead letter.";
     MembershipRefused "membership-refused" CONFLICT false NotApplied
         "This change of the members is refused"
@@ -292,7 +292,7 @@ codes! {
          type allows erasures by implementing `Aggregate::erase`.";
     ModuleIncompatible "module-incompatible" CONFLICT false NotApplied
         "The module does not fit the cluster"
-        "It would misread stored events, strand a timer, take a name that other code has, or remove what is \
+        "The module would misread stored events, strand a timer, reuse another definition's name, or remove what is \
          in use. The active version stays."
         "Each entry of `reasons` has a `code`, and a `detail` that says what to change.";
     AggregateErased "aggregate-erased" GONE false NotApplied
@@ -349,10 +349,10 @@ codes! {
         "The inserted events are well-formed, but the aggregate type's code failed to fold them, or the \
          recorded events after them. `pointer` names the inserted event that caused it, if one did. The \
          stored aggregate is not affected."
-        "Insert events that could have happened at that point. If these could have, fix the type's code.";
+        "Insert events that could have happened at that point. If yours are valid, fix the type's code.";
     ModuleInvalid "module-invalid" UNPROCESSABLE_ENTITY false NotApplied
         "The module is invalid"
-        "It does not load, or its default export has the wrong form. The active version stays."
+        "The module does not load, or its default export has the wrong form. The active version stays."
         "Correct what `detail` names, and deploy it again.";
     Skipped "skipped" FAILED_DEPENDENCY true NotApplied
         "An earlier command of the batch has failed"
@@ -391,7 +391,7 @@ codes! {
         "Read a view or the events instead, or raise transport.max_message_bytes on every node.";
     ModuleFailed "module-failed" INTERNAL_SERVER_ERROR false NotApplied
         "The module's code has failed"
-        "It has thrown, exceeded a limit of [modules] or returned something invalid. The aggregate's state is \
+        "The code has thrown, exceeded a limit of [modules] or returned something invalid. The aggregate's state is \
          intact, and other commands are not affected."
         "`detail` names the file and line. Deploy a corrected version.";
     Overloaded "overloaded" SERVICE_UNAVAILABLE true NotApplied
@@ -416,9 +416,9 @@ codes! {
         "Retry as Retry-After says. If the error persists, check the node's log.";
     Standby "standby" SERVICE_UNAVAILABLE true NotApplied
         "The cluster is a standby"
-        "It copies another cluster. Until it is promoted it serves only views, histories and events, and none \
-         of them for a position or a stream id of that cluster."
-        "Send the request to the cluster that serves. During a switch, try both in turn, with the same \
+        "This cluster copies another. Until it is promoted it serves only views, histories and events, and \
+         refuses positions and stream ids from its source."
+        "Send the request to the active cluster. During a switch, try both in turn, with the same \
          Idempotency-Key and positions.";
     Sealed "sealed" SERVICE_UNAVAILABLE true NotApplied
         "The cluster is sealed"

@@ -151,7 +151,7 @@ impl Problem {
         self
     }
 
-    /// Marks a refusal that a node with newer modules might not make.
+    /// Marks a refusal that may be due to this node's outdated modules.
     #[must_use]
     pub(crate) fn by_local_modules(mut self) -> Self {
         self.depends_on_modules = true;

@@ -1,4 +1,4 @@
-//! Serializes the replies of the two hot routes in one pass into one buffer.
+//! Serializes command replies and states, the hot paths, into one buffer each.
 //!
 //! The output depends only on the result, so a stored reply is replayed byte for byte.
 
