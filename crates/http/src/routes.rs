@@ -132,7 +132,8 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// Lists the operation again for each `{type}`, `{transaction}` or `{view}`, with its schemas and this suffix in its id.
+    /// Repeats the OpenAPI operation for each `{type}`, `{transaction}` or `{view}`, with specific schemas and `suffix`
+    /// in its id.
     pub(crate) fn specialized_as(mut self, suffix: &'static str) -> Self {
         self.operation.specialized_as = Some(suffix);
         self

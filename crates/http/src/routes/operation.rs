@@ -9,7 +9,7 @@ pub(crate) const JSON: &str = "application/json";
 pub(crate) const SCHEMA_JSON: &str = "application/schema+json";
 /// The `$ref` prefix of schemas in an OpenAPI document.
 pub(crate) const COMPONENTS: &str = "#/components/schemas/";
-/// The only member of a [`slot`].
+/// The JSON key that marks a [`slot`] placeholder.
 pub(crate) const SLOT: &str = "$slot";
 
 #[derive(Debug)]

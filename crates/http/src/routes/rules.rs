@@ -56,8 +56,8 @@ pub(crate) enum Permission {
     Transaction,
     /// Some `command:` or `read:` permission. The handler must check each item of the list.
     PerItem,
-    /// `operate`, or any `command:` or `erase:` permission, with which the handler serves only the caller's
-    /// own schedules.
+    /// `operate`, or any `command:` or `erase:` permission. Without `operate`, callers see only their own
+    /// schedules.
     OperateOrOwn,
     /// `read:` for the aggregate in the path.
     Read,
@@ -67,7 +67,7 @@ pub(crate) enum Permission {
     History,
     /// `erase:` for the aggregate in the path. Requests that change something are audited.
     Erase,
-    /// `history:` for ids of the type in the path. The handler must list only those.
+    /// `history:` for some ids of the type in the path. The handler must list only permitted ids.
     AggregateList,
     /// `view:` for the view in the path. A row filter is added to the request.
     ViewPage,
@@ -83,7 +83,7 @@ pub(crate) enum Permission {
     Inbox,
     /// `deploy:` for the module in the path. Requests that change something are audited.
     Deploy,
-    /// Some `deploy:` permission. The handler must show only those modules.
+    /// Any `deploy:` permission. The handler must show only permitted modules.
     SomeDeploy,
     /// `route:` for this prefix of an application's own routes.
     Route(&'static str),
