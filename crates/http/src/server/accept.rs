@@ -37,7 +37,7 @@ use crate::response::render_and_close;
 
 /// Connections over the limit that may be open at the same time; the oldest is closed for a new one.
 const MAX_SURPLUS: usize = 64;
-/// The timeout for each step of a surplus connection: first byte, request and response.
+/// The timeout for each step of an over-limit connection: first byte, request and response.
 const SURPLUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a refused client has to read the response.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
@@ -189,19 +189,20 @@ async fn serve_tls(
     }
 }
 
-/// Closes the oldest surplus connection if there are too many, so that silent ones cannot keep a probe out.
+/// Closes the oldest over-limit connection if there are too many, so that idle clients cannot block health
+/// probes.
 async fn make_room(surplus: &mut VecDeque<JoinHandle<()>>) {
     surplus.retain(|task| !task.is_finished());
     if surplus.len() >= MAX_SURPLUS
         && let Some(oldest) = surplus.pop_front()
     {
         oldest.abort();
-        // Its descriptor is free only once the task is gone.
+        // Wait until the task has released its file descriptor.
         oldest.await.ok();
     }
 }
 
-/// Serves a connection over the limit for a moment. Admission refuses all of its requests but the probes.
+/// Briefly serves an over-limit connection, for health probes only.
 async fn serve_surplus(socket: TcpStream, peer: SocketAddr, site: Site) {
     let mut first = [0];
     let peeked = tokio::time::timeout(SURPLUS_TIMEOUT, socket.peek(&mut first)).await;

@@ -13,7 +13,7 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::Rules;
 
-/// What every request must pass first.
+/// Runs the checks that precede every handler.
 pub(super) async fn admit(
     app: &App,
     connection: &ConnectionState,
@@ -83,7 +83,7 @@ pub(super) fn violation(violation: Violation) -> Problem {
         Violation::Malformed(reason) => Problem::new(Code::MalformedRequest, reason),
         Violation::HeadTooLarge => Problem::new(
             Code::HeaderTooLarge,
-            "the head has too many bytes or too many fields",
+            "the request head has too many bytes or too many fields",
         ),
         Violation::UriTooLong => {
             Problem::new(Code::UriTooLong, "the request line is longer than 8 KiB")

@@ -41,7 +41,7 @@ enum State {
     EndLf,
 }
 
-/// The body is not in the plain form.
+/// The chunked encoding is malformed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BadChunk;
 

@@ -80,7 +80,7 @@ pub(crate) async fn serve_connection(
             // After a request with `Upgrade`, hyper does not shut the socket down, and a client that is still
             // sending would lose the response.
             let mut socket = connection.into_parts().io.into_inner();
-            // It may be closed already.
+            // The socket may be closed already.
             socket.shutdown().await.ok();
         }
     }

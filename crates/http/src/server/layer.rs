@@ -57,8 +57,8 @@ pub(super) enum Handled {
     Stream(Response),
 }
 
-/// Whether this is the guard's synthetic request for a refused head. A client may send this method too; no
-/// endpoint has it.
+/// Whether this is the guard's synthetic request for a refused head. A client that sends this method reaches no
+/// endpoint.
 pub(super) fn is_refused(parts: &Parts) -> bool {
     parts.method.as_str() == REFUSED
 }
@@ -150,7 +150,7 @@ impl Route {
             return call(next, parts, content).await;
         }
         let destination = query_proxy::forward_target(app, parts, rules.role)?;
-        // The application's handlers and tasks may finish while the node stops.
+        // Shutdown cancels external reads only, so that in-process callers can finish.
         let ends_at_close = rules.is_read_only && !query_proxy::is_in_process(parts);
         let answer = async {
             match destination {
@@ -175,7 +175,7 @@ impl Route {
         }
     }
 
-    /// Reads the pages of a download, which outlasts its handler.
+    /// The page fetcher of a CSV download, which outlives its handler.
     fn pages(self: Arc<Self>, next: Next, destination: Option<QueryTarget>) -> csv::Fetch {
         Box::new(move |mut parts| {
             let (route, next) = (Arc::clone(&self), next.clone());
@@ -216,7 +216,7 @@ impl Route {
                         Code::Internal,
                         "a view answered with a stream",
                     ))),
-                    // A later version of the view may have the column.
+                    // A newer module may have added the queried column.
                     Err(problem)
                         if problem.code() == Code::InvalidQuery && !app.is_compiled_view(&view) =>
                     {
@@ -250,7 +250,7 @@ impl Route {
         started: Instant,
     ) -> http::Response<Either<Content, Body>> {
         let app = &*self.app;
-        // Such a body cannot be drained: its end is unknown, or it has already timed out.
+        // After these errors the request body cannot be drained: its end is unknown, or it timed out.
         let is_lost = |code| matches!(code, Code::MalformedRequest | Code::RequestTimeout);
         let lost = answer
             .as_ref()
@@ -317,7 +317,6 @@ impl Route {
     }
 }
 
-/// Runs the handler.
 async fn call(next: Next, parts: &Parts, content: Bytes) -> Result<Handled, Box<Problem>> {
     let request = Request::from_parts(parts.clone(), content.into());
     collect(next.run(request).await).await
@@ -337,8 +336,7 @@ pub(super) async fn collect(mut response: Response) -> Result<Handled, Box<Probl
     Ok(Handled::Complete(Reply::from_parts(head, Content(body))))
 }
 
-/// The 503 of a query that is still running when the node stops or is removed. Queries hold no permit that a shutdown
-/// would wait for.
+/// Completes with a 503 when the node stops or is removed. Shutdown does not wait for queries, so this ends them.
 async fn closed(app: &App) -> Problem {
     // The sender lives as long as `app`.
     drop(app.stop_signal.subscribe().wait_for(|over| *over).await);

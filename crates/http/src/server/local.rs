@@ -1,4 +1,4 @@
-//! The API for callers in the node's own process. It runs what the endpoints run, without their admission.
+//! The in-process API. It runs the endpoints' code without the admission checks.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub(super) async fn track_commands<T>(
 }
 
 fn note_stored() {
-    // Tasks and tests have no handler.
+    // `HAS_STORED` is unset outside a handler, as in tasks and tests.
     let _untracked = HAS_STORED.try_with(|has_stored| has_stored.set(true));
 }
 
@@ -77,7 +77,7 @@ impl Drop for InFlight {
 #[derive(Debug)]
 pub struct LocalApi {
     app: Arc<App>,
-    /// The endpoints of rows and pages, with the layer that forwards them.
+    /// The view endpoints, with their forwarding middleware.
     views: axum::Router,
 }
 
@@ -231,7 +231,7 @@ impl LocalApi {
         wanted.min(most)
     }
 
-    /// The body of a row or a page.
+    /// Queries a view, and returns the JSON body.
     pub async fn view(
         &self,
         target: String,
@@ -260,13 +260,13 @@ impl LocalApi {
         }
     }
 
-    /// The rows of a statement.
+    /// Runs SQL against the views.
     pub async fn sql(&self, query: &SqlQuery, fresh: &Freshness) -> Result<SqlRows, Box<Problem>> {
         roles::require_membership(&self.app)?;
         mode::require_readable(&self.app)?;
         let since = std::time::Instant::now();
         match sql::run(&self.app, query, fresh).await {
-            // The statement may name a module's view.
+            // The statement may name a view whose module this node lacks.
             Err(problem) if matches!(problem.code(), Code::InvalidQuery | Code::UnknownView) => {
                 Err(unless_behind(&self.app, since, problem.by_local_modules()).await)
             }

@@ -60,7 +60,7 @@ pub(super) struct Mount {
 }
 
 impl Mounts {
-    /// A handler has `timeout` for its response.
+    /// `timeout` limits each handler.
     pub fn new(app: &Arc<App>, routes: Vec<OwnRoutes>, timeout: Duration) -> Self {
         let closed = watch::Sender::new(false);
         // The prefixes split half of the connections, so hung handlers cannot starve the node or other prefixes.

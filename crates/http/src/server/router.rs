@@ -84,7 +84,6 @@ pub(super) fn build(app: &Arc<App>, endpoints: Vec<Endpoint>) -> (axum::Router, 
     (router.with_state(Arc::clone(app)), routes)
 }
 
-/// The value of `Allow`.
 fn allow(has: impl Fn(&Method) -> bool) -> HeaderValue {
     let declared = METHODS.into_iter().filter(has);
     let names = declared.map(|method| match method {

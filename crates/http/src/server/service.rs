@@ -47,7 +47,7 @@ struct Routes {
 }
 
 impl Site {
-    /// Every route of the node, and the application's.
+    /// Combines the built-in routes with the application's.
     pub(crate) fn new(app: Arc<App>, mounts: Mounts) -> Self {
         ClaimLookups::open(&app);
         app.router.set_authorizer(Arc::<App>::downgrade(&app));
@@ -81,7 +81,7 @@ impl Site {
         request: Request<Incoming>,
     ) -> Outgoing {
         let (mut parts, mut body) = request.into_parts();
-        // Boxed: this future is moved for every request.
+        // Boxed, to keep every request's future small.
         let cors = self.app.callers.browsers.cors(&parts).map(Box::new);
         let fast = match Target::find(&parts) {
             Some(Target {

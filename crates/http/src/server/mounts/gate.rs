@@ -36,7 +36,7 @@ use crate::server::layer::{Handled, Route, collect};
 use crate::server::local::track_commands;
 use crate::server::spans;
 
-/// What the requests under one prefix share.
+/// The admission state of one route prefix.
 #[derive(Debug)]
 pub(super) struct Gate {
     pub(super) app: Arc<App>,
@@ -53,7 +53,7 @@ pub(super) struct Gate {
     closed: watch::Sender<bool>,
 }
 
-/// One path pattern, for safe methods and for the others.
+/// A path pattern's routes for safe and unsafe methods.
 #[derive(Debug)]
 struct Pattern {
     read: Route,

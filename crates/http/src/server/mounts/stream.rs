@@ -48,7 +48,7 @@ impl Source {
     }
 }
 
-/// The response with a body that is cut off when it panics, the node stops, or the caller's token is revoked.
+/// Aborts the response body if it panics, the node stops, or the caller's token is revoked.
 ///
 /// # Errors
 /// 503 `overloaded` when too many streams are open.
