@@ -24,11 +24,11 @@ pub const STREAMED: &str = "phalanx_event_stream_events_total";
 const LIVE_RUNS: &str = "phalanx_live_query_runs_total";
 /// Fresh reads. Labels: `aggregate_type`, `justification`.
 pub const FRESH_READS: &str = "phalanx_fresh_reads_total";
-/// Reads with `after=` later than `http.after_write_window_s` after the last write, or 60 s if that is unset;
-/// then a lower bound. Labels: `aggregate_type`.
+/// Reads with `after=` more than `http.after_write_window_s` after the last write. If that is unset, 60 s
+/// applies and some reads go uncounted. Labels: `aggregate_type`.
 const LATE_READS: &str = "phalanx_late_reads_total";
-/// Refused requests: `unauthenticated`, `forbidden` or `rate_limited` (a role's limit, or the caller's share
-/// of slots). Labels: `reason`.
+/// Refused requests: `unauthenticated`, `forbidden` or `rate_limited` (a rate or concurrency limit). Labels:
+/// `reason`.
 const DENIALS: &str = "phalanx_auth_denials_total";
 /// Operator actions: `stored` in the audit trail, or only `logged`. Labels: `outcome`.
 const AUDIT_ENTRIES: &str = "phalanx_audit_entries_total";
@@ -91,7 +91,7 @@ impl HttpMetrics {
     }
 }
 
-/// The handles of one path.
+/// The metric handles of one route.
 #[derive(Debug)]
 pub(crate) struct RouteMetrics {
     template: &'static str,
