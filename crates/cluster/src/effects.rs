@@ -1,7 +1,8 @@
 //! Delivers the effects that aggregates store with their events: commands, timers, claims and calls.
 //!
-//! The leader of each shard runs a dispatcher over that shard's pending effects. Every command goes out
-//! under a lasting key, so a repeat, by this leader or a deposed one, finds the stored outcome.
+//! The leader of each shard runs a dispatcher over that shard's pending effects. Every command has an
+//! idempotency key that never expires, so a repeat, by this leader or a deposed one, finds the stored
+//! outcome.
 //!
 //! ```text
 //! record with effects --index--> dispatcher --> target --> reply to the source --> settlement record

@@ -27,15 +27,15 @@ use phalanx_actors::layout::Layout;
 use phalanx_actors::names::ShardId;
 use phalanx_journal::queue_key;
 
-/// Above this many entries, a destination gets only its reserve.
+/// Once the backlog has this many entries, each destination is limited to `RESERVED_ENTRIES`.
 const CAPACITY: usize = 50_000;
 const RESERVED_ENTRIES: usize = 64;
 const RESERVED_DELIVERIES: usize = 4;
-/// Above this many command bytes in flight, a destination gets only its reserve.
+/// Above this many command bytes in flight, each destination is limited to `RESERVED_DELIVERIES`.
 const IN_FLIGHT_BYTES: usize = 8 << 20;
-/// One target gets at most this fraction of the deliveries.
+/// Divides `max_in_flight` to give one target's delivery limit.
 const TARGET_SHARE: usize = 8;
-/// One destination gets at most this fraction of the deliveries through its reserve.
+/// Divides `max_in_flight` to cap a destination's reserved deliveries, including long-running ones.
 const RESERVE_SHARE: usize = 4;
 
 /// A shard, and the hash of an aggregate type.
@@ -61,7 +61,7 @@ pub(super) struct Entry {
     /// 0 unless it is a timer.
     due_us: i64,
     bytes: usize,
-    /// The period in which its delivery started.
+    /// `Backlog::period` when the delivery started.
     period: u64,
 }
 
@@ -108,7 +108,7 @@ struct Queue {
     in_flight: usize,
     /// The size of the commands in flight.
     bytes: usize,
-    /// In-flight deliveries started in the current period.
+    /// In-flight deliveries started since the last `Backlog::age`.
     recent: usize,
     /// The index key of the first skipped effect.
     skipped_from: Option<Vec<u8>>,
@@ -116,7 +116,7 @@ struct Queue {
     lanes: HashMap<u64, VecDeque<Entry>>,
     /// By target: the number of turns granted, and the waiting turns.
     targets: HashMap<u64, (usize, VecDeque<Turn>)>,
-    /// The turns that may start, by cause.
+    /// The turns that may start, by correlation id hash.
     causes: HashMap<u64, VecDeque<Turn>>,
     /// The causes in round-robin order.
     rotation: VecDeque<u64>,
@@ -245,14 +245,14 @@ impl Backlog {
         }
     }
 
-    /// The first key of the skipped effects for which there is room by now.
+    /// The lowest index key of the skipped effects that now fit.
     pub(super) fn skipped_from(&self) -> Option<&[u8]> {
         let queues = self.queues.values();
         (queues.filter_map(|queue| queue.skipped_with_room(self.free()))).min()
     }
 
-    /// [`Self::offer`] for a page from [`Self::skipped_from`] up to `next`. `None` means that the page covers all
-    /// remaining skipped effects.
+    /// Like [`Self::offer`], for skipped effects reread from [`Self::skipped_from`] up to `next`. `next` is
+    /// `None` on the last page.
     pub(super) fn offer_again(
         &mut self,
         effects: &[PendingEffect],
@@ -329,7 +329,7 @@ impl Backlog {
         }
     }
 
-    /// Lets the entry's lane continue.
+    /// Lets the next effect in the entry's lane proceed.
     pub(super) fn advance(&mut self, entry: &Entry) {
         let per_target = self.per_target();
         let Some(queue) = self.queues.get_mut(&entry.destination) else {

@@ -42,14 +42,15 @@ use super::delivery::ATTEMPT_TIMEOUT;
 use super::undeliverable::Undeliverable;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
-/// Holds are polled: a deployment may change the call's endpoint, and the breaker's age gauge needs refreshing.
+/// How often a `Retry-After` pause is rechecked: a deployment may change the call's endpoint, and the breaker's
+/// age gauge needs refreshing.
 const HOLD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of an attempt; `None` means retry.
 type Attempted = Result<Option<Outcome>, Undeliverable>;
 
-/// Rejects settings for an unknown call, probably a typo. If endpoints are configured, the call may belong to a
-/// future module, and passes.
+/// Rejects settings for an unknown call, probably a typo. Skipped if endpoints are configured, since a future
+/// module may define the call.
 pub fn check_settings(
     types: &TypeRegistry,
     settings: &ExtraSettings,
@@ -94,7 +95,7 @@ impl Calls {
         }
     }
 
-    /// Covers the calls that have a handler or are being delivered.
+    /// The status of each call that has a handler or is being delivered.
     pub(super) fn status(&self, types: &TypeRegistry) -> Vec<CallStatus> {
         for name in types.call_names() {
             self.provider(name);
@@ -113,7 +114,7 @@ impl Calls {
         self.renewed.lock().remove(&effect.id);
     }
 
-    /// Gives an effect that is being unparked another `give_up_after_s`, if it is a call.
+    /// Restarts `give_up_after_s` for a call that is being unparked.
     pub(super) fn renew(&self, effect: &PendingEffect) {
         if effect.delivery.call_name().is_some() {
             let now_us = self.clock.now().as_microsecond();
@@ -176,7 +177,7 @@ impl Calls {
         ended.await.unwrap_or(Ok(None))
     }
 
-    /// Waits for the end of any hold, and for a slot. Safe to cancel.
+    /// Waits out any `Retry-After` pause, then acquires a concurrency slot. Safe to cancel.
     async fn admit(
         &self,
         provider: &Arc<Provider>,
@@ -225,7 +226,7 @@ impl Calls {
     }
 }
 
-/// A new leader that has missed a deployment must not send the request of the replaced code.
+/// False if this node may have missed a deployment, and would run a module's outdated handler.
 async fn has_current_code(name: &str, Outcomes { router, target, .. }: &Outcomes) -> bool {
     if router.compiled_types().call(name).is_some() || router.current_types().call(name).is_none() {
         return true;
@@ -236,7 +237,7 @@ async fn has_current_code(name: &str, Outcomes { router, target, .. }: &Outcomes
     marked.is_ok_and(|revision| router.revisions().has(revision))
 }
 
-/// Runs the handler once, and stores its outcome. The claim is held until that is stored.
+/// Runs the handler once and stores its outcome. `_claim` excludes other local attempts until then.
 async fn run(
     _claim: Claim,
     slot: Slot,
@@ -253,7 +254,7 @@ async fn run(
     if let Returned::Deferred(error, wait) = &returned {
         holds.extend(scope, *wait, error);
     }
-    // Release the slot after setting the hold, so that the next attempt sees it.
+    // Release the slot only now, so that the next attempt sees any `Retry-After` pause.
     drop(slot);
     let stored = match returned {
         Returned::Done(output) => outcomes.store_output(&output).await,

@@ -1,4 +1,4 @@
-//! Lists, follows and operates effects from any node, by calls to the leaders of their shards.
+//! Lists and manages effects from any node, by calling their shards' leaders.
 
 #[cfg(test)]
 mod tests;
@@ -25,7 +25,7 @@ use crate::routing::calls::{Bincode, Limit, Reply, ServiceCall};
 pub(super) enum Call {
     /// Takes a start key and a limit.
     List(Listing, Vec<u8>, usize, Reply<Page>),
-    /// Waits at most the given duration.
+    /// Waits up to the given duration for a step's commands to finish.
     Follow(Step, Duration, Reply<Course>),
     Resolve(EffectId, Resolution, Reply<Resolved>),
     Pause(bool, Reply<()>),
@@ -51,11 +51,10 @@ impl ServiceCall for Call {
 pub enum Listing {
     Pending,
     Parked,
-    /// Those of one aggregate, pending or parked.
+    /// One aggregate's effects, pending or parked.
     Of(StreamName),
 }
 
-/// Some effects of one shard.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Page {
     pub(super) effects: Vec<PendingEffect>,

@@ -32,10 +32,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const ATTEMPTS_BEFORE_PARKING: u32 = 5;
 /// The timeout of each request in [`Deliverer::probe`].
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The rejection of an effect that an operator has given up.
+/// The rejection code for an effect that an operator abandons.
 const GIVEN_UP: &str = "given-up";
 
-/// Sends the commands of effects.
 #[derive(Debug)]
 pub(super) struct Deliverer {
     pub(super) router: Router,
@@ -47,7 +46,7 @@ pub(super) struct Deliverer {
 }
 
 impl Deliverer {
-    /// Tries until the effect has its outcome, however long an outage lasts. Returns where that is stored.
+    /// Retries through any outage until the effect has an outcome. Returns the outcome's position.
     pub(super) async fn deliver(
         &self,
         shard: ShardId,
@@ -89,7 +88,7 @@ impl Deliverer {
             || is_deployed(&effect.delivery.target)
     }
 
-    /// A revision that the leaders of both source and target have reached; 0 if one does not answer.
+    /// A module revision that the leaders of both source and target have reached; 0 if one does not answer.
     pub(super) async fn marked_revision(&self, effect: &PendingEffect) -> u64 {
         let router = &self.router;
         let marked =
@@ -169,7 +168,8 @@ impl Deliverer {
         }
     }
 
-    /// Sends the effect's command once, or its rejection by the source's guard or the policy.
+    /// Sends the effect's command once. If the source's guard or the policy refuses it, sends that rejection
+    /// instead.
     async fn attempt(
         &self,
         effect: &PendingEffect,
@@ -229,7 +229,7 @@ impl Deliverer {
     /// effect's commands, and can read the events of its aggregates.
     ///
     /// # Errors
-    /// When either does not, or the leader is unreachable.
+    /// When either node lacks that code, or the leader is unreachable.
     pub(super) async fn probe(
         &self,
         shard: ShardId,
@@ -318,7 +318,7 @@ impl Deliverer {
         Ok(())
     }
 
-    /// An erased source takes no reply, and a restore may have brought back its call without the output.
+    /// An erased source needs no reply. After a restore, its call may be pending with the output missing.
     async fn is_erased(&self, source: &StreamName) -> bool {
         let (answer, _) = self.router.read_fresh(source, ATTEMPT_TIMEOUT).await;
         answer.is_err_and(|error| error.is_erased())
@@ -406,7 +406,7 @@ pub(super) async fn keep_trying<T, F: Future<Output = Result<T, RequestError>>>(
     }
 }
 
-/// Returns a probe's error unless it shows that the deployment has happened.
+/// Keeps a probe's error only if it is transient or the code is still undeployed.
 fn still_waits(error: RequestError) -> Result<(), RequestError> {
     if is_undeployed(&error) || is_transient(error.kind()) {
         return Err(error);

@@ -27,7 +27,7 @@ use super::parked;
 use super::service::Effects;
 use super::undeliverable::Undeliverable;
 
-/// How far ahead timers are looked for. It also bounds how late a change of the clock is noticed.
+/// How far ahead to scan for timers. Also bounds the delay in noticing a clock change.
 const TIMER_HORIZON: Duration = Duration::from_secs(1);
 /// The time after which deliveries count as long-running.
 const AGING_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ pub(super) const MAX_UPDATES: usize = 256;
 const MAX_REASON_CHARS: usize = 500;
 const SETTLE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Where an effect's outcome is stored and when a cron timer is due again, or why it is to be parked.
+/// The outcome's position and, for a cron timer, the next due time; or the reason to park the effect.
 type Delivered = Result<(Position, Option<i64>), Undeliverable>;
 
 /// An effect whose delivery has ended.
@@ -62,14 +62,14 @@ pub(super) enum DispatchError {
 /// One queue of the index, and what has been read of it.
 struct Reader {
     backlog: Backlog,
-    /// Where unread effects begin. Reading from here passes over few deleted rows.
+    /// The index key where unread effects begin. Starting here avoids scanning most deleted rows.
     head: Vec<u8>,
     /// Whether the last page left unread effects.
     is_behind: bool,
 }
 
 impl Reader {
-    /// Reads a page of the queue's new effects, and one of those that the backlog had no room for.
+    /// Reads one page of new effects, and one page of effects skipped while the backlog was full.
     async fn read(
         &mut self,
         journal: &Journal,
@@ -150,7 +150,7 @@ impl<'a> Dispatcher<'a> {
         let Some(mut news) = journal.watch_effects(self.shard) else {
             return Ok(());
         };
-        // An unpark that is indexed later would insert its effect before the read position.
+        // Wait for the index, or an unparked effect could appear at a key that was already read.
         let indexed = self.leadership.updates_indexed().await;
         indexed.map_err(DispatchError::Leadership)?;
         // An earlier leader, dispatcher or operator may have stored updates.
@@ -255,7 +255,7 @@ impl<'a> Dispatcher<'a> {
         while let Some(entry) = self.commands.backlog.start() {
             self.deliver(entry);
         }
-        // A timer that is still unread may be due before those that are read.
+        // Read all due timers first: an unread one may be due earlier.
         let are_read = !self.timers.is_behind || self.timers.backlog.is_full();
         while are_read && let Some(entry) = self.timers.backlog.start() {
             self.deliver(entry);
@@ -394,7 +394,7 @@ async fn settle(leadership: Leadership, batch: Vec<Finished>) -> Vec<Finished> {
         });
     }
     while let Err(failure) = (leadership.update_effects(updates.clone(), outcomes.clone())).await {
-        phalanx_base::debug!(%failure, "failed to settle effects; trying again");
+        phalanx_base::debug!(%failure, "failed to store effect results; trying again");
         tokio::time::sleep(SETTLE_RETRY_PAUSE).await;
     }
     batch

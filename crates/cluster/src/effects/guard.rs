@@ -1,4 +1,4 @@
-//! Runs the guard of an effect's source over fresh state reads.
+//! Runs the source aggregate's guard before an effect is delivered, using fresh state reads.
 
 use std::time::Duration;
 

@@ -1,17 +1,17 @@
 //! Recognises a loop that multiplies, such as a rule that sends two commands for each one it gets.
 //!
-//! `effects.max_depth` stops a loop only after it has multiplied that many times. Width alone proves nothing: a
-//! fan-out or an outage also causes it. So a loop is one cause whose command has many waiting instances *and*
+//! `effects.max_depth` stops a loop only after it has multiplied that many times. A large backlog alone may be a
+//! fan-out or an outage. So a loop is a command that, under one correlation id, has many waiting instances *and*
 //! recurs at increasing depths.
 
 use std::collections::{HashMap, VecDeque};
 
-/// A saga may send a command at two depths, as a step and as a compensation.
+/// Depths at which a command must recur to be a loop. A saga may use two: a step and a compensation.
 const LOOP_DEPTHS: u32 = 3;
 /// How many detected loops are remembered, since other shards keep feeding them.
 const REMEMBERED: usize = 64;
 
-/// One shard's waiting effects by kind: a cause and a command.
+/// Counts one shard's waiting effects by correlation id and command.
 #[derive(Debug)]
 pub(super) struct Loops {
     max_width: usize,
@@ -36,7 +36,6 @@ impl Loops {
         }
     }
 
-    /// Counts a waiting effect.
     pub(super) fn enter(&mut self, kind: u64, depth: u32) {
         self.waiting.entry(kind).or_default().count += 1;
         self.see(kind, depth);

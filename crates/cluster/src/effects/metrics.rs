@@ -15,12 +15,11 @@ const PAUSED: &str = "phalanx_effects_paused";
 const TIMERS: &str = "phalanx_timers_pending";
 /// Effects delivered: `done` or `rejected`. Labels: `outcome`.
 const DELIVERED: &str = "phalanx_effects_delivered_total";
-/// Cascades, retention times and scheduled erasures that their aggregate refused.
+/// Erasures by cascade, retention or schedule that the aggregate refused.
 const ERASURES_REFUSED: &str = "phalanx_erasures_refused_total";
-/// From a timer's time to its stored outcome.
+/// Delay from a timer's due time to its stored outcome.
 const LATENESS: &str = "phalanx_timer_lateness_seconds";
 
-/// The handles that all shards share.
 #[derive(Debug)]
 pub(super) struct EffectMetrics {
     pub(super) done: Counter,
@@ -53,7 +52,7 @@ impl EffectMetrics {
         );
         describe_counter!(
             ERASURES_REFUSED,
-            "Cascades, retention times and scheduled erasures that their aggregate refused."
+            "Erasures by cascade, retention or schedule that the aggregate refused."
         );
         describe_histogram!(
             LATENESS,

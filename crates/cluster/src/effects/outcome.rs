@@ -1,7 +1,7 @@
 //! Follows a command's effects from record to record, and summarizes their outcomes.
 //!
 //! The node that serves the client walks the saga. The leader of each record's shard waits until that record's
-//! commands are settled, and returns where their outcomes are. Nothing is stored, so a replay gives the same
+//! commands have outcomes, and returns where those are stored. Nothing is stored, so a replay gives the same
 //! summary.
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use crate::routing::calls::internal;
 
 /// Records that one waiting request follows at the same time.
 const CONCURRENT_STEPS: usize = 16;
-/// Extra time for the leader's reply, so that even a zero wait sees what is settled.
+/// Extra time for the leader's reply, so that even a zero wait reports finished steps.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
 /// The code of a step that an operator has discarded, and that therefore has no outcome.
 const DISCARDED: &str = "discarded";
@@ -53,7 +53,7 @@ impl Step {
     }
 }
 
-/// The records of the transaction that has this receipt; empty for any other receipt.
+/// The records that a transaction's receipt lists; empty for other receipts.
 pub(super) fn members_of(receipt: &Record) -> Result<Vec<Step>, Failure> {
     let records = group::records_of(receipt).map_err(internal)?.into_iter();
     Ok(records
@@ -61,7 +61,7 @@ pub(super) fn members_of(receipt: &Record) -> Result<Vec<Step>, Failure> {
         .collect())
 }
 
-/// A command that a record sent: where its outcome is, and where the reply to either outcome would be.
+/// Identifies the records of a sent command's outcome and of its two possible replies.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Sent {
     command: Step,
@@ -76,9 +76,9 @@ pub(super) enum Report {
     Unsettled,
     /// There is no such record.
     Missing,
-    /// A receipt, with the code of its rejection if it is one.
+    /// An outcome without events, with the rejection code if any.
     Receipt(Option<String>),
-    /// Events, whose commands all have their outcomes.
+    /// The step stored events, and every command that they sent has an outcome.
     Events {
         last_position: u64,
         last_sequence: u64,
@@ -153,7 +153,7 @@ pub struct SagaOutcome {
     pub sequence_number: u64,
     /// The event types that the effects stored in the addressed aggregate, by their record's last sequence number.
     pub events: BTreeMap<u64, Vec<String>>,
-    /// Each code once, the earlier steps first.
+    /// The distinct rejection codes, in step order.
     pub rejections: Vec<String>,
     /// The last position of each shard in which a step has stored events.
     pub positions: BTreeMap<ShardId, u64>,
@@ -190,7 +190,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Returns whether the step is settled.
+    /// Adds a leader's report to the outcome. Returns false if the step is unfinished.
     fn note(&mut self, step: Sent, answer: Result<Report, Course>) -> bool {
         let reply = match answer {
             Ok(Report::Unsettled) | Err(Course::Unsettled) => return false,
@@ -258,8 +258,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Waits until the commands that a command sent, and all that those sent, have their outcomes. Timers are not
-/// waited for.
+/// Waits until every command that `accepted` caused, directly or indirectly, has an outcome. Ignores timers.
 pub async fn settlement(client: EffectsClient<'_>, accepted: &Accepted) -> Settlement {
     let (addressed, deadline) = (&accepted.stream, Instant::now() + client.within);
     let layout = client.router.layout();
@@ -310,10 +309,10 @@ async fn ask(
     (client.router.ask(shard, follow, left + ANSWER_TIME).await).map(Err)
 }
 
-/// Waits, on a record's leader, until the commands that it sent are settled.
+/// Waits on a record's leader until every command that the record sent has finished.
 ///
-/// A record never changes and a settled effect stays settled, so even a stale index proves both. Only `Missing` and
-/// `Unsettled` need a barrier, which costs a commit and an index write under load.
+/// Records and finished effects are final, so a stale index suffices for them. Only `Missing` and `Unsettled` need
+/// a read barrier, which costs a commit and an index write under load.
 pub(super) async fn inspect(
     service: &Effects,
     leadership: &Leadership,
@@ -390,7 +389,7 @@ async fn report(
     })
 }
 
-/// The effects of an erased aggregate are still delivered, so read the original record, not its stub.
+/// The effects of an erased aggregate are still delivered, so read the original record, not the redacted one.
 async fn changes_of(
     service: &Effects,
     shard: ShardId,

@@ -1,6 +1,7 @@
 //! Retries, discards and rejects parked effects, on the leader of their shard.
 //!
-//! A lane is parked from one effect on, and is always unparked as a whole, so that its order holds.
+//! A *lane* is a sequence of effects delivered in order. To keep that order, parking one effect parks its
+//! successors, and all are unparked together.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -135,7 +136,7 @@ fn is_scheduled(id: &EffectId) -> bool {
     id.source.aggregate_type() == SCHEDULE_TYPE
 }
 
-/// Ends a parked effect with the outcome that its target has, or else with the rejection `given-up`.
+/// Rejects a parked effect as `given-up`, unless its target has already stored an outcome.
 ///
 /// The dispatcher keeps running. A concurrent delivery is harmless: it uses the same keys.
 pub(super) async fn reject(

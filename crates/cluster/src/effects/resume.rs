@@ -1,4 +1,4 @@
-//! Unparks the effects that waited for a deployment, once the leader of their target has it.
+//! Unparks effects that waited for a deployment, once their target's leader runs the new code.
 //!
 //! A dry run checks this, so an effect that would still fail stays parked and nothing is stored. After a module
 //! failure, an effect is retried once under each later revision.
@@ -82,7 +82,8 @@ async fn round(
     if !ready.is_empty() {
         let _stopped = effects.interrupt(leadership).await?;
         let unparked = parked::unpark(effects, leadership, &ready).await;
-        // The provider may have forgotten the key of a call that was attempted. Only an operator takes that risk.
+        // Do not restart `give_up_after_s`: the provider may have forgotten an attempted call's idempotency key.
+        // Only an operator may take that risk.
         for effect in &ready {
             if !effect
                 .parked
@@ -98,7 +99,7 @@ async fn round(
     Ok(true)
 }
 
-/// `marked` remembers the revisions by the target's shard.
+/// Whether the effect's leaders run a revision newer than `failed`. `marked` caches revisions by target shard.
 async fn has_newer_code(
     deliverer: &Deliverer,
     effect: &PendingEffect,
@@ -137,7 +138,7 @@ async fn is_deployed(
     let Err(error) = deliverer.probe(shard, effect).await else {
         return true;
     };
-    // These are about one body or one aggregate.
+    // These failures are specific to one body or aggregate, so are not cached.
     if ![FailureKind::MalformedBody, FailureKind::Quarantined].contains(&error.kind()) {
         failing.insert(probe_key);
     }

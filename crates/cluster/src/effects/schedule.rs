@@ -47,8 +47,8 @@ pub struct ScheduledCommand {
 }
 
 impl ScheduledCommand {
-    /// Whether this is a retry of `earlier`. As for other commands, the fields count by their value, and the
-    /// headers do not.
+    /// Whether this is a retry of `earlier`. As for other commands, bodies are compared as JSON, and headers
+    /// are ignored.
     fn repeats(&self, earlier: &Self) -> bool {
         let value = |body: &str| serde_json::from_str::<serde_json::Value>(body).ok();
         let is_same_body = self.body == earlier.body
@@ -222,7 +222,7 @@ impl Aggregate for Schedule {
         }
     }
 
-    /// The purge of its target erases it.
+    /// A schedule is erased when its target is purged.
     fn erase(_: &ScheduleState, _: &mut Effects<'_, Self>) -> Result<(), &'static str> {
         Ok(())
     }
@@ -244,7 +244,7 @@ pub fn command_of(
     }))
 }
 
-/// `None` also if the schedule is erased.
+/// The record's event at `index`; `None` if missing, unreadable or erased.
 fn event_at(record: &Record, index: usize) -> Option<ScheduleEvent> {
     let view = RecordView::open(&record.bytes).ok()?;
     let events = schema_of::<Schedule>().decode_all(&view).ok()?;

@@ -57,7 +57,7 @@ pub(super) struct Effects {
     updates: Vec<watch::Sender<()>>,
 }
 
-/// Lets others stop a shard's dispatcher, so that nothing overtakes an effect that they unpark.
+/// Stops a shard's dispatcher during unparking, so that no later effect overtakes an unparked one.
 #[derive(Debug, Default)]
 struct Turn {
     lock: Mutex<()>,
@@ -102,12 +102,12 @@ pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>
 }
 
 impl Effects {
-    /// The time by which timers are due.
+    /// The current time, for deciding which timers are due.
     pub(super) fn timer_time(&self) -> Timestamp {
         self.deliverer.clock.now()
     }
 
-    /// Changes once the index shows that effects of the shard were settled or parked.
+    /// Changes once the index shows that effects of the shard were finished or parked.
     pub(super) fn watch_updates(&self, shard: ShardId) -> Option<watch::Receiver<()>> {
         Some(self.updates.get(usize::try_from(shard).ok()?)?.subscribe())
     }
@@ -169,7 +169,8 @@ impl Effects {
             call,
             Call::Resolve(..) | Call::ResolveAll(..) | Call::Reject(..) | Call::Pause(..)
         ) {
-            // Some of these deliver a command first, which would be retried until the caller gives up.
+            // Fail early: some of these calls deliver a command, which would be retried until the caller
+            // gives up.
             leadership.require_serving()?;
         }
         match call {
@@ -279,7 +280,8 @@ impl Effects {
         Ok(effects)
     }
 
-    /// For a scheduled command whose target a boundary has put into another shard, asks that shard's leader.
+    /// Why a scheduled command's content must be hidden, if its target is in another shard and may be
+    /// erased.
     async fn why_schedule_is_hidden(&self, effect: &PendingEffect) -> Option<&'static str> {
         if effect.id.source.aggregate_type() != SCHEDULE_TYPE {
             return None;

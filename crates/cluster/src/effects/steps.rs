@@ -70,14 +70,14 @@ pub enum StepState {
 pub struct SagaStep {
     pub effect: PendingEffect,
     pub state: StepState,
-    /// When its target decided it.
+    /// When the target decided the command.
     pub time_us: Option<i64>,
     pub refusal: Option<Refusal>,
-    /// The first event that it stored in its target.
+    /// The first event that the command stored in the target.
     pub target_sequence: Option<u64>,
     /// The first event that the reply stored in its source.
     pub reply_sequence: Option<u64>,
-    /// Why its source did not accept the reply.
+    /// Why the source rejected the reply.
     pub reply_refusal: Option<Refusal>,
 }
 
@@ -111,7 +111,7 @@ impl Saga {
         }
     }
 
-    /// As in a command's `outcome`: each code once, the earlier steps first.
+    /// The distinct rejection codes in step order, as in a command's `outcome`.
     pub fn rejections(&self) -> Vec<&str> {
         let mut codes = Vec::new();
         for step in &self.steps {
@@ -145,7 +145,7 @@ pub fn begins_saga(record: &Record) -> bool {
     sends && (!is_step || record.first_sequence == 1)
 }
 
-/// The saga that follows from the command which stored this event; `None` if there is no such event.
+/// The saga started by this event's command; `None` if there is no such event.
 pub async fn follow(
     client: EffectsClient<'_>,
     stream: &StreamName,
@@ -234,7 +234,7 @@ async fn look_up(
             }
         }
     }
-    // `is_open` was read before the outcome, so a settled effect without an outcome was discarded.
+    // `is_open` was read before the outcome, so a closed effect without an outcome was discarded.
     step.state = match (is_open, step.time_us, &step.refusal) {
         (true, ..) if step.effect.parked.is_some() => StepState::Parked,
         (true, ..) => StepState::Pending,
@@ -269,7 +269,7 @@ pub(super) async fn read(
             return Ok(Stored::Transaction { time_us, members });
         }
         let (target, mut refusal) = (receipt.target, receipt.refusal);
-        // The text of a rejection is its aggregate's data, and stays in the receipt until the purge.
+        // Hide an erased aggregate's rejection text, which stays stored until the purge.
         let erasure = service.journal.read(move |it| it.erasure(shard, &target));
         if erasure.await.map_err(unreadable)?.is_some()
             && let Some(Refusal::Rejected { code, .. }) = &refusal

@@ -11,7 +11,6 @@ const AWAITS_DEPLOYMENT: &str = "it waits for a deployment, and then resumes by 
 /// Prefix of the parking reason after a module failure; a revision follows. Stored: never change it.
 const AWAITS_REVISION: &str = "it is tried again once the modules are newer than revision ";
 
-/// Why an effect is parked.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Undeliverable {
     #[error("it is effect {0} in a row, more than effects.max_depth allows: this may be a loop")]
@@ -83,7 +82,7 @@ impl Undeliverable {
     }
 
     pub(super) fn awaits_deployment(source_type: &str, reason: &str) -> bool {
-        // Release 0.2.0 stored only what failed, and how.
+        // Release 0.2.0 stored no prefix, so match its failure texts too.
         let failure = reason.split_once(": ").map_or("", |(_, failure)| failure);
         reason.starts_with(AWAITS_DEPLOYMENT)
             || failure.starts_with("there is no aggregate type `")
@@ -95,7 +94,7 @@ impl Undeliverable {
     }
 }
 
-/// Whether a failure says that a node's build does not know a type, a command or a stored event.
+/// Whether a node failed because its code lacks a type, a command or a stored event.
 pub(super) fn is_undeployed(error: &RequestError) -> bool {
     let is_unknown = matches!(
         error.kind(),

@@ -11,11 +11,11 @@ use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::runtime::types::CallHandler;
 use tokio::time::Instant;
 
-/// The calls that wait together.
+/// Which calls one `Retry-After` pauses.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     Endpoint(&'static str),
-    /// A handler in Rust has no endpoint that the node knows.
+    /// By call name, for Rust handlers, whose endpoints are unknown.
     Call(String),
 }
 

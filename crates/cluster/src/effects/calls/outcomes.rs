@@ -1,4 +1,4 @@
-//! Stores and finds the outcome of a call, under its effect's lasting key at a hidden aggregate.
+//! Stores and finds a call's outcome in a hidden aggregate, under the effect's idempotency key.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::effects::delivery::{ATTEMPT_TIMEOUT, keep_trying, persist};
 use crate::protocol::RequestError;
 use crate::routing::Router;
 
-/// The outputs of one source's calls of one name. A rejection is a receipt, and needs no event.
+/// Stores call outputs, per source aggregate and call name. Rejections are stored as receipts, without
+/// events.
 #[derive(Debug)]
 pub struct CallLog;
 
@@ -51,7 +52,6 @@ impl Aggregate for CallLog {
     fn evolve((): &mut (), _: &CallEvent) {}
 }
 
-/// A call's final outcome.
 #[derive(Debug)]
 pub(in crate::effects) struct Stored {
     pub(in crate::effects) outcome: Outcome,
@@ -105,7 +105,7 @@ impl Outcomes {
         Ok(Some(Stored { outcome, output }))
     }
 
-    /// Returns the key's stored outcome, which an earlier attempt may have written.
+    /// Stores the output and returns the outcome. An earlier attempt's stored outcome wins.
     pub(super) async fn store_output(&self, output: &RawValue) -> Result<Outcome, RequestError> {
         self.store(returned(output.get())).await
     }
@@ -126,7 +126,7 @@ impl Outcomes {
         let mut envelope = self.envelope.clone();
         envelope.request.command = command.name;
         envelope.request.body = command.body.into();
-        // A replay shows the events' data only if the first reply did.
+        // A replayed reply includes event data only if the original did.
         envelope.request.representation = true;
         envelope
     }

@@ -35,7 +35,7 @@ const BREAKER_OPEN: &str = "phalanx_call_breaker_open";
 const BREAKER_OPEN_SECONDS: &str = "phalanx_call_breaker_open_seconds";
 /// Handlers that are running. Labels: `call`.
 const IN_FLIGHT: &str = "phalanx_calls_in_flight";
-/// Calls that this node has taken up, and that wait for their next attempt. Labels: `call`.
+/// Calls on this node that wait for their next attempt. Labels: `call`.
 const WAITING: &str = "phalanx_calls_waiting";
 
 const NO_JITTER: f64 = 1.0;
@@ -67,7 +67,7 @@ struct State {
     open_since: Option<Instant>,
     /// Cleared by the next outcome.
     last_error: Option<String>,
-    /// The reason for the current hold.
+    /// The reason for the current `Retry-After` pause.
     hold: Option<String>,
 }
 
@@ -81,7 +81,7 @@ impl State {
         self.circuits[Lane::Retry as usize].next_probe().is_some()
     }
 
-    /// Operators see a hold as an open breaker.
+    /// Operators see a `Retry-After` pause as an open breaker.
     fn is_shown_open(&self) -> bool {
         self.is_open() || self.hold.is_some()
     }
@@ -159,7 +159,7 @@ impl Provider {
         }
     }
 
-    /// Sets the hold that the status and gauges report.
+    /// Sets the `Retry-After` pause that the status and gauges report.
     pub(super) fn show_hold(&self, reason: Option<String>) {
         let was_held = self.state.borrow().hold.is_some();
         if was_held || reason.is_some() {
@@ -194,7 +194,7 @@ impl Provider {
         }
     }
 
-    /// The attempt at the front of a lane acquires slots, and gives every second probe to the newest waiter.
+    /// Acquires a slot in arrival order, but gives every second breaker probe to the newest waiter.
     async fn admit_in_order(self: &Arc<Self>, lane: Lane) -> Slot {
         let mut is_for_newest = self.lanes[lane as usize].lock().await;
         loop {
@@ -209,7 +209,7 @@ impl Provider {
         }
     }
 
-    /// Also tells whether the slot is a probe.
+    /// Waits for a concurrency slot. The flag is true if the attempt probes an open breaker.
     async fn next_slot(self: &Arc<Self>, lane: Lane) -> (Slot, bool) {
         let mut changes = self.state.subscribe();
         loop {
@@ -266,7 +266,7 @@ impl Provider {
             if matches!(lane, Lane::First) {
                 let circuit = &mut state.circuits[Lane::First as usize];
                 circuit.fail(Instant::now(), NO_JITTER);
-                // Counted from the failure, so that probes which hang do not take up every slot.
+                // Time the next probe from this failure, so that hanging probes cannot fill every slot.
                 circuit.probe_by(Instant::now() + FIRST_ATTEMPT_INTERVAL);
             }
             if state.is_open() && !was_open {

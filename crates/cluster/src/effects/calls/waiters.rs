@@ -35,7 +35,7 @@ impl<T> Waiters<T> {
         receiver.await.ok()
     }
 
-    /// Chooses the newest of the attempts with the lowest number. Returns the value if none takes it.
+    /// Sends `value` to the newest waiter with the fewest attempts. Returns it if nobody receives it.
     pub(super) fn give_to_newest(&self, value: T) -> Result<(), T> {
         let newest = self.senders.lock().pop_first();
         match newest {

@@ -1,4 +1,4 @@
-//! Pins the bytes of the calls about effects. JSON names the variants and fields, which bincode only counts.
+//! Pins the wire format of effect RPCs. JSON pins the variant and field names, which bincode omits.
 
 use phalanx_actors::format::codec;
 use serde::de::DeserializeOwned;

@@ -1,7 +1,7 @@
 //! Checks a scheduled command's permission again, just before its delivery.
 //!
 //! The policy and the views belong to higher layers, so the router's authorizer decides. Invariant: a command that was
-//! stored with an authority is not sent without that decision.
+//! stored with its sender's roles and claims is not sent without that decision.
 
 use phalanx_actors::format::effects::PendingEffect;
 use phalanx_actors::format::erasure::{ERASE_COMMAND, REFUSED_CODE};
@@ -22,7 +22,7 @@ pub(in crate::effects) struct PermissionCheck {
 }
 
 impl PermissionCheck {
-    /// The outcome to store in place of a scheduled command that its sender may no longer send.
+    /// The rejection to store if a scheduled command's sender has lost the permission.
     pub(in crate::effects) async fn refusal(
         &self,
         router: &Router,
@@ -52,7 +52,7 @@ impl PermissionCheck {
         let is_allowed = authorizer.may_deliver(effect, authority.as_deref()).await?;
         let detail = "the sender no longer had the permission when the command was due";
         let code = match effect.delivery.command.name.as_str() {
-            // The doctor and an alert report this code, so data that was to go does not stay unnoticed.
+            // `phalanx doctor` and an alert report this code, so the failed erasure is noticed.
             ERASE_COMMAND => REFUSED_CODE,
             _ => "forbidden",
         };

@@ -22,11 +22,11 @@ use crate::effects::delivery;
 
 /// Rows that are read at once.
 const PAGE_ROWS: usize = 256;
-/// Bytes of bodies after which a leader answers with what it has found.
+/// A leader returns a partial result after this many body bytes.
 const PAGE_BYTES: usize = 256 << 10;
 /// Targets that one listing reads at the same time.
 const CONCURRENT_READS: usize = 16;
-/// The time after which a leader answers with what it has found.
+/// A leader returns a partial result after this time.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
 
 /// Which schedules to list. It travels in bincode, like the types below.
@@ -58,11 +58,11 @@ pub struct Scheduled {
     pub is_parked: bool,
 }
 
-/// One leader's schedules, each with its place.
+/// One leader's schedules, each with its queue key.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Found {
     schedules: Vec<(Vec<u8>, Scheduled)>,
-    /// The first place that was not searched, if there is one.
+    /// The first queue key not yet searched, if any.
     next: Option<Vec<u8>>,
 }
 
@@ -76,7 +76,7 @@ pub async fn list(
     client.router.require_format(3, "this").await?;
     let ask = |shard| {
         let mut from = cursor.key.clone();
-        // Equal places are in the order of their shards.
+        // Equal keys sort by shard, so earlier shards resume after the cursor's key.
         from.extend((shard < cursor.shard).then_some(0));
         let search = Search {
             filter: filter.clone(),
@@ -87,7 +87,7 @@ pub async fn list(
         client.router.ask(shard, call, client.within)
     };
     let answers = try_join_all((0..client.router.shards()).map(ask)).await?;
-    // `None` stands for the end of a leader's search, beyond which something may be missing.
+    // `None` marks where a leader stopped searching. The page must end there, or it could miss schedules.
     let mut merged = Vec::new();
     for (shard, Found { schedules, next }) in (0..).zip(answers) {
         merged.extend((schedules.into_iter()).map(|(place, it)| ((place, shard), Some(it))));
@@ -160,7 +160,7 @@ pub(crate) async fn find(
             Some(next) if page.has_more => from = next,
             _ => return Ok(found),
         }
-        // The place of a parked effect names its schedule, which may be another principal's.
+        // A cursor among parked effects contains a schedule's id, which could leak to another principal.
         let may_stop = search.filter.principal.is_none() || from < EffectRange::parked(shard).from;
         if may_stop && Instant::now() >= deadline {
             found.next = Some(place(&from));
@@ -214,7 +214,7 @@ async fn matching(
     }))
 }
 
-/// Whether a schedule's id shows that it is not for the one target that the filter names.
+/// Whether the schedule's id alone rules out the filter's target.
 fn is_for_another(schedule: &StreamName, filter: &Filter) -> bool {
     let names = filter
         .aggregate_type
