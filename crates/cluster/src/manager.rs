@@ -95,7 +95,7 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// Whether this node's disk has no space for commands.
     fn is_full(&self) -> bool;
 
-    /// Whether this node's disk has long failed to persist entries that its followers have committed.
+    /// Whether this node's disk is stuck on entries that its followers have long since committed.
     fn is_stalled(&self) -> bool {
         false
     }
@@ -103,8 +103,8 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// The time that [`Self::set_clock_lead`] is relative to. On a node, that is the cluster's time.
     fn time_of_day(&self) -> Timestamp;
 
-    /// Records how far that clock is ahead of the slowest reported peer clock, and whether a peer's report is still
-    /// awaited.
+    /// Records how far `time_of_day` is ahead of the slowest reported peer clock, and whether a peer's report is
+    /// still awaited.
     fn set_clock_lead(&self, lead: Duration, awaits: bool);
 
     /// Sets whether the shard refuses commands because no majority of its voters has disk space.
@@ -116,7 +116,7 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// Stops or resumes campaigning in the shard's elections.
     fn stand_aside(&self, shard: ShardId, aside: bool);
 
-    /// Stops campaigning in a shard whose leader, with its log ending at `without`, no longer lists this node.
+    /// Stops campaigning in a shard whose leader no longer lists this node. `without` is that leader's log end;
     /// `None` resumes campaigning.
     fn retire(&self, shard: ShardId, without: Option<LogEnd>);
 
@@ -247,7 +247,7 @@ impl ClusterManager {
         self.node.member_ids()
     }
 
-    /// The members according to their shard's leader; `None` before they are recorded.
+    /// Reads the membership from its shard's leader; `None` if not yet recorded.
     #[doc(hidden)]
     pub async fn current_members(&self, router: &Router) -> Result<Option<MembersState>, Failure> {
         self.members.refresh(router).await
@@ -326,8 +326,8 @@ impl ClusterManager {
         self.members.is_removed()
     }
 
-    /// Pings all peers until the future is dropped. A peer that has not replied within `silence` counts as silent
-    /// until it replies, or, if repeatedly late, until it replies in time: a link slower than a lease is useless.
+    /// Pings all peers until the future is dropped. A peer that takes longer than `silence` counts as silent until
+    /// it replies. A repeatedly late peer must reply in time, since a link slower than a lease is useless.
     ///
     /// The replies determine the clock by which idempotency keys expire. Expiry pauses until every peer has
     /// replied, for `key_lifetime` at most.
@@ -464,7 +464,7 @@ impl ClusterManager {
     }
 
     /// The shards, with the leaders that requests are routed to. After a lost election, that leader's term may be
-    /// older than the local replica's. Peers never get this view: they count the voters that know no later term.
+    /// older than the local replica's. Not sent to peers, whose quorum checks need the replica's own term.
     #[must_use]
     pub fn known_shards(&self) -> Vec<ShardView> {
         self.status.known_shards()

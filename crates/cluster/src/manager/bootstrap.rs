@@ -1,11 +1,11 @@
 //! Gets the initial members to agree before the cluster is bootstrapped.
 //!
-//! Each initial member records a shard's first voters locally, so all must compute the same set.
-//! Nodes with different configurations, or that mistake part of a cluster for all of it, would
-//! start and serve a second history. Bootstrap is therefore blocked while the last answer of an
-//! initial member is that it does not know this node: that member already has a cluster without it.
-//! An initial member that does not answer might have one too, so it is waited for. A [`FoundingGuard`]
-//! remembers such answers across restarts, and asks the backup before the first shard is founded.
+//! Each initial member records a shard's first voters locally, so all must compute the same set. Nodes with
+//! different configurations, or that mistake part of a cluster for all of it, would start and serve a second
+//! history. So bootstrap is blocked if an initial member last refused this node as unknown, which means that it
+//! already has a cluster. An initial member that does not answer might have one too, so it is waited for. A
+//! [`FoundingGuard`] remembers such answers across restarts, and asks the backup before the first shard is
+//! founded.
 //!
 //! Invariant: any two sets of initial members that bootstrap are each a majority of the same nodes,
 //! and agree on those nodes.
@@ -32,7 +32,7 @@ use super::local_node::LocalNode;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The poll interval if a cluster already exists.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long to wait for silent founders once a majority agrees.
+/// How long to wait for unresponsive initial members once a majority agrees.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the backup is rechecked while it blocks bootstrap.
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -43,18 +43,18 @@ pub trait FoundingGuard: Debug + Send + Sync {
     /// The file that persists the objections.
     fn file(&self) -> PathBuf;
 
-    /// The founders that had a cluster without this node when they last answered.
+    /// The initial members that last reported a cluster without this node.
     fn awaited_peers(&self) -> BTreeSet<NodeId>;
 
     fn set_awaited_peers(&self, peers: BTreeSet<NodeId>);
 
-    /// The objection, if the backup has ever shown a history.
+    /// The reason not to bootstrap, if the backup was ever found to hold a history.
     fn remembered_objection(&self) -> Option<String>;
 
-    /// The objection, unless the backup is known to hold no history.
+    /// The reason not to bootstrap; `None` if the backup is known to hold no history.
     fn check_backup(&self) -> BoxFuture<'_, Option<String>>;
 
-    /// Deletes the unused cluster's data that the last check found.
+    /// Deletes backup data that the last check attributed to an unused cluster.
     fn clear_backup(&self) -> BoxFuture<'_, ()>;
 
     /// Forgets all objections: the node is part of a cluster.
@@ -75,7 +75,7 @@ struct Poll {
     objectors: BTreeSet<NodeId>,
     /// Members that did not respond.
     silent: usize,
-    /// A member that did not respond has refused this node as unknown.
+    /// A member refused the connection because it does not know this node.
     is_unknown_to_peer: bool,
     /// A shard already has other voters: it was bootstrapped without this node, or has changed since.
     exists: bool,
@@ -89,7 +89,6 @@ struct Poll {
     unwilling: BTreeSet<NodeId>,
 }
 
-/// Agrees with the other initial members before any shard is created.
 pub(super) struct Bootstrap {
     node: Arc<LocalNode>,
     /// Why bootstrap is blocked, if it is.
@@ -114,7 +113,7 @@ impl Bootstrap {
         let is_agreed = self.is_agreed(&placed, guard).await;
         self.node.refuses_founding.store(false, Ordering::Relaxed);
         *self.blocked_reason.lock() = None;
-        // A node that waits to be added also has nothing to bootstrap, but keeps its refusal.
+        // Keep the stored objections if this node is merely waiting to join.
         if let Some(guard) = guard.filter(|_| is_agreed || self.is_founded(&[])) {
             guard.forget();
         }
@@ -220,8 +219,8 @@ impl Bootstrap {
         matches!(self.node.peers.state(peer), Some(PeerState::Refused(_)))
     }
 
-    /// Nodes are usually configured alike: if this one has run alone, a silent one may have too, and may hold
-    /// events.
+    /// Whether every initial member must respond. If this node has run alone, a similarly configured peer may
+    /// have too, and may hold events.
     fn waits_for_all(&self, poll: &Poll) -> bool {
         poll.silent > 0 && self.node.membership.roster.has_started_over()
     }

@@ -17,7 +17,7 @@ use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_net::NodeId;
 use tokio::time::Instant;
 
-/// Two clocks that differ by more are worth a warning.
+/// Clock skew above this is logged.
 const SKEW_WARNING_THRESHOLD: SignedDuration = SignedDuration::from_secs(5);
 const DIFFER: &str = "the clocks of this node and a peer differ: idempotency keys may be kept longer; \
      synchronize both with NTP";

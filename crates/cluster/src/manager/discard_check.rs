@@ -15,7 +15,6 @@ use phalanx_net::status::{LogEnd, NodeView, ShardView};
 use super::local_node::LocalNode;
 use super::rebalancer::{damaged, leader_view};
 
-/// Decides whether a damaged replica may be discarded.
 pub(super) struct DiscardCheck {
     node: Arc<LocalNode>,
 }
@@ -79,7 +78,7 @@ impl DiscardCheck {
     }
 }
 
-/// The leader that confirms `me` is out of the shard's membership, if any. `known` is the newest term that `me` has
+/// The leader, if it confirms that `me` has left the shard's membership. `known` is the newest term that `me` has
 /// seen.
 fn releases(
     views: &[NodeView],

@@ -24,9 +24,8 @@ use super::relay::Relay;
 
 /// How often a draining node checks for leaderless shards.
 const POLL_INTERVAL: Duration = GRANULARITY;
-/// How often it retries transferring the shards that it still leads.
+/// How often a draining node retries transferring its remaining leaderships.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long handing over everything may take.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// When each leaderless shard was first seen without a leader.
@@ -58,9 +57,7 @@ pub enum UndrainError {
     #[error(transparent)]
     StaysDrained(#[from] StaysDrained),
     /// Never returned: every supported release can undrain.
-    #[error(
-        "node {node} runs an older release, which leads nothing until it is restarted; restart it"
-    )]
+    #[error("node {node} runs an older release, which cannot be undrained; restart it instead")]
     Older {
         /// The node.
         node: NodeId,
@@ -117,7 +114,6 @@ impl Drain {
         Ok(undrained?)
     }
 
-    /// Lets this node lead again.
     pub(super) fn undrain_this(&self) -> Result<Undrained, StaysDrained> {
         let mut reasons = self.node.drain_reasons.lock();
         let node = self.node.membership.me;
@@ -128,7 +124,7 @@ impl Drain {
             return Err(StaysDrained::Stopping { node });
         }
         let was_draining = std::mem::take(&mut reasons.asked);
-        // Even if the node was not draining, so that repeating an ineffective undrain helps.
+        // Resume campaigning even if not draining, so that repeating an ineffective undrain helps.
         self.node
             .every_shard()
             .for_each(|shard| self.node.groups.stand_aside(shard, false));
@@ -173,8 +169,8 @@ impl Drain {
         let mut reasons = self.node.drain_reasons.lock();
         let first = !reasons.any();
         reason(&mut reasons);
-        // A cluster of one has no other possible leader. Only the first reason stops campaigning: a shard may have
-        // come to need this node since.
+        // A cluster of one has no other possible leader. Later drain reasons change nothing, since this node may
+        // have resumed campaigning for a leaderless shard.
         if first && !self.node.peers.peers().is_empty() {
             self.node
                 .every_shard()

@@ -18,7 +18,7 @@ use super::leader_transfer::{LeaderTransfer, Need, require_target};
 use super::leader_zones::{LeaderZones, Ranks};
 use super::local_node::LocalNode;
 
-/// A node with this many more leaders than another one gives it some.
+/// The difference in leadership counts that triggers a transfer.
 const IMBALANCE: usize = 2;
 /// The most rounds for which a node is skipped.
 const MAX_BACKOFF_ROUNDS: u32 = 256;
@@ -71,7 +71,6 @@ fn next_move(
     })
 }
 
-/// Spreads leaders evenly over the members.
 pub(super) struct LeaderBalancer {
     node: Arc<LocalNode>,
     transfers: Arc<LeaderTransfer>,

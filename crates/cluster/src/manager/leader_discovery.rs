@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::local_node::LocalNode;
 use super::rebalancer::leader_view;
 
-/// Learns the leader and voters of shards about which the local replica cannot tell.
+/// Asks peers for a shard's leader and voters when no local replica knows them.
 pub(super) struct LeaderDiscovery {
     node: Arc<LocalNode>,
     /// Shards in which this node stands for no election; see [`super::Groups::retire`].
@@ -119,7 +119,7 @@ impl LeaderDiscovery {
         self.confirmed.lock().clear();
     }
 
-    /// Polls for a new leader while requests find none, until it is dropped.
+    /// Polls for a new leader whenever requests find none. Runs until dropped.
     pub(super) async fn follow_misses(&self) {
         loop {
             self.node.leaders.missed().await;
@@ -131,7 +131,7 @@ impl LeaderDiscovery {
     }
 
     /// Queries the voters of remote shards whose leader is in doubt. It records only leaders, which are ordered by
-    /// term, so it may overlap with [`Self::fill_gaps`]. That handles outages longer than an election.
+    /// term, so it may overlap with [`Self::fill_gaps`]. The latter handles outages longer than an election.
     async fn find_leaders(&self) {
         let leaders = &self.node.leaders;
         let mut shards = Vec::new();
@@ -219,7 +219,7 @@ impl LeaderDiscovery {
             };
             self.asked.lock().insert(shard, Instant::now());
             if !view.voters.contains(&me) && !view.learners.contains(&me) {
-                // A gap from now on, unless the local replica knows something newer.
+                // `gaps` includes the shard from now on, unless the local replica has a newer membership.
                 self.retire(shard, Some(view.log_end()));
             }
         }

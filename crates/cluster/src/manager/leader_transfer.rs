@@ -54,11 +54,10 @@ pub(super) enum Need {
 pub(super) struct HandedOver {
     pub(super) moved: Vec<Moved>,
     pub(super) kept: Vec<UndrainedShard>,
-    /// The kept shards for which retrying will not find a target.
+    /// The shards in `kept` for which retrying will find no target.
     pub(super) hopeless: BTreeSet<ShardId>,
 }
 
-/// Transfers the leadership of shards to other voters.
 pub(super) struct LeaderTransfer {
     node: Arc<LocalNode>,
     relay: Arc<Relay>,
@@ -160,8 +159,8 @@ impl LeaderTransfer {
         handed
     }
 
-    /// Hands over the shards that this node leads with a damaged replica. Such a replica still stands for
-    /// election, because its log may be the longest, and then no other can win before it has caught up.
+    /// Hands over the shards that this node leads with a damaged replica. Such a replica still stands for election,
+    /// because its log may be the longest, and then no other replica can win.
     pub(super) async fn hand_over_damaged(&self) {
         let mut shards = self.node.leaders.led_by(self.node.membership.me);
         shards.retain(|shard| {
@@ -287,7 +286,7 @@ impl LeaderTransfer {
             != Some(false)
     }
 
-    /// For a shard without a target, whether waiting is pointless: its membership is stable, and every other voter
+    /// Whether waiting for a transfer target is pointless: the shard's membership is stable, and every other voter
     /// has declined or been unreachable for a while.
     fn is_hopeless(&self, shard: ShardId, others: &[NodeId], views: &[NodeView]) -> bool {
         let settled = |view: ShardView| !view.changing && view.learners.is_empty();
@@ -304,7 +303,7 @@ impl LeaderTransfer {
         self.node.groups.shard(shard).is_some_and(settled) && others.iter().all(is_lost)
     }
 
-    /// Hands a shard that this node leads to the voter that was chosen.
+    /// Transfers a shard's leadership to `to`, or reports why it stays.
     async fn move_somewhere(
         &self,
         shard: ShardId,
@@ -408,7 +407,7 @@ impl LeaderTransfer {
             let reason = format!("node {to} is not one of its voters, which are {voters:?}");
             return Err(refused(reason));
         }
-        // A drain has seen the state of the replica when it chose the target.
+        // Urgent transfers already checked the replica's state when choosing the target.
         let request = match need {
             Need::None => Bytes::new(),
             Need::Wanted | Need::Certain => protocol::WITHOUT_SHARDS,

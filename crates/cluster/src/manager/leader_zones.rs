@@ -19,7 +19,7 @@ use crate::routing::{LeaderService, Router};
 /// Members on earlier data formats ignore zones when balancing.
 const FIRST_FORMAT: u32 = 4;
 
-/// The place of each member's zone in the preference, from 0.
+/// Each member's rank by zone preference; 0 is best.
 #[derive(Debug, Default)]
 pub(super) struct Ranks(BTreeMap<NodeId, usize>);
 
@@ -54,7 +54,7 @@ impl LeaderZones {
         zones
     }
 
-    /// `None` if a reachable member has not answered.
+    /// Ranks the members by zone; `None` if a reachable member did not answer.
     pub(super) async fn ranks(&self, node: &LocalNode) -> Option<Ranks> {
         let zones = node.zones();
         let distinct: BTreeSet<&String> = zones.values().collect();

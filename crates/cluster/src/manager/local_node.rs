@@ -23,7 +23,6 @@ use super::rebalancer::leader_view;
 use super::{Groups, Membership};
 use crate::protocol;
 
-/// What every part needs: this node, its groups, its peers and their leaders.
 #[derive(Debug)]
 pub(super) struct LocalNode {
     pub(super) membership: Membership,
@@ -88,7 +87,6 @@ impl LocalNode {
         }
     }
 
-    /// The numbers of all shards.
     pub(super) fn every_shard(&self) -> Range<ShardId> {
         0..u32::try_from(self.groups.shards().len()).unwrap_or(u32::MAX)
     }
@@ -107,8 +105,8 @@ impl LocalNode {
         views
     }
 
-    /// The periodic form of [`Self::views`]: asks the given members about each shard, and the others only if none of
-    /// those serves it. A member may have two views in the result, of different shards.
+    /// A cheaper [`Self::views`] for polling. Asks the members in `first` about each shard, and the others only if
+    /// none of those serves it. A member may appear twice in the result, with different shards.
     pub(super) async fn views_about(
         &self,
         first: &BTreeMap<ShardId, Vec<NodeId>>,
@@ -242,7 +240,6 @@ impl LocalNode {
     }
 }
 
-/// The timeout of a status request.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why this node takes no leaderships.
@@ -262,5 +259,5 @@ impl DrainReasons {
     }
 }
 
-/// A voter that is away for longer may be gone for good.
+/// A voter that is unreachable for longer counts as lost.
 pub(super) const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(60);

@@ -23,7 +23,6 @@ use crate::membership::members::{Members, MembersCommand, MembersRejection, Memb
 use crate::protocol::RequestError;
 use crate::routing::{Router, command_request};
 
-/// The timeout of a request to the membership aggregate.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long recording the initial members may take: two membership polls.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,7 +83,7 @@ impl MembersClient {
     ) -> Result<MemberChange, ChangeError> {
         let is_member = self.node.membership.roster.standing(id) == Some(MembershipStatus::Member);
         if is_member && self.node.peers.is_emptied(id) && !self.node.peers.is_connected(id) {
-            // The membership aggregate would accept this as a repeated join.
+            // Reject here: the membership aggregate would accept this as a repeated join.
             return Err(ChangeError::Rejected {
                 code: "id-taken".to_owned(),
                 detail: format!(
@@ -161,7 +160,6 @@ impl MembersClient {
         })
     }
 
-    /// Sends a command to the membership aggregate.
     pub(super) async fn command(
         &self,
         router: &Router,

@@ -27,7 +27,6 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the rebalancer runs when no change is known.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Polls the membership and acts on it.
 pub(super) struct MembershipSync {
     node: Arc<LocalNode>,
     members: Arc<MembersClient>,
@@ -123,7 +122,7 @@ impl MembershipSync {
         *waiting = standing.is_none();
     }
 
-    /// Removes the members that `phalanx recover` gave up.
+    /// Removes the members that `phalanx recover` declared lost.
     async fn remove_lost(&self, router: &Router) {
         let cache = &self.node.membership.roster;
         for &id in cache.lost() {

@@ -1,9 +1,9 @@
 //! Orders replica moves when more are pending than may run concurrently.
 //!
-//! This is the rebalancer's only state: which steps were rejected, and how far the new replicas
-//! have caught up. Neither kind may starve the other moves. Invariants: a step that is rejected
-//! before it starts, or whose new replica makes no progress for [`STALL_TIMEOUT`], goes to the back
-//! of the queue; a stalled replica gives up its slot as soon as another step needs one.
+//! This is the rebalancer's only state: which steps were rejected, and how far the new replicas have caught up.
+//! Rejected and stalled steps must not starve the other moves. Invariants: a step that is rejected before it
+//! starts, or whose new replica makes no progress for [`STALL_TIMEOUT`], goes to the back of the queue; a stalled
+//! replica gives up its slot as soon as another step needs one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,6 @@ use crate::membership::placement::{MAX_CONCURRENT_MOVES, Move, ReplicaSet};
 /// How long a learner may make no progress before other steps go first.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Remembers rejected and stalled moves so that they do not starve the others.
 #[derive(Debug, Default)]
 pub(crate) struct MoveScheduler {
     newest: u64,
@@ -80,7 +79,6 @@ impl MoveScheduler {
         (planned, postponed)
     }
 
-    /// Records a step's result.
     pub(super) fn note(&mut self, shard: ShardId, refused: bool) {
         if refused {
             self.newest += 1;

@@ -29,7 +29,7 @@ use super::membership_change::MembersClient;
 use crate::clock::ClusterClock;
 use crate::protocol::{self, WireError};
 
-/// Rounds without an answer after which a peer is silent.
+/// Unanswered ping rounds after which a peer counts as silent.
 const MAX_MISSED_PINGS: u32 = 3;
 /// Longer than any keepalive: a ping ends with its answer or with its connection.
 const PING_TIMEOUT: Duration = Duration::from_secs(600);
@@ -37,7 +37,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(600);
 const CLOCK_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOCK_SYNC_PAUSE: Duration = Duration::from_millis(50);
 
-/// A ping in flight.
 struct Ping<'a> {
     /// Gives the peer's wall-clock time.
     answer: BoxFuture<'a, Result<Option<Timestamp>, CallError>>,
@@ -137,7 +136,8 @@ impl Pinger {
             self.node.leaders.set_silent(silent);
             self.note_reach(&histories, silence);
             self.compare_clocks(&mut clocks);
-            // A ping signals that requests get through too, so their lane must also be connected.
+            // A peer treats pings as proof that requests reach it, so ping only if the request connection is up
+            // too.
             let peers = self.node.peers.peers().into_iter();
             for peer in peers.filter(|peer| self.node.peers.is_connected(*peer)) {
                 pings
@@ -186,7 +186,7 @@ impl Pinger {
         join_all(peers.map(|peer| self.send_ping(peer, STATUS_TIMEOUT).answer)).await;
     }
 
-    /// Asks for the time as soon as a leader needs it, without waiting for the next round.
+    /// Polls the peers' clocks as soon as a leader needs the time, without waiting for the next ping round.
     pub(super) async fn synchronize_clock(&self) {
         let Some(clock) = self.clock.get() else {
             return;

@@ -30,7 +30,7 @@ use crate::membership::placement::{MAX_CONCURRENT_MOVES, Member, Move, ReplicaSe
 use crate::protocol;
 use crate::routing::Router;
 
-/// How long the leader of a shard may take for a step.
+/// The timeout of one step of a replica move.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A snapshot of the members and replicas.
@@ -58,7 +58,6 @@ pub(super) enum Round {
     Stuck,
 }
 
-/// Moves replicas to where the placement wants them.
 pub(super) struct Rebalancer {
     node: Arc<LocalNode>,
     relay: Arc<Relay>,
@@ -156,7 +155,7 @@ impl Rebalancer {
         waiting
     }
 
-    /// Whether the step changed anything.
+    /// Asks the shard's leader to make a move. Returns whether it progressed.
     async fn take_step(&self, step: Move) -> bool {
         let Move { shard, voters } = step;
         let Some(led) = self.node.leaders.known(shard).led() else {
@@ -192,7 +191,7 @@ impl Rebalancer {
         }
     }
 
-    /// Takes a step of a shard that this node leads.
+    /// Advances a membership change of a shard that this node leads.
     pub(super) async fn change_membership_here(
         &self,
         shard: ShardId,
@@ -351,7 +350,7 @@ fn to_replace(views: &[NodeView], shard: ShardId) -> BTreeSet<NodeId> {
     damaged
 }
 
-/// The nodes that refuse a shard, whatever is wrong with their replicas.
+/// The nodes that report their replica of the shard as unusable, for any reason.
 pub(super) fn damaged(views: &[NodeView], shard: ShardId) -> BTreeSet<NodeId> {
     let refuses = |view: &&NodeView| {
         let mut shards = view.shards.iter();

@@ -25,7 +25,6 @@ const KINDS: [CallKind; 4] = [
     CallKind::Reshape,
 ];
 
-/// Sends control requests to a peer, through a third node if the link is down.
 pub(super) struct Relay {
     node: Arc<LocalNode>,
 }
@@ -102,7 +101,6 @@ impl Relay {
         })
     }
 
-    /// Relays a peer's request.
     pub(super) async fn relay(&self, request: &[u8]) -> Result<Bytes, WireError> {
         let Relayed {
             to,

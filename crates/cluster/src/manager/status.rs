@@ -17,7 +17,6 @@ use crate::membership::advice::zones_with_quorum;
 use crate::membership::placement::{ReplicaSet, pending};
 use crate::remote::feed::ReplicaState;
 
-/// Builds the status of the members, shards and replicas as this node sees them.
 pub(super) struct StatusReporter {
     node: Arc<LocalNode>,
     pinger: Arc<Pinger>,
@@ -213,7 +212,7 @@ pub(super) const NOWHERE_TO_GO: &str =
 
 /// Why a member is dialled at an outdated address.
 pub(super) const CONFIGURED_WINS: &str =
-    "[[cluster.peers]] here names another address: change that and restart this node";
+    "[[cluster.peers]] here has a different address: correct it and restart this node";
 
 /// Names the running nodes that `view`'s node cannot reach.
 pub(super) fn cut_from(view: &NodeView, views: &[NodeView]) -> Option<String> {

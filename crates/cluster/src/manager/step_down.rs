@@ -1,9 +1,9 @@
 //! Transfers leadership away when this node's disk is full or stalled, or peers cannot reach it.
 //! Rejects commands for a shard when most of its voters are out of disk space.
 //!
-//! Followers store whatever the leader sends, using up their reserve, and stop when it is gone;
-//! then even reads would fail. A full node does not hand over to another full node, and does not
-//! abstain from elections: a shard with a full leader can be read, one without a leader cannot.
+//! Followers store whatever the leader sends, using up their disk reserve, and stop when it is gone; then even
+//! reads would fail. A full node does not hand over to another full node, and does not abstain from elections: a
+//! shard with a full leader can be read, one without a leader cannot.
 //!
 //! Invariant: a node without space receives a shard only if the current leader must go.
 
@@ -26,7 +26,6 @@ use super::rebalancer::leader_view;
 /// Local disk checks per poll of the peers' disk space.
 const LOCAL_CHECKS_PER_POLL: u32 = 5;
 
-/// Gives up leadership when this node is unfit, and tracks which voters have disk space.
 pub(super) struct StepDown {
     node: Arc<LocalNode>,
     pinger: Arc<Pinger>,
@@ -58,7 +57,7 @@ impl StepDown {
                 self.transfers.hand_over_damaged().await;
                 self.hand_over_if_unfit().await;
                 if self.node.groups.is_full() {
-                    // Poll now: a shard may stall until this node sees that it is needed.
+                    // Poll now: a shard may stall until this node learns that the quorum needs its replica.
                     break;
                 }
             }
@@ -68,7 +67,7 @@ impl StepDown {
 
     /// Records for each shard whether a majority of its voters has space, and whether the local replica is
     /// dispensable. An unreachable voter counts as having no space, unless it went down recently: a restart uses
-    /// little of the others' reserve.
+    /// little of the others' disk reserve.
     ///
     /// Shards without a local replica are queried only if their leader is in doubt, or this node is full.
     pub(super) async fn check_voter_space(&self) {

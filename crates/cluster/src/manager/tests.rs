@@ -41,7 +41,7 @@ struct There {
     leaders: Arc<LeaderCache>,
     /// A shard and the voters that its local replica reports during the next status call.
     meanwhile: Mutex<Option<(ShardId, Vec<NodeId>)>>,
-    /// How they see a shard that they do not lead.
+    /// The peers' status for a shard that they do not lead.
     followed: Mutex<Option<ShardView>>,
     /// The peers of each transport update.
     told: Mutex<Vec<Vec<NodeId>>>,
@@ -129,7 +129,6 @@ impl Answering for There {
     }
 }
 
-/// How a node sees a shard.
 fn view(leaders: &LeaderCache, shard: ShardId, node: NodeId) -> ShardView {
     let known = leaders.known(shard);
     ShardView {
@@ -148,7 +147,7 @@ fn view(leaders: &LeaderCache, shard: ShardId, node: NodeId) -> ShardView {
     }
 }
 
-/// Groups of which this node, 1, leads all at first.
+/// Fake Raft groups, all initially led by this node (1).
 #[derive(Debug)]
 struct Led {
     leaders: Arc<LeaderCache>,
@@ -324,7 +323,7 @@ const ALL_THERE: Others = Others {
     mute: Vec::new(),
 };
 
-/// The members, the fourth with this standing, at this sequence number.
+/// A membership at `sequence` in which node 4 has the status `fourth`.
 fn with_fourth(sequence: u64, fourth: MembershipStatus) -> MembershipSnapshot {
     let member = |id: NodeId| {
         let member = MemberNote {

@@ -203,7 +203,7 @@ async fn a_drain_waits_only_where_that_may_help() {
         (others(&[], blip, &[2, 3]), even, false),
         (others(&[3], gone, &[2]), even, false),
         (others(&[2, 3], gone, &[]), even, false),
-        // A connection that was lost this moment may be back the next.
+        // A connection that was just lost may return soon.
         (others(&[3], blip, &[2]), even, true),
         // Node 2 may catch up.
         (others(&[3], gone, &[]), behind, true),

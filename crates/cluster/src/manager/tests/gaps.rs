@@ -64,7 +64,7 @@ async fn whose_copy_was_thrown_away_asks_who_leads_though_its_group_said_so() {
     assert_eq!(asked(), 2);
 }
 
-/// Its voters have elected another leader, and no peer notifies it.
+/// The voters have elected a new leader, and no peer tells the old one.
 #[tokio::test]
 async fn a_leader_that_is_cut_off_asks_whoever_it_reaches_who_leads_now() {
     let house = house(ALL_THERE, &[(2, 0), (3, 0)], None);
