@@ -34,7 +34,8 @@ impl ClusterStatus {
         }
     }
 
-    /// The answer, with each member's `zone`. The released [`MemberView`] cannot gain that field.
+    /// The JSON response, with each member's `zone` added. [`MemberView`] is public API and cannot get new
+    /// fields.
     pub fn with_zones(&self, zones: &BTreeMap<NodeId, String>) -> Value {
         let mut answer = json!(self);
         for (at, member) in self.view.members.iter().enumerate() {
@@ -53,9 +54,10 @@ fn describe_zone(schema: &mut Schema) {
 
 /// Advice if some members can lead no shard. Members up to the replication factor are needed regardless.
 ///
-/// A member that is down does not count, because the one that joins may be its replacement.
+/// Members that are down do not count: a joining node may be replacing one.
 pub fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Option<String> {
-    // Until a joining node has announced its roles, it is listed with all of them. A replica proves `command`.
+    // A joining node is listed with all roles until it announces its own. Holding a replica proves the role
+    // `command`.
     let is_expected = |m: &MemberView| m.role == MemberRole::Joining && m.leads + m.follows == 0;
     let is_up = |m: &MemberView| matches!(m.state, MemberState::This | MemberState::Connected);
     let can_lead = |m: &&MemberView| {
@@ -86,7 +88,7 @@ pub fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Optio
     ))
 }
 
-/// Names each zone whose loss takes several voters of a shard, and leaves it no majority. `voters` is by shard.
+/// Names each zone that holds several of a shard's voters and is needed for its majority. `voters` is by shard.
 pub(crate) fn zones_with_quorum(
     zones: &BTreeMap<NodeId, String>,
     voters: &[Vec<NodeId>],

@@ -25,7 +25,7 @@ use uuid::Uuid;
 use super::members::{InitialMember, MemberState, MembersState};
 
 const FILE: &str = "members";
-/// The members that `phalanx recover` gave up. They count as removed even before `_members/cluster` says so.
+/// The members that `phalanx recover` declared lost. They count as removed even before `_members/cluster` says so.
 const LOST_FILE: &str = "lost";
 /// The schema from before roles. Still written while every member has all roles, so that a downgrade can read it.
 const SCHEMA_WITHOUT_ROLES: u16 = 1;
@@ -40,7 +40,6 @@ pub struct MembershipSnapshot {
     pub members: MembersState,
 }
 
-/// The contents of the `members` file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Stored {
     founders: BTreeSet<NodeId>,
@@ -102,9 +101,9 @@ pub struct MembershipCache {
 }
 
 impl MembershipCache {
-    /// Opens the cache in a data directory. A new cache records the founders: all of `configured` if this node
-    /// `founds`, otherwise none. They are recorded again at each start while no membership is cached and the
-    /// journal `is_blank`.
+    /// Opens the cache in a data directory. A new cache records `configured` as the initial members if `founds` is
+    /// set, otherwise none. Each start repeats this while no membership is cached and the journal is empty
+    /// (`is_blank`).
     ///
     /// # Errors
     /// When the file is damaged or cannot be written.
@@ -174,7 +173,7 @@ impl MembershipCache {
         self.has_started_over
     }
 
-    /// The members that a recovery gave up.
+    /// The members that `phalanx recover` declared lost.
     #[doc(hidden)]
     pub fn lost(&self) -> &BTreeSet<NodeId> {
         &self.lost
@@ -226,7 +225,7 @@ impl MembershipCache {
         self.founders.lock().clone()
     }
 
-    /// The founders with their addresses, as far as they are known here.
+    /// The initial members whose addresses are configured here.
     #[must_use]
     pub fn founding(&self) -> Vec<InitialMember> {
         let founder = |id: &NodeId| {
@@ -319,7 +318,8 @@ impl MembershipCache {
         let heard = self.heard();
         let incarnation = |id: &NodeId| {
             let members = &heard.as_ref()?.members;
-            // Incarnations bind a node to its timeline, and one that has yet to be added may need to adopt another.
+            // Pin no incarnations before this node is added: they would tie it to its timeline, and it may need to
+            // adopt the cluster's.
             members.standing(self.me)?;
             let member = members.nodes.get(id)?;
             Uuid::parse_str(&member.incarnation).ok()

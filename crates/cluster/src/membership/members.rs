@@ -404,7 +404,8 @@ impl MembersState {
                 {
                     Ok(None)
                 }
-                // It has not announced itself and holds nothing, so this corrects its address.
+                // The node has not announced itself and holds nothing, so adding it again corrects
+                // its address.
                 MembershipStatus::Joining if self.is_silent(id) => {
                     self.free(id, &address)?;
                     Ok(Some(MembersEvent::NodeAdded { id, address }))

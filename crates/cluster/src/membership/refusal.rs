@@ -1,5 +1,4 @@
-//! Persists where a node without a log has seen an existing history, so that it still refuses to bootstrap after a
-//! restart.
+//! Persists why a node without a log refused to bootstrap, so that it still refuses after a restart.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,7 +16,7 @@ const FILE: &str = ".founding-refused";
 pub struct FoundingRefusal {
     /// The URL of a backup that held a history.
     pub backup: Option<String>,
-    /// The initial members whose last answer was that they have a cluster without this data directory.
+    /// The initial members that last reported a cluster without this data directory.
     pub peers: BTreeSet<NodeId>,
 }
 

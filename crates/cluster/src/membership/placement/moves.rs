@@ -65,7 +65,7 @@ pub struct Move {
     pub voters: BTreeSet<NodeId>,
 }
 
-/// At most `most` next steps, including those under way. `copies` is indexed by shard; an unknown shard has no
+/// Up to `most` next steps, including those under way. `copies` is indexed by shard; an unknown shard has no
 /// voters and is skipped.
 #[must_use]
 pub fn next_moves(
@@ -125,7 +125,7 @@ fn apply(copies: &mut [ReplicaSet], moves: Vec<Move>) {
 /// Voters as they will be when all steps so far are done.
 struct Plan<'a> {
     members: BTreeMap<NodeId, &'a Member>,
-    /// There are several zones, and every member's zone is known, except perhaps a lost node's.
+    /// Whether zones affect placement: there are several, and only lost members have unknown zones.
     zones: bool,
     /// The desired replicas per shard.
     wanted: usize,
@@ -180,7 +180,6 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Makes a step part of the plan.
     fn take(&mut self, shard: usize, voters: BTreeSet<NodeId>) -> Option<Move> {
         self.taken.insert(shard);
         let before = std::mem::replace(self.voters.get_mut(shard)?, voters.clone());

@@ -51,7 +51,7 @@ fn can_be_counted_on(
     members.iter().filter(counts).count() * 2 > voters.len()
 }
 
-/// Takes steps until none is left, checking each; gives how many there were.
+/// Applies and checks moves until none is left. Returns their number.
 fn settle(members: &[Member], copies: &mut [ReplicaSet], factor: usize) -> usize {
     let mut steps = 0;
     loop {
@@ -228,7 +228,6 @@ proptest! {
             .into_iter()
             .map(|voters| ReplicaSet { voters, ..ReplicaSet::default() })
             .collect();
-        // Each step is checked on the way.
         settle(&members, &mut copies, factor);
     }
 
@@ -258,7 +257,6 @@ proptest! {
             })
             .collect();
         let before = copies.clone();
-        // Each step is checked on the way.
         settle(&members, &mut copies, factor);
         for (before, after) in before.iter().zip(&copies) {
             let ill = after.voters.intersection(&after.damaged).next();
@@ -507,7 +505,7 @@ fn a_copy_is_kept_until_those_have_come_who_were_let_in() {
     assert_settled(&all, &copies, 3);
 }
 
-/// Until then, no remaining voter could take over.
+/// Before a new voter is added, no remaining voter could take over leadership.
 #[test]
 fn where_all_voters_leave_the_leader_goes_last() {
     let mut all = members(&[1, 2, 3, 4, 5, 6]);
