@@ -60,7 +60,7 @@ pub const CIRCUMSTANCES_SINCE: u32 = 2;
 /// The longest message: the largest body that the settings admit, and room for the rest.
 pub const MAX_BYTES: usize = 65 * 1024 * 1024;
 
-/// Size at which a page of history is cut; a single larger event travels alone.
+/// The size limit of a history page; a single larger event is sent alone.
 pub const PAGE_BYTES: usize = 1024 * 1024;
 
 /// Why a message could not be read or written.
@@ -128,7 +128,7 @@ impl Response {
     }
 }
 
-/// What a node answers to an operation. `Ok` never holds the `Failed` of a command or a transaction.
+/// An operation's result. Failed commands and transactions are always `Err`, never `Ok` with `Failed`.
 pub(crate) type OperationResult = Result<Reply, RequestError>;
 
 /// Encodes `node`'s result.
@@ -185,7 +185,7 @@ fn open(expected: ValueType, message: &[u8]) -> Result<&[u8], WireError> {
     }
 }
 
-/// Seals a payload.
+/// Wraps a payload in the codec's envelope.
 fn seal(
     value_type: ValueType,
     capacity: usize,

@@ -1,17 +1,17 @@
 //! The node's internal error type for routed requests.
 //!
-//! [`Failure`] is released and cannot gain kinds, so a newer failure is a variant here. This file alone
-//! knows how each is written as a `Failure`, for the released functions and the wire.
+//! [`Failure`] is public API and cannot get new kinds, so newer failures are variants here. Only this
+//! file converts them to `Failure`, for public functions and the wire.
 
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 
-/// With [`FailureKind::Internal`], the released form of [`RequestError::StateTooLarge`].
+/// Marks a [`FailureKind::Internal`] failure as [`RequestError::StateTooLarge`].
 const STATE_POINTER: &str = "/state";
 
 /// Why a request has no answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RequestError {
-    /// The command needs a stored form that some member may be unable to read.
+    /// The command needs a data format that some member may be unable to read.
     #[error("{}", Failure::format_gate())]
     FormatGate,
     /// The state does not fit into a message between nodes.
@@ -30,7 +30,7 @@ impl RequestError {
         Self::Plain(Failure::new(kind, detail))
     }
 
-    /// The released kind, which decides about retries and is all that an older caller knows.
+    /// The public failure kind. It determines retries, and is all that older callers see.
     pub fn kind(&self) -> FailureKind {
         match self {
             Self::FormatGate => FailureKind::NotReady,
@@ -44,12 +44,12 @@ impl RequestError {
         matches!(self, Self::Plain(failure) if failure.is_erased())
     }
 
-    /// Whether the shard is sealed or a standby's, so an immediate retry is pointless.
+    /// Whether the shard is sealed or on a standby, so an immediate retry is pointless.
     pub(crate) fn is_refused_by_phase(&self) -> bool {
         matches!(self, Self::Plain(failure) if failure.is_sealed() || failure.is_standby())
     }
 
-    /// Takes the failure out of an answer. `Ok` never holds [`Answer::Failed`].
+    /// Converts [`Answer::Failed`] into `Err`.
     pub fn check(answer: Answer) -> Result<Answer, Self> {
         match answer {
             Answer::Failed(failure) => Err(failure.into()),

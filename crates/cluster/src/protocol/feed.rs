@@ -48,7 +48,7 @@ pub const STREAMS_SINCE: u32 = 2;
 pub struct StreamRequest {
     /// The shard.
     pub shard: ShardId,
-    /// As it is stored: the type, a NUL, the id.
+    /// The stored stream name: type, NUL, id.
     pub stream: String,
     /// The first event that is wanted.
     pub from_sequence: u64,

@@ -41,7 +41,6 @@ fn raw(json: &str) -> Box<RawValue> {
     RawValue::from_string(json.to_owned()).unwrap()
 }
 
-/// A sample history event.
 fn recorded() -> RecordedEvent {
     RecordedEvent {
         event_type: "MoneyDeposited".into(),

@@ -1,6 +1,6 @@
 //! The wire format of calls to services on a shard's leader, from protocol 7 on.
 //!
-//! They share `CallKind::Query` with forwarded view queries, whose first byte is the envelope's.
+//! They share `CallKind::Query` with forwarded view queries; the first byte tells them apart.
 //!
 //! ```text
 //! call    'L' | shard, service (bincode) | request        with 'M', from protocol 8 on: to any member
@@ -31,7 +31,6 @@ const KINDS: [FailureKind; 12] = [
     FailureKind::Hypothesis,
 ];
 
-/// A call to a service on a shard's leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LeaderCall {
     pub(crate) shard: ShardId,

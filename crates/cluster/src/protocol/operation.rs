@@ -42,11 +42,11 @@ impl OperationRef<'_> {
     pub(crate) fn known_since(self) -> u32 {
         match self {
             Self::ClientRead(audience, _) if audience.must_present => PROTOCOL_WITH_FORMAT_5,
-            // An older node would store the rejection.
+            // An older node would store a retryable rejection as final.
             Self::Command(command) if command.has_retryable() => PROTOCOL_WITH_FORMAT_4,
             Self::Command(command) if command.is_trusted() => PROTOCOL_WITH_FORMAT_3,
             Self::Transaction(_) => PROTOCOL_WITH_FORMAT_3,
-            // An older node would take it for an ordinary key.
+            // An older node would treat the non-expiring idempotency key as an ordinary one.
             Self::Command(command) if command.is_lasting() => PROTOCOL_WITH_FORMAT_2,
             Self::Command(_)
             | Self::Read
@@ -57,7 +57,7 @@ impl OperationRef<'_> {
         }
     }
 
-    /// The form for a peer of this protocol version. An older release presents nothing, and needs no audience.
+    /// Downgrades the operation for a peer's protocol version. Older releases lack `present` and its audience.
     pub(crate) fn for_protocol(self, version: u32) -> Self {
         match self {
             Self::ClientRead(audience, sequence)
@@ -103,7 +103,7 @@ impl OperationRef<'_> {
         }
     }
 
-    /// The bytes charged while it is in flight.
+    /// The bytes that the operation counts against admission limits.
     pub(crate) fn weight(self) -> usize {
         match self {
             Self::Command(command) => weight(&command.request),

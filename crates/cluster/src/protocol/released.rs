@@ -1,5 +1,5 @@
-//! The released types and functions for forwarded requests, on top of the node's own. They gain nothing
-//! new, and the node does not use them.
+//! The public API for forwarded requests, kept for compatibility. It wraps the internal types, is
+//! frozen, and is unused by the node.
 
 use std::borrow::Cow;
 
@@ -76,7 +76,7 @@ impl RequestRef<'_> {
         self.operation().borrowed().stores()
     }
 
-    /// The bytes charged while it is in flight.
+    /// The bytes that the request counts against admission limits.
     #[must_use]
     pub fn weight(self) -> usize {
         self.operation().borrowed().weight()

@@ -78,7 +78,8 @@ enum What<'a> {
         request_id: Option<u64>,
         request_digest: Option<[u8; 16]>,
     },
-    /// At this sequence number, or else fresh. The audience follows as JSON. Since protocol 10.
+    /// Reads the state at this sequence number, or the current state. The audience follows as JSON.
+    /// Since protocol 10.
     ClientRead(Option<u64>),
 }
 

@@ -46,7 +46,7 @@ pub(super) enum Outcome<'a> {
     },
 }
 
-/// Takes its position and `replayed` flag from the transaction.
+/// One item's result. Its position and `replayed` flag are the transaction's.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ItemResult<'a> {
     stream: &'a str,
