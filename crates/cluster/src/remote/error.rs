@@ -19,9 +19,9 @@ pub(crate) enum RemoteError {
     NoReplica(ShardId),
     #[error("the local replica of shard {shard} has not reached position {until}")]
     LocalReplicaBehind { shard: ShardId, until: u64 },
-    #[error("its replica ends at {committed}")]
+    #[error("the peer's replica ends at position {committed}")]
     PeerBehind { committed: u64 },
-    #[error("it has committed up to {committed} but returned no following records")]
+    #[error("the peer has committed up to {committed} but did not return the next records")]
     MissingRecords { committed: u64 },
     #[error("it returned records that were not asked for")]
     UnexpectedRecords,

@@ -52,7 +52,7 @@ use crate::remote::error::RemoteError;
 const TOTAL_BYTES: usize = 64 << 20;
 /// The largest page that is asked for.
 const PAGE_BYTES: usize = 512 << 10;
-/// The smallest, in a cluster with very many shards.
+/// The minimum page size, reached with very many shards.
 const MIN_PAGE_BYTES: usize = 16 << 10;
 /// How long a shard stays readable after its local replica moves away: noticing that and following peers takes a
 /// moment.
@@ -79,7 +79,7 @@ impl ReplicaState {
         self != Self::Damaged
     }
 
-    /// Whether other members may rely on it.
+    /// Whether peers may read from this replica.
     pub(crate) fn serves_others(self) -> bool {
         self == Self::Building || self.counts()
     }
@@ -130,7 +130,7 @@ struct Inner {
     informed: Mutex<Option<Instant>>,
     /// Triggers source selection before the next round.
     replan: Notify,
-    /// How many members are the source of a shard.
+    /// How many members are being long-polled as a shard's source.
     sources: AtomicU32,
     /// The page cache's size per shard.
     shard_bytes: usize,
@@ -156,7 +156,8 @@ struct State {
     /// The highest commit position that any member has reported.
     known: u64,
     pages: Pages,
-    /// A replica that has committed less is not read, unless it is this node's full one: see [`Feed::hides_through`].
+    /// The commit position that a replica needs to be read, unless it is local and `Full`; see
+    /// [`Feed::hides_through`].
     floor: u64,
     /// The start positions of the fetches in flight.
     fetching: BTreeSet<u64>,
@@ -166,7 +167,7 @@ struct State {
     backoff_until: BTreeMap<NodeId, Instant>,
     /// When the local replica was last seen as a voter.
     counted: Option<Instant>,
-    /// When the shard last needed no following, or had a peer's head.
+    /// When a peer's commit position was last known, or not needed.
     informed: Option<Instant>,
 }
 
@@ -283,7 +284,7 @@ impl Inner {
         copy == ReplicaState::Full || (copy.is_readable() && has_more())
     }
 
-    /// The position beyond which this node's replica must have committed, to serve a reader at `after`.
+    /// The local replica can serve a reader at `after` once its commit position exceeds the result.
     fn must_exceed(&self, shard: ShardId, after: u64) -> u64 {
         match self.remote(shard) {
             Some(remote) if self.copies.copy(shard) != ReplicaState::Full => {

@@ -110,7 +110,7 @@ pub enum Unanswered {
 #[derive(Debug, Clone)]
 pub struct Queries(Arc<Inner>, Arc<Channel>);
 
-/// Per-store state, so that a slow store cannot take the others' slots.
+/// Per-store state, so that a slow store cannot exhaust the others' request limits.
 #[derive(Debug)]
 struct Channel {
     /// The member that answered last.
@@ -141,7 +141,6 @@ struct Inner {
     metrics: ForwardMetrics,
 }
 
-/// The result of querying one member.
 enum Step {
     Answered(QueryResponse),
     /// Not applied, with the reason.
@@ -172,7 +171,7 @@ impl Queries {
         Self(Arc::new(inner), Channel::new(limits.at_once))
     }
 
-    /// A forwarder for one store's views, with its own slots.
+    /// A forwarder for one store's views, with its own request limit.
     #[doc(hidden)]
     #[must_use]
     pub fn of_store(&self, store: String) -> Self {
@@ -281,7 +280,6 @@ impl Queries {
 }
 
 impl Inner {
-    /// The next member to try.
     fn next(&self, whom: QueryTarget, first: Option<NodeId>, tried: &[NodeId]) -> Option<NodeId> {
         if let QueryTarget::Only(node) = whom {
             return (tried.is_empty() && self.peers.is_connected(node)).then_some(node);
@@ -313,7 +311,6 @@ impl Inner {
         }
     }
 
-    /// Sends the request to one member.
     async fn send_to(&self, member: NodeId, query: &Query, left: Duration) -> Step {
         let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let question = QueryRequest {

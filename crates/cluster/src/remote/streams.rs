@@ -26,7 +26,6 @@ const MAX_BATCH_RECORDS: usize = 512;
 const MAX_BATCH_BYTES: usize = 512 << 10;
 /// How long a replica's index may take to reach a position.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a member may take to answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reads an aggregate's records from a local or remote replica. Cheap to clone.
@@ -118,7 +117,6 @@ impl Inner {
         })
     }
 
-    /// Reads from the local replica.
     async fn read_here(&self, question: &StreamRequest) -> Result<Vec<Record>, RemoteError> {
         let StreamRequest {
             shard,

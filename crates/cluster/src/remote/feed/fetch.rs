@@ -25,7 +25,6 @@ const FAILED_PEER_BACKOFF: Duration = Duration::from_secs(1);
 /// Concurrent fetches per shard. Readers waiting for another position are woken when one ends.
 const MAX_CONCURRENT_FETCHES: usize = 16;
 
-/// The member to fetch from.
 enum Choice {
     Ask(NodeId),
     /// Every member with the records is in backoff until then.
@@ -137,7 +136,7 @@ impl Inner {
 }
 
 impl State {
-    /// From now on, every record that is read hides the aggregates that are erased up to `position`.
+    /// Makes later reads hide every aggregate erased up to `position`.
     pub(super) fn raise_floor(&mut self, position: u64) {
         if position > self.floor {
             self.floor = position;
@@ -145,7 +144,7 @@ impl State {
         }
     }
 
-    /// The position beyond which a replica must have committed, to serve a reader at `after`.
+    /// A replica can serve a reader at `after` once its commit position exceeds the result.
     pub(super) fn must_exceed(&self, after: u64) -> u64 {
         after.max(self.floor.saturating_sub(1))
     }

@@ -21,7 +21,6 @@ use crate::protocol::{self, ReplicasRequest, ReplicasResponse};
 
 /// How often the local replicas' state is checked.
 pub(super) const REPLICA_POLL_INTERVAL: Duration = GRANULARITY;
-/// How long a poll waits for a change.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Extra time for a long poll's response.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
@@ -29,11 +28,11 @@ const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a refresh retries a connected member.
 const REFRESH_LIMIT: Duration = Duration::from_secs(3);
-/// The pause after a source's answer, times the number of sources: more members do not mean more polls.
+/// The pause between polls of a source. Multiplied by the number of sources, to keep the total rate constant.
 const SOURCE_PAUSE: Duration = Duration::from_millis(3);
 /// The longest such pause.
 const MAX_SOURCE_PAUSE: Duration = Duration::from_millis(25);
-/// The pause after a standby's answer. A stalled source is noticed within about this time.
+/// The pause between polls of a fallback replica. A stalled source is noticed within about this time.
 const STANDBY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -41,9 +40,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Why a member is polled about a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Duty {
-    /// Its replica is the one that is followed.
+    /// This node follows the member's replica.
     Source,
-    /// It may have a replica that can succeed the source.
+    /// The member may have a replica to fall back on.
     Standby,
 }
 
@@ -197,7 +196,7 @@ impl Inner {
             .ok()
     }
 
-    /// Records the heads that a member reported for `shards`.
+    /// Records the commit positions that a member reported for `shards`.
     fn note(&self, member: NodeId, shards: &[ShardId], answer: &ReplicasResponse) {
         let copies: BTreeMap<ShardId, u64> = answer.copies.iter().copied().collect();
         for shard in shards {

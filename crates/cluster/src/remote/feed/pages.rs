@@ -3,8 +3,8 @@
 //! Records with a gap between them are rejected. Invariant: a read after a position starts at the
 //! very next position.
 //!
-//! A page may hold an aggregate that has been erased since it was fetched. So it stays only while the
-//! records that were committed after it pass through here too, where a tombstone is noticed.
+//! A cached page may hold an aggregate erased since the fetch. So a page is kept only while all later records are
+//! fetched too, which reveals any tombstone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,6 @@ const RECORD_BYTES: usize = 160;
 /// The time that readers have to fetch newly committed records, before older pages expire.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The cached pages of one shard's remote records.
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
     /// Keyed by the position after which each begins.
@@ -27,7 +26,7 @@ pub(crate) struct Pages {
     bytes: usize,
     /// The next page's serial number.
     number: u64,
-    /// When pages last expired, and the position that was known to be committed then.
+    /// The time of the last expiry check, and the commit position known then.
     checked: Option<(Instant, u64)>,
 }
 

@@ -5,8 +5,8 @@
 //! which knows of a commit first. The other voters are *standbys*, which are polled slowly. They
 //! reveal a source that stands still, and supply records until it is replaced.
 //!
-//! Invariant: a shard that is not followed has no heads and counts as unreadable, so its outdated
-//! position is not taken for a current one.
+//! Invariant: an unfollowed shard has no `heads` and counts as unreadable, so its stale position is never
+//! mistaken for current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,8 @@ type Plan = BTreeMap<(NodeId, Duty), Vec<ShardId>>;
 pub(super) struct Following {
     last_needed: Option<Instant>,
     pub(super) source: Option<NodeId>,
-    /// The furthest head of the last round, and of the one before. A source must have reached the latter.
+    /// The highest commit positions of the last two rounds, newest first. A source must have reached the older
+    /// one.
     furthest: [u64; 2],
     /// Rounds in a row in which no member has reported a replica.
     empty_rounds: u32,
@@ -76,12 +77,12 @@ impl Following {
 }
 
 impl ClusterFeed {
-    /// Follows all shards of which this node lacks a full replica, until it is dropped.
+    /// Follows every shard without a healthy local voter. Runs until dropped.
     pub async fn run(self) {
         self.follow_shards(true).await;
     }
 
-    /// As [`Self::run`]. Unless the node `needs_all` of them, each shard is followed only while it is in use.
+    /// Like [`Self::run`], but unless `needs_all` is set, follows only the shards in use.
     pub async fn follow_shards(self, needs_all: bool) {
         let inner = &self.0;
         let mut rounds = AlignedInterval::every(REPLICA_POLL_INTERVAL);

@@ -228,7 +228,7 @@ impl World {
         world
     }
 
-    /// A reader without a replica that follows on demand, and takes these members for the voters.
+    /// A reader without a replica that follows on demand, and believes that `voters` are the voters.
     fn on_demand(records: usize, committed: usize, voters: &[NodeId]) -> Self {
         let world = Self::unstarted(records, committed, ReplicaState::None);
         *world.own.kept.voters.lock() = voters.to_vec();

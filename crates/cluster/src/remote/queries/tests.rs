@@ -24,7 +24,6 @@ enum Does {
     Hang(Duration),
 }
 
-/// The other members.
 #[derive(Debug, Default)]
 struct Others {
     members: Vec<NodeId>,

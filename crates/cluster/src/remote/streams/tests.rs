@@ -126,7 +126,6 @@ impl Journal for Kept {
     }
 }
 
-/// The other members.
 #[derive(Debug, Default)]
 struct Net {
     members: BTreeMap<NodeId, ClusterStreams>,
