@@ -191,7 +191,7 @@ impl Router {
         self.0.model.compiled_types()
     }
 
-    /// Reads the description of a type that is not hidden. For a type in Rust, it writes no shared memory.
+    /// Reads the description of a type that is not hidden. Rust types are looked up without writing shared memory.
     #[doc(hidden)]
     pub fn with_type<T>(&self, name: &str, read: impl FnOnce(&TypeDescription) -> T) -> Option<T> {
         match self.compiled_types().get(name) {
@@ -249,7 +249,7 @@ impl Router {
         self.read_fresh_for(stream, None, within).await
     }
 
-    /// [`Self::read_fresh`] in the form for a client; the real state for `None`.
+    /// Like [`Self::read_fresh`], with the state presented for `audience`; `None` gives the raw state.
     #[doc(hidden)]
     pub async fn read_fresh_for(
         &self,
@@ -429,7 +429,8 @@ impl Router {
         term: Option<u64>,
     ) -> OperationResult {
         if operation.stores() {
-            // Commands are admitted in the order of their first polls, and `select!` may yield before it polls.
+            // Bypass `select!`, which may yield before polling: commands are admitted in the order of their first
+            // polls.
             return self.here(stream, operation, term).await;
         }
         tokio::select! {
@@ -439,7 +440,8 @@ impl Router {
         }
     }
 
-    /// Executes locally; a write only in `term`, if given. Historical reads are boxed to keep the future small.
+    /// Executes the operation locally. A write is restricted to `term`, if given. Historical reads are boxed to
+    /// keep the future small.
     async fn here(
         &self,
         stream: &StreamName,

@@ -1,4 +1,4 @@
-//! The port through which a node's HTTP layer authorizes scheduled commands.
+//! Lets the HTTP layer authorize scheduled commands.
 
 use std::fmt::Debug;
 use std::sync::{Arc, Weak};
@@ -20,7 +20,7 @@ pub trait Authorizer: Debug + Send + Sync {
 }
 
 impl Router {
-    /// Sets the node's authorizer, once. It is weak because it holds the router.
+    /// Sets the authorizer, once. The reference is weak because the authorizer holds the router.
     #[doc(hidden)]
     pub fn set_authorizer(&self, authorizer: Weak<dyn Authorizer>) {
         self.0.authorizer.get_or_init(|| authorizer);

@@ -1,4 +1,4 @@
-//! Reads of states for clients, which the shard's leader presents.
+//! State reads for clients. The shard's leader applies the type's `present` function.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{Cluster, Router, wrong_response_type};
 use crate::protocol::{Operation, OperationRef, RequestError};
 
 impl Router {
-    /// Whether this node's code for a type has `present`. For a type in Rust, it writes no shared memory.
+    /// Whether this node's code for a type has `present`. Rust types are looked up without writing shared memory.
     #[doc(hidden)]
     #[must_use]
     pub fn presents(&self, kind: &str) -> bool {
@@ -22,7 +22,7 @@ impl Router {
         compiled.or_else(|| self.current_types().presents(kind)) == Some(true)
     }
 
-    /// [`Self::read_past`] in the form for a client.
+    /// Like [`Self::read_past`], with the state presented for `audience`.
     #[doc(hidden)]
     pub async fn read_past_for(
         &self,
@@ -56,7 +56,7 @@ impl Router {
         operation: &Operation,
     ) -> Result<(), RequestError> {
         let kind = stream.aggregate_type();
-        // Until a protocol is negotiated with the sender, it may be an older one.
+        // A sender with no negotiated protocol version may run an older release.
         if matches!(
             operation,
             Operation::Read | Operation::Past(At::Sequence(_))

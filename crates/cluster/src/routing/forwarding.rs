@@ -34,7 +34,8 @@ const MIN_ATTEMPT_DURATION: Duration = Duration::from_millis(10);
 /// How long a request waits for an elected leader to start serving before it retries.
 pub(crate) const TERM_START_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a command waits for the format gate, which a new cluster opens a moment after it is ready.
+/// How long a command waits for all members to accept its data format. A new cluster learns that just after
+/// becoming ready.
 pub(super) const FORMAT_GATE_WAIT: Duration = Duration::from_secs(2);
 
 /// A request's start and deadline.
@@ -115,7 +116,6 @@ impl Unresolved {
     }
 }
 
-/// The result of an attempt.
 enum Step {
     /// A result, and the node that produced it.
     Answered(OperationResult, NodeId),
@@ -351,7 +351,6 @@ impl<'a> ForwardingAttempts<'a> {
         }
     }
 
-    /// Sends the request to a node, and records metrics.
     async fn send(
         &self,
         to: NodeId,
@@ -362,7 +361,8 @@ impl<'a> ForwardingAttempts<'a> {
         let (lane, kind) = (self.operation.lane(), self.operation.kind());
         let started = Instant::now();
         let left = self.span.deadline.saturating_duration_since(started);
-        // An abandoned relayed command might still arrive, so no rejection in its term could be final.
+        // Keep waiting for a relayed command: if abandoned, it could still arrive, so no rejection in this term
+        // would be final.
         let is_patient = self.sent.indirect && self.operation.stores();
         let should_abandon = |known: &LeaderInfo| {
             known.is_after(term) || !is_patient && self.cluster.leaders.is_silent(to)
@@ -395,7 +395,6 @@ impl<'a> ForwardingAttempts<'a> {
         !self.stream.aggregate_type().starts_with('_')
     }
 
-    /// Records that the last attempt's outcome is unknown.
     fn unknown_outcome(&mut self) {
         if self.operation.stores() {
             self.unresolved.add(self.sent);
@@ -414,7 +413,7 @@ impl<'a> ForwardingAttempts<'a> {
             return None;
         }
         match result {
-            // Such a shard looks up no keys, so only the cluster that serves can resolve an earlier attempt.
+            // A sealed or standby shard looks up no idempotency keys, so it cannot resolve an earlier attempt.
             Err(error) if error.is_refused_by_phase() => Some(Err(match self.unresolved.any() {
                 true => unknown("the shard no longer takes commands").into(),
                 false => error,
@@ -441,7 +440,8 @@ impl<'a> ForwardingAttempts<'a> {
                     self.last = Some(error.to_string());
                     None
                 }
-                // These can occur before the key is looked up, so they say nothing about earlier attempts.
+                // These can occur before the idempotency key is looked up, so they say nothing about earlier
+                // attempts.
                 FailureKind::Internal
                 | FailureKind::Quarantined
                 | FailureKind::MalformedBody
@@ -467,7 +467,7 @@ impl<'a> ForwardingAttempts<'a> {
                 None
             }
             Ok(Reply::Transaction(answer)) => match &*answer {
-                // This, too, is found before the key is looked up.
+                // Validation precedes the idempotency key lookup, so an earlier attempt stays unresolved.
                 TransactionAnswer::Invalid(invalid) if self.unresolved.any() => {
                     Some(Err(unknown(&invalid.to_string()).into()))
                 }
@@ -566,8 +566,8 @@ impl<'a> ForwardingAttempts<'a> {
     }
 }
 
-/// For a relayed attempt while the leader is also reachable directly: an overloaded or leaderless relay neither
-/// fails the request nor resets its wait for a leader.
+/// Keeps an overloaded or leaderless relay from failing the request or resetting its wait for a leader. Used when
+/// the leader is also directly reachable.
 fn ignore_relay_failure(step: Step) -> Step {
     match step {
         Step::Answered(Err(error), _)

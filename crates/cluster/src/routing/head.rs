@@ -46,7 +46,7 @@ impl Router {
         head.ok_or_else(unavailable)
     }
 
-    /// `None` if this node has stepped down, after which its released position reads 0.
+    /// The last acknowledged position; `None` after stepping down, when `released_position` returns 0.
     fn own_head(&self, shard: ShardId) -> Option<u64> {
         let term = self.0.model.serving_term(shard)?;
         let head = self.released_position(shard);

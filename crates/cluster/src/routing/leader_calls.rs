@@ -25,10 +25,9 @@ use super::forwarding::superseded;
 use super::{Cluster, Router};
 use crate::protocol::leader_calls::{self, LeaderCall};
 
-/// The pause between two attempts at a call.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
-/// The pause after a term. A leader without a quorum refuses a proposal, which ends the term, and serves again
-/// at once; work that starts with a proposal would spin.
+/// The pause before restarting leader work. Without a quorum, a refused proposal ends the `Leadership` and another
+/// begins at once, so work that starts with a proposal would spin.
 const RESUME_PAUSE: Duration = Duration::from_millis(50);
 /// How long a leader transfer waits for the services. The shard is served meanwhile.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -90,7 +89,7 @@ impl Router {
         in_any_phase: bool,
         mut work: impl FnMut(Leadership) -> F,
     ) {
-        // The work may read events.
+        // The work may read events, so wait for the check of their shapes.
         self.compiled_types().shapes().released().await;
         loop {
             let leadership = self.0.model.wait_for_leadership(shard).await;

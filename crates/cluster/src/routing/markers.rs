@@ -10,7 +10,7 @@ use super::Router;
 use super::calls::internal;
 
 impl Router {
-    /// The oldest revision with which a shard is served from now on; 0 if no deployment has marked it.
+    /// The oldest module revision that the shard may still use; 0 if no deployment has set one.
     ///
     /// # Errors
     /// When its leader does not answer within this time.

@@ -42,7 +42,7 @@ impl Router {
         checks
     }
 
-    /// The failed checks that only a restart can mend; none on a healthy node.
+    /// The failed checks that only a restart can fix; none on a healthy node.
     #[doc(hidden)]
     pub fn liveness(&self) -> Vec<(String, Result<(), String>)> {
         let panics = self.0.tasks.first_panic().into_iter();
@@ -118,7 +118,7 @@ impl Router {
     }
 }
 
-/// The recent history of each shard, by which short faults are tolerated.
+/// Each shard's recent health, used to tolerate short faults.
 #[derive(Debug)]
 pub(crate) struct Readiness {
     lapse: Duration,
@@ -134,7 +134,6 @@ struct LastSeen {
     lost: Option<Instant>,
 }
 
-/// What is wrong with a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Fault {
     /// May clear by itself.
@@ -268,7 +267,7 @@ impl<'a> Reachability<'a> {
         if self.reaches_quorum(shard) != Some(false) {
             if leaders.is_unserved(shard) {
                 return transient(format!(
-                    "node {leader} led it, but no member serves it: too few of its voters can vote"
+                    "node {leader} led the shard, but no member serves it: too few of its voters can vote"
                 ));
             }
             return Ok(());
@@ -276,7 +275,7 @@ impl<'a> Reachability<'a> {
         let voters = leaders.voters(shard);
         let reached = voters.iter().filter(|v| self.reached.contains(v)).count();
         transient(format!(
-            "node {leader} led it, but this node reaches only {reached} of its {} voters: it may \
+            "node {leader} led the shard, but this node reaches only {reached} of its {} voters: it may \
              have another leader by now, or none",
             voters.len()
         ))
@@ -301,8 +300,8 @@ impl<'a> Reachability<'a> {
         self.reached.len() * 2 > self.cluster.peers.peers().len() + 1
     }
 
-    /// Whether the shard has a local replica. A group reports its voters only once started; until its first check,
-    /// it counts as behind.
+    /// Whether the shard has a local replica. A starting group has reported no voters yet, but is recognizable
+    /// because it counts as lagging.
     fn is_own(&self, shard: ShardId) -> bool {
         let may_be = || self.cluster.leaders.is_behind(shard);
         self.is_voter(shard).unwrap_or_else(may_be) || self.model.refusal(shard).is_some()

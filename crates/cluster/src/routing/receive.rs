@@ -28,7 +28,7 @@ pub(crate) enum ReceiveError {
     Wire(#[from] protocol::WireError),
     #[error("this node is not a member of a multi-node cluster")]
     NotClustered,
-    /// The reason of the node to which the request was passed on.
+    /// The next node's reason for refusing the relayed request.
     #[error("{0}")]
     Refused(String),
 }
@@ -45,7 +45,6 @@ impl AsRef<[u8]> for Charged {
     }
 }
 
-/// How a forwarded request is handled.
 enum Route {
     /// Serve it locally.
     Here,

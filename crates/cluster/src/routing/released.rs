@@ -1,4 +1,4 @@
-//! The router's released functions. They convert to and from the node's own request and error types.
+//! The router's stable public API, which converts to and from the internal request and error types.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Router {
     ///
     /// # Errors
     /// When no leader is reachable or supports the request, its storage fails, the events cannot be folded, or the
-    /// inserted ones do not fit.
+    /// hypothetical events are invalid.
     pub async fn compare(
         &self,
         stream: &StreamName,

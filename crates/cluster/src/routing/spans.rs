@@ -51,7 +51,7 @@ impl Router {
             format_args!("{step} {subject}{separator}{name}"),
         )?;
         span.set("phalanx.aggregate.type", aggregate_type.to_owned());
-        // The id of a claim or a scheduled command is made from a body or a header.
+        // Omit hidden aggregates' ids, which may derive from a request's body or headers.
         if !aggregate_type.starts_with('_') {
             span.set("phalanx.aggregate.id", stream.id().to_owned());
         }
@@ -68,7 +68,7 @@ pub(super) fn end_forward(span: Option<Span>, result: &OperationResult, node: No
     record(&mut span, result);
 }
 
-/// Leaves out the details of rejections and failures, which may quote the body.
+/// Records the outcome in the span, without rejection or failure details, which may quote the body.
 pub(super) fn record(span: &mut Span, result: &OperationResult) {
     let outcome = match result {
         Ok(Reply::Answer(answer)) => of_command(span, answer),

@@ -8,7 +8,7 @@ use phalanx_actors::request::Answer;
 use super::Cluster;
 use crate::protocol::{OperationResult, Reply, RequestError};
 
-/// An upper bound for what a message holds besides its states, and for each event of a comparison.
+/// An upper bound on a message's overhead, and on the size of each event in a comparison.
 const ENVELOPE_BYTES: usize = 1024;
 
 impl Cluster {

@@ -65,8 +65,8 @@ impl Router {
         }
     }
 
-    /// As [`Self::check_id`], and likewise any transaction or erasure. The leader's format gate would refuse
-    /// them too, but only after a wait, and without naming the member.
+    /// Like [`Self::check_id`], but also refuses transactions and erasures while a member is too old. The leader
+    /// would refuse them too, but only after a wait, and without naming the member.
     pub(super) fn check_members(
         &self,
         stream: &StreamName,
@@ -89,7 +89,7 @@ impl Router {
     }
 
     fn refuse_beside_older_member(&self, what: &str) -> Result<(), Failure> {
-        // Once the format gate is open, an older protocol version is stale: that member has since upgraded.
+        // Once all members accept format 3, a cached older protocol version is stale.
         let is_closed = self.0.model.accepted_format() < 3;
         let Some(Cluster { peers, .. }) = self.0.cluster.as_ref().filter(|_| is_closed) else {
             return Ok(());
@@ -142,7 +142,7 @@ pub(crate) fn id_too_new(
     ))
 }
 
-/// Whether the stream is of a hidden type that an older member, which may be its leader, does not have.
+/// Whether the stream's hidden type is unknown to an older member, which might lead its shard.
 pub(crate) fn type_too_new(cluster: &Cluster, stream: &StreamName) -> bool {
     let kind = stream.aggregate_type();
     let is_older = |node: NodeId| cluster.peers.protocol(node) < PROTOCOL_WITH_FORMAT_2;

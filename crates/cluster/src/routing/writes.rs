@@ -1,4 +1,4 @@
-//! Routes commands and transactions. They take one path, which gives each its key, its request id and its term.
+//! Routes commands and transactions on one path, which assigns the idempotency key, request id and term.
 
 use std::time::Duration;
 
@@ -44,7 +44,8 @@ impl Write {
         }
     }
 
-    /// Makes its attempts recognisable as one request: by a key if it has none, and otherwise by a request id.
+    /// Ties the attempts of one request together: generates an idempotency key, or a request id if the client
+    /// sent a key.
     fn identify(&mut self, model: &CommandModel) {
         let request = self.request_mut();
         if request.idempotency_key.is_some() {
@@ -103,7 +104,7 @@ impl Router {
         within: Duration,
     ) -> Result<TransactionAnswer, RequestError> {
         let (name, request) = (transaction.name(), &transaction.request);
-        // Only routing and spans need the first participant, and the model makes the same checks.
+        // Without peers or tracing, skip finding the participants. The model validates them anyway.
         if name.is_some() && self.0.cluster.is_none() && self.tracer().is_none() {
             return match Box::pin(self.0.model.transact(None, transaction.clone())).await {
                 TransactionAnswer::Failed(failure) => {
@@ -233,12 +234,12 @@ impl Router {
     }
 }
 
-/// After an internal failure, a client's key may not have been looked up. A client that used it before and is
-/// told "not applied" would send the request again under another key.
+/// Reports an internal failure as "outcome unknown" if the idempotency key may not have been looked up. Told "not
+/// applied", a retrying client could repeat a stored command under a new key.
 fn unknown_if_key_unchecked(error: RequestError, request: &CommandRequest) -> RequestError {
     let may_be_known = request.idempotency_key.is_some() && !request.dry_run;
     match error {
-        // A failure that points at a decided event came after the lookup.
+        // A failure with a `pointer` concerns a decided event, so the key was already looked up.
         RequestError::Plain(failure)
             if failure.kind == FailureKind::Internal
                 && failure.pointer.is_none()
@@ -265,8 +266,8 @@ fn mark_as_original(reply: &mut Reply) {
     }
 }
 
-/// Whether a leader has looked the key up and decided to store nothing. `KeyReused` is excluded: then no attempt
-/// can take effect.
+/// Whether a leader has looked up the idempotency key and decided to store nothing. `KeyReused` is excluded: then
+/// no attempt can take effect.
 pub(super) fn stores_nothing(result: &OperationResult) -> bool {
     match result {
         Ok(Reply::Answer(Answer::Rejected { .. } | Answer::SequenceMismatch { .. })) => true,

@@ -8,7 +8,7 @@ async fn a_node_that_shuts_down_takes_nothing_for_others() {
     Cell::at(&cell.worlds, 2).model.stop_admitting();
     let told = failure(cell.send(2, support::add(1)).await);
     assert_eq!(told.kind, FailureKind::ShuttingDown);
-    // Its peers look for another leader instead.
+    // A stopping leader's peers look for another leader.
     let cell = Cell::new().await;
     Cell::at(&cell.worlds, 1).model.stop_admitting();
     let router = cell.router(2);
@@ -31,7 +31,7 @@ async fn a_node_that_ends_waits_for_nobody() {
     support::eventually(|| cell.net(2).calls.lock().len() == 2).await;
     let began = Instant::now();
     router.end();
-    // It may have arrived.
+    // The command may have arrived.
     assert_eq!(
         failure(sent.await.unwrap()).kind,
         FailureKind::OutcomeUnknown

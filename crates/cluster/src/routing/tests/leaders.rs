@@ -131,7 +131,7 @@ async fn a_busy_bystander_does_not_end_the_wait_for_a_leader() {
     assert_eq!(cell.net(2).calls.lock()[4..], [1, 3, 1]);
 }
 
-/// Each lane has a connection of its own, and the leader counts as connected without the one for bulk.
+/// Each lane has its own connection. The leader counts as connected even while its bulk lane is down.
 #[tokio::test(start_paused = true)]
 async fn a_lane_that_is_down_is_waited_for_like_a_leader() {
     let cell = Cell::new().await;

@@ -59,7 +59,7 @@ async fn a_rejection_is_not_the_last_word_while_an_attempt_before_may_follow() {
     cell.elect(3, 2).await;
     assert!(matches!(sent.await.unwrap(), Answer::Rejected { .. }));
 
-    // Nor can one lost on the connection that the retry uses.
+    // An attempt lost on the retry's own connection cannot take effect later either.
     cell.expect(2, &[Fate::Lost]);
     assert!(matches!(ask().await.unwrap(), Answer::Rejected { .. }));
 }

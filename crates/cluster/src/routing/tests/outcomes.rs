@@ -31,7 +31,7 @@ async fn a_clients_own_retry_is_marked_at_every_node() {
     assert!(matches!(cell.send(2, other).await, Answer::KeyReused));
 }
 
-/// The node loses attempts of its own, but the reply that it finds was stored before them.
+/// The node's own attempts are lost, but the stored reply predates them, so it is a replay.
 #[tokio::test(start_paused = true)]
 async fn a_clients_own_retry_is_marked_although_an_attempt_at_it_is_lost() {
     let cell = Cell::new().await;

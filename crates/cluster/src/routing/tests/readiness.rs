@@ -34,7 +34,7 @@ async fn a_leader_that_was_known_is_none_for_a_node_that_is_cut_off() {
     let told = fault(&cell, 2).unwrap();
     assert!(told.contains("reaches only 1 of its 3 voters"), "{told}");
     assert_eq!((fault(&cell, 1), fault(&cell, 3)), (None, None));
-    // One of the two is enough.
+    // Reaching one of the two peers is enough.
     cell.net(2).cut.lock().retain(|node| *node == 1);
     assert_eq!(fault(&cell, 2), None);
     pass(&cell, LONG * 10).await;

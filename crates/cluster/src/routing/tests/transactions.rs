@@ -217,7 +217,7 @@ async fn an_older_member_is_sent_no_transaction_and_no_id_with_a_partition() {
         assert!(told.retry_after.is_some(), "{told:?}");
         assert!(told.detail.contains("Upgrade that node"), "{told}");
     }
-    // Nor on behalf of another node.
+    // The request is not relayed for another node either.
     let relayed = deliver(router, &heading(1, 1), OperationRef::Read).await;
     assert_eq!(relayed.unwrap_err().kind(), FailureKind::NoLeader);
     assert!(cell.net(2).calls.lock().is_empty());
