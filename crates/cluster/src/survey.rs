@@ -27,7 +27,7 @@ use super::routing::{LeaderService, Router};
 /// How long a leader reads for one page, at most. It checks the time after each step.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 const STEP_BYTES: usize = 1 << 20;
-/// Few, because each may run a module's code.
+/// Effects per step. Small, because each may run module code.
 const STEP_EFFECTS: usize = 16;
 
 /// Where a survey resumes. The default is its start.
@@ -37,8 +37,8 @@ pub struct Cursor {
     part: Part,
 }
 
-/// What is being read, from which index key or after which position. The logs come last, so that they hold the
-/// transactions that were delivered meanwhile.
+/// The data being scanned, with the index key or position to resume from. Logs come last, to include transactions
+/// delivered during the scan.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Part {
     Pending(Vec<u8>),
@@ -66,7 +66,7 @@ impl Cursor {
     }
 }
 
-/// What was found, and the rest of the part if there is one.
+/// The findings, and where to resume if the part is unfinished.
 type Found = (TypeSummary, Option<Part>);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -159,7 +159,8 @@ fn read_step(
     Ok((summary, rest))
 }
 
-/// A pending transaction has only a body, so the active code has to name its participants.
+/// Adds pending transactions to `summary`. Only their bodies are stored, so the active code computes their
+/// participants.
 fn read_effects(
     journal: &Journal,
     types: &TypeRegistry,
@@ -176,7 +177,7 @@ fn read_effects(
         };
         match types.participants_in(Some(name), command.body.as_bytes(), &Layout::new(1)) {
             Ok(mut participants) => {
-                // Its home, such as the owner of a timer, takes part too.
+                // The effect's target, such as a timer's owner, participates too.
                 participants.push(effect.delivery.target.clone());
                 summary.add_transaction(&participants);
             }
@@ -193,7 +194,8 @@ fn read_effects(
     Ok(page.next.filter(|_| page.has_more))
 }
 
-/// Reads the records as a backup has them. A header keeps its participants when they are erased and purged.
+/// Adds log records to `summary`, including erased ones. A transaction's header lists its participants even after a
+/// purge.
 fn read_log(
     journal: &Journal,
     shard: ShardId,

@@ -21,7 +21,7 @@ pub struct TypeSummary {
     pub events: u64,
     /// The number of transactions read, stored or pending.
     pub transactions: u64,
-    /// The names of pending transactions whose participants the active code fails to name.
+    /// The names of pending transactions whose participants the active code cannot determine.
     pub unresolved: BTreeSet<String>,
     /// Disjoint sets of types that transactions connect, directly or through other types.
     connected: Vec<BTreeSet<String>>,
