@@ -29,21 +29,21 @@ pub use self::status::{Duplicate, UniqueStatus, status};
 use crate::routing::calls::{Bincode, Reply, Replying, ServiceCall};
 use crate::routing::{LeaderService, Router};
 
-/// How long a decision may hold its actors for its claims. It allows for an election.
+/// How long a command may block its actors while claiming unique values. Allows for an election.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(4);
-/// Claims that one decision takes concurrently.
+/// Values that one command claims concurrently.
 const CONCURRENT_CLAIMS: usize = 32;
-/// How often a waiting decision checks whether a pass has begun.
+/// How often a waiting command checks whether the backfill pass has begun.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sent in bincode, from protocol 10 on: append only.
 #[derive(Debug, Serialize, Deserialize)]
 enum Call {
-    /// Whether an aggregate has the value of a claim.
+    /// Whether an aggregate's state still has a claimed value.
     Holds {
         aggregate: StreamName,
         claim: StreamName,
-        /// The signature of the requesting leader's functions.
+        /// A hash of the requesting leader's unique-value functions.
         signature: u64,
         reply: Reply<Holding>,
     },
@@ -62,8 +62,8 @@ struct Service {
     progress: Progress,
 }
 
-/// Serves unique values until the tasks are aborted. Call it once the stored modules are installed, since it
-/// forgets the passes of types that this node lacks.
+/// Serves unique values until the tasks are aborted. Install the stored modules first: this discards the backfill
+/// progress of types that this node lacks.
 pub fn start(
     router: &Router,
     model: &CommandModel,
@@ -88,8 +88,8 @@ pub fn start(
 }
 
 impl Service {
-    /// Fails unless the existing states have their claims. Waits for the first step of a pass, which is the whole
-    /// pass for a small type.
+    /// Fails unless the existing aggregates' values are claimed. Waits for the backfill's first step, which
+    /// finishes a small type.
     async fn require_coverage(&self, gain: &Gain) -> Result<(), Failure> {
         if self
             .progress
@@ -114,7 +114,7 @@ impl Service {
         participants: &[StreamName],
         is_dry_run: bool,
     ) -> Result<Verdict, Failure> {
-        // Take the lowest claim before the others, so that two decisions with the same values cannot each win one.
+        // Claim the lowest value first, so that two commands wanting the same values cannot each win one.
         let mut order = Vec::from_iter(0..gains.len());
         order.sort_by_key(|index| &gains[*index].value);
         let mut positions: Vec<Option<Position>> = vec![None; gains.len()];
@@ -146,12 +146,13 @@ impl Service {
 
 const PASS_RUNS: &str = "the values of the existing aggregates are still being indexed; `phalanx doctor` shows the progress";
 
-/// The router would repeat a command that is "not ready" until its time is up, and hold the actor each time.
+/// Uses `Overloaded`: the router would retry `NotReady` until the deadline, blocking the actor each time.
 fn unavailable(reason: &str) -> Failure {
     Failure::new(FailureKind::Overloaded, reason)
 }
 
-/// A claim's unknown outcome is not the command's, whose events are dropped.
+/// Reports a failed claim as "nothing was stored": even if its outcome is unknown, the command's events are
+/// dropped.
 fn not_stored(failure: Failure) -> Failure {
     if failure.kind == FailureKind::StorageFull || failure.is_sealed() || failure.is_standby() {
         return failure;
@@ -177,7 +178,7 @@ impl Claims for Service {
                 for gain in gains {
                     self.require_coverage(gain).await?;
                 }
-                reason = "the shard of its claim or of its holder did not answer in time";
+                reason = "the shard of the value's claim or holder did not answer in time";
                 self.take_all(gains, participants, is_dry_run).await
             });
             let verdict = tokio::time::timeout(CLAIM_TIMEOUT, taking).await;

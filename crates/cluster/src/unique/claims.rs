@@ -1,7 +1,7 @@
-//! Takes one claim, and asks the aggregates that it lists whether they still have its value.
+//! Claims one unique value, asking its listed holders whether they still have it.
 //!
-//! Invariant: an aggregate leaves a claim only by a compare-and-set on a generation that was read before the
-//! aggregate was seen without the value. Gaining the value again raises the generation.
+//! Invariant: a holder is removed only by compare-and-set on the claim's generation, read before the holder was
+//! found to lack the value. Claiming the value again raises the generation.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::{CLAIM_TIMEOUT, Call, unavailable};
 use crate::routing::Router;
 use crate::routing::calls::internal;
 
-/// How long a listed aggregate's decision is awaited. It may itself be waiting for the one that asks.
+/// How long to wait for a holder's current command, which may itself be waiting for the requester.
 const DECISION_WAIT: Duration = Duration::from_millis(500);
 /// The most duplicates that a claim lists. A placeholder, such as the empty text, may be in every state.
 const MAX_HOLDERS: usize = 16;
@@ -27,9 +27,9 @@ const MAX_HOLDERS: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Holding {
     Has,
-    /// With the position number of the aggregate's last record; 0 if it has none.
+    /// The aggregate lacks the value as of its last record, at this position; 0 without records.
     Lacks(u64),
-    /// It lacks the value, but its current decision may gain it.
+    /// The aggregate lacks the value, but a command in progress may add it.
     Undecided,
 }
 
@@ -50,7 +50,8 @@ pub(super) async fn holding(
     }
     let mut decided = pin!(shard.decided(aggregate));
     if decided.as_mut().now_or_never().is_none() {
-        // This needs no wait, so two aggregates that swap their values are both rejected at once.
+        // Check the committed state before waiting, so that two aggregates swapping values are both rejected at
+        // once.
         if committed(leadership, aggregate, claim).await? == Holding::Has {
             return Ok(Holding::Has);
         }
@@ -68,9 +69,9 @@ async fn committed(
 ) -> Result<Holding, Failure> {
     leadership.barrier().await?;
     let stored = Box::pin(leadership.unique_values().stored(aggregate)).await;
-    // The cause may name the aggregate, which the contender must not learn.
+    // Drop the error: it may reveal the holder's id to the client.
     let stored =
-        stored.map_err(|_| unavailable("failed to read the aggregate that had it last"))?;
+        stored.map_err(|_| unavailable("failed to read the value's most recent holder"))?;
     // An aggregate that cannot be read keeps its claims.
     Ok(match stored.values {
         Some(values) if values.iter().all(|it| it.claim != *claim) => {
@@ -106,8 +107,8 @@ impl Claim {
         self.holders.iter().any(|id| id == aggregate.id())
     }
 
-    /// Removes the listed aggregates that lack the value, and returns the ids of those that have it. The `exempt`
-    /// ones stay unasked: they keep their values if their decision is never stored.
+    /// Removes the holders that lack the value, and returns the ids of those that have it. `exempt` holders stay
+    /// listed unchecked: they keep their values if their command is never stored.
     async fn ask_holders(
         &mut self,
         router: &Router,
@@ -169,18 +170,18 @@ impl Claim {
         {
             Answer::Accepted(accepted) => Ok(Some(accepted.position)),
             Answer::SequenceMismatch { .. } => Ok(None),
-            _ => Err(internal("a claim has refused its holder")),
+            _ => Err(internal("failed to update a claim's holders")),
         }
     }
 }
 
 pub(super) enum Claimed {
-    /// With the position that the events depend on, if any.
+    /// Holds the position that a restore must include to keep the command's events, if any.
     Granted(Option<Position>),
     Taken,
 }
 
-/// Takes a claim for a decision. The caller bounds the time.
+/// Claims a value for a command. The caller applies the timeout.
 pub(super) async fn take(
     router: &Router,
     gain: &Gain,
@@ -188,7 +189,7 @@ pub(super) async fn take(
     is_dry_run: bool,
 ) -> Result<Claimed, Failure> {
     let (stream, holder) = (&gain.value.claim, &gain.holder);
-    // Most values are new. Their events need no dependency, because a pass follows every restore.
+    // Most values are new. A restore may keep their events without the claim, since a backfill pass follows it.
     if !is_dry_run
         && Claim::default()
             .store_with(router, stream, holder)
@@ -204,7 +205,7 @@ pub(super) async fn take(
             return Ok(Claimed::Taken);
         }
         if claim.has_undecided {
-            return Err(unavailable("another command may be taking the same value"));
+            return Err(unavailable("another command may be claiming this value"));
         }
         if is_dry_run {
             return Ok(Claimed::Granted(None));
@@ -215,7 +216,6 @@ pub(super) async fn take(
     }
 }
 
-/// The result of [`register`].
 pub(super) struct Registered {
     /// Whether the claim has been changed to list the aggregate.
     pub(super) is_new: bool,
@@ -223,7 +223,8 @@ pub(super) struct Registered {
     pub(super) duplicates: Vec<String>,
 }
 
-/// Lists an aggregate that has the value already. With `trusts_full_list`, those in a full list are not asked.
+/// Adds an aggregate that already has the value to the claim. `trusts_full_list` skips checking the holders once
+/// there are `MAX_HOLDERS`.
 pub(super) async fn register(
     router: &Router,
     stream: &StreamName,

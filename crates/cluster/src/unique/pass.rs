@@ -1,4 +1,4 @@
-//! A leader's pass over the aggregates of a type, which claims each unique value in their states.
+//! The backfill pass: a leader scans a type's existing aggregates and claims their unique values.
 //!
 //! Every step starts from the stored progress, so a new leader continues it, and a deposed leader's late report
 //! only makes some work repeat.
@@ -17,11 +17,11 @@ use super::progress::{Coverage, Finding, Pass, PassChange};
 use super::{Service, claims};
 use crate::routing::calls::internal;
 
-/// The work between two reports. After any change of the code, new values wait for the first one.
+/// The time between progress reports. After a code change, new values wait for the first report.
 const STEP_DURATION: Duration = Duration::from_secs(1);
 /// How often a leader polls the stored progress while idle.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between steps that no command waits for.
+/// The pause between backfill steps while no command is waiting.
 const BACKGROUND_PAUSE: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Failed steps in a row after which the cause is logged. A few are normal in an election.
@@ -29,10 +29,10 @@ const QUIET_FAILURES: u32 = 20;
 /// Aggregates that all shards together check concurrently, and the minimum per shard.
 const CONCURRENT_AGGREGATES: usize = 256;
 const MIN_PAGE: usize = 8;
-/// For one shard and type.
+/// The most findings stored per shard and type.
 const MAX_FINDINGS: usize = 50;
 
-/// Keeps a shard's passes in step with its code, for one term.
+/// Runs a shard's backfill passes for one term, restarting them on each new module revision.
 pub(super) async fn lead(service: &Service, leadership: Leadership) {
     if let Some(promotion) = leadership.phase().promotion() {
         while Box::pin(service.progress.inherit(promotion)).await.is_err() {
@@ -73,7 +73,7 @@ pub(super) async fn lead(service: &Service, leadership: Leadership) {
     }
 }
 
-/// Forgets the passes of types whose states now gain values without claims.
+/// Discards the backfill progress of types that no longer declare unique values.
 async fn drop_others(
     service: &Service,
     leadership: &Leadership,
@@ -104,7 +104,6 @@ struct Runner<'a> {
     code: &'a UniqueCode,
 }
 
-/// What the check of some aggregates has found.
 #[derive(Default)]
 struct Checked {
     lacked_claim: bool,
@@ -132,7 +131,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Returns the pause before the next step.
+    /// Runs one backfill step, and returns the pause before the next.
     async fn step(&self) -> Result<Duration, Failure> {
         let (progress, shard) = (&self.service.progress, self.leadership.shard());
         let passes = progress.read(POLL_INTERVAL).await?;

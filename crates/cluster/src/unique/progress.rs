@@ -1,4 +1,5 @@
-//! Records each shard's pass in one hidden aggregate, which determines whether states may gain values. Format 5.
+//! Stores each shard's backfill progress in one hidden aggregate, which determines whether commands may claim new
+//! values. Format 5.
 //!
 //! These types are stored: never reorder their fields or variants.
 
@@ -23,7 +24,7 @@ use crate::listing;
 use crate::routing::Router;
 use crate::routing::calls::internal;
 
-/// One shard's pass over one type.
+/// One shard's progress in backfilling a type's claims.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pass {
     /// A restore or a recovery may have lost claims, so a new timeline invalidates every pass.
@@ -52,12 +53,13 @@ pub(super) struct Finding {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TypePasses {
     pub(super) shards: BTreeMap<ShardId, Pass>,
-    /// A version computes different values under the same signature. Set until all shards are done with one version.
+    /// Whether new code computes different values under the same signature. Cleared once all shards finish with the
+    /// same version.
     has_changed: bool,
 }
 
 impl TypePasses {
-    /// Whether every shard has a pass of this timeline.
+    /// Whether every shard has a backfill pass in this timeline.
     fn is_of(&self, timeline: u64, shards: u32) -> bool {
         let has_pass = |shard: ShardId| {
             self.shards
@@ -67,7 +69,7 @@ impl TypePasses {
         shards > 0 && (0..shards).all(has_pass)
     }
 
-    /// Gives each shard the pass of the source's shard that held its aggregates.
+    /// Copies each shard's backfill progress from its parent shard in the source cluster.
     fn inherit(&mut self, from_shards: u32, timeline: u64, shards: u32) {
         let parents = std::mem::take(&mut self.shards);
         for shard in 0..shards {
@@ -92,7 +94,7 @@ impl TypePasses {
     }
 }
 
-/// By type.
+/// Backfill progress by aggregate type.
 pub(super) type Passes = BTreeMap<String, TypePasses>;
 
 /// The command and the event of [`PassLog`].
@@ -103,7 +105,7 @@ pub enum PassChange {
         shard: ShardId,
         shards: u32,
         pass: Pass,
-        /// Whether a state lacked a claim although the shard was covered.
+        /// Whether an unclaimed value was found although an earlier pass had finished.
         has_changed: bool,
     },
     /// The shard's leader runs code without unique values for the type.
@@ -200,11 +202,11 @@ impl Aggregate for PassLog {
     }
 }
 
-/// Whether the states of a type have their claims.
+/// Whether all existing unique values of a type are claimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Coverage {
     Complete,
-    /// A shard has yet to report on this code.
+    /// Some shard has reported no backfill progress for this code yet.
     Starting,
     Incomplete,
 }
@@ -213,14 +215,14 @@ pub(super) fn stream() -> StreamName {
     StreamName::new(PASSES_TYPE, "all").expect("a valid id")
 }
 
-/// A node's copy of [`PassLog`].
+/// A node's cache of [`PassLog`].
 #[derive(Debug)]
 pub(super) struct Progress {
     router: Router,
     model: CommandModel,
     timeline: Timeline,
     last_read: parking_lot::Mutex<Arc<Passes>>,
-    /// When that read began. Locked during a read, so that concurrent callers share one.
+    /// When the fetch of `last_read` began. Locked during a fetch, so that concurrent callers share it.
     read_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
@@ -275,10 +277,11 @@ impl Progress {
         self.read(Duration::ZERO).await.map(drop)
     }
 
-    /// Takes over the source's passes after a planned switch. Safe to repeat.
+    /// Adopts the source cluster's backfill progress after a planned switch. Safe to repeat.
     pub(super) async fn inherit(&self, promotion: &Promotion) -> Result<(), Failure> {
         let timeline = self.timeline.start();
-        // A recovery since the promotion has started a timeline beyond the end of the copy.
+        // A timeline that starts after the copied log's end means a recovery since the promotion, which may have lost
+        // claims.
         let may_lack_claims =
             promotion.predecessors.is_empty() || promotion.ends.iter().any(|end| *end < timeline);
         if may_lack_claims || !self.exists().await? {
@@ -293,7 +296,7 @@ impl Progress {
         self.write(&change).await
     }
 
-    /// The shard's stored pass, if it has the code's signature and is of this timeline.
+    /// The shard's stored backfill pass, if it matches the code's signature and the current timeline.
     pub(super) fn pass<'a>(
         &self,
         passes: &'a Passes,
@@ -322,7 +325,7 @@ impl Progress {
             match self.pass(passes, code, shard) {
                 Some(pass) if !pass.is_covered => return Coverage::Incomplete,
                 Some(pass) if code.is_module => is_starting |= pass.version < code.version,
-                // Other nodes may run other builds for as long as an upgrade takes.
+                // Compare only shards led here: other nodes may run another binary during an upgrade.
                 Some(pass) => is_starting |= pass.version != code.version && is_led_here(),
                 None => is_starting = true,
             }

@@ -1,4 +1,4 @@
-//! What operators see of the passes over unique values.
+//! Reports the backfill progress and duplicates of unique values.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::routing::Router;
 pub struct UniqueStatus {
     /// The type.
     pub aggregate_type: String,
-    /// While this is false, a command that gains a value gets 503.
+    /// While this is false, a command that claims a new value gets 503.
     pub takes_values: bool,
     /// The shards whose pass over the existing aggregates has not ended.
     pub unfinished_shards: Vec<ShardId>,
@@ -27,7 +27,7 @@ pub struct UniqueStatus {
     pub checked: u64,
     /// The aggregates that share a value.
     pub duplicates: BTreeSet<Duplicate>,
-    /// The ids of the aggregates that are quarantined, or on whose state a function fails.
+    /// The ids of aggregates that are quarantined, or whose unique values cannot be computed.
     pub unreadable: BTreeSet<String>,
     /// Whether the lists are incomplete. Further entries appear as these are fixed.
     pub has_more: bool,
