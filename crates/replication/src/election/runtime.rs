@@ -24,7 +24,8 @@ use phalanx_actors::runtime::tasks::Tasks;
 
 type Instant = <TokioRuntime as AsyncRuntime>::Instant;
 
-/// The grid spacing. By default openraft ticks every 81 ms, and a 20 ms delay is within an election's jitter.
+/// Deadlines are rounded up to multiples of this. By default openraft ticks every 81 ms, and a 20 ms delay is within
+/// an election's jitter.
 const TIMER_GRANULARITY: Duration = Duration::from_millis(20);
 
 /// Shorter sleeps are not rounded up.

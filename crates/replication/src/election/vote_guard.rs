@@ -30,7 +30,7 @@ enum Stage {
 }
 
 impl VoteGuard {
-    /// Waits for a vote to be stored. A group drops this only when it ends.
+    /// Suppresses pre-votes while awaiting `stored`. Cancelled only when the group stops.
     pub(crate) async fn store<T>(&self, stored: impl Future<Output = T>) -> T {
         let began = Instant::now();
         *self.0.lock() = Stage::Storing;
