@@ -1,8 +1,8 @@
 //! One shard's Raft group on this node: notifies the shard's actor of leadership changes and
 //! commits its batches.
 //!
-//! A shard serves requests only while this node leads it, and only after an entry of the current
-//! term is applied, which settles all older entries.
+//! A shard serves requests only while this node leads it, and only after an entry of the current term is applied, which
+//! commits all earlier entries.
 
 mod candidacy;
 mod early_election;
@@ -135,7 +135,7 @@ pub struct Group {
     heard: AtomicBool,
     /// As `heard`, but since [`Group::take_news`].
     has_news: AtomicBool,
-    /// The newest term led without a quorum acknowledgement, and when that was first observed.
+    /// The latest term in which this leader had no quorum acknowledgement yet, and when that was first seen.
     elected: Mutex<(u64, Instant)>,
 }
 
@@ -161,7 +161,7 @@ impl Group {
         Self::open_boxed(shard, journal, peers, options).await
     }
 
-    /// A future is compiled where it is polled. The box keeps openraft in this crate, which is optimised for speed.
+    /// Boxed so that openraft's code is compiled in this speed-optimised crate, not in the crate that polls the future.
     #[inline(never)]
     fn open_boxed(
         shard: ShardId,
@@ -363,8 +363,7 @@ impl Group {
         }
     }
 
-    /// Starts to serve once everything is applied that was in the log when this node became leader
-    /// of `term`, an entry of that very term included; `false` when it cannot.
+    /// Starts serving once the log is applied through an entry of `term`. Returns `false` if this node cannot serve.
     async fn serve(&self, shard: &ShardHandle, term: u64) -> bool {
         let Some(last_position) = self.settled(shard, term).await else {
             return false;
@@ -393,8 +392,8 @@ impl Group {
         }
     }
 
-    /// Waits until the whole log, as it is now, is applied, and gives the last position in it.
-    /// `None` when this node does not lead in `term` any more, or cannot serve.
+    /// Waits until the current log is fully applied, and returns its last position. `None` if this node no longer leads
+    /// in `term`, or cannot serve.
     async fn settled(&self, shard: &ShardHandle, term: u64) -> Option<u64> {
         // This call queues behind the proposals, so it sees all of them. A leader's first entry is in its log
         // before the metrics show it as leader.
@@ -451,7 +450,7 @@ impl Group {
             return Ok(wire::append_answer_to_bytes(&answer)?);
         }
         if !request.entries.is_empty() && self.journal.must_spare(self.shard) {
-            // The leader would send them again at once.
+            // Delay the refusal, or the leader would resend the entries at once.
             tokio::time::sleep(FULL_DISK_BACKOFF).await;
             return Err(RaftCallError::DiskFull);
         }
@@ -501,7 +500,7 @@ impl Group {
         let own = Duration::from_millis(self.options.election_timeout_max_ms);
         let holds = |promise: &LeaseGrant| match self.options.reads {
             ReadMode::ReadIndex => promise.sent >= began,
-            // Each voter goes by its own setting, which may differ while it is being changed.
+            // Use the shorter lease: nodes' settings may differ during a configuration change.
             ReadMode::Lease => now - promise.sent <= promise.lease.min(own),
         };
         self.leader_lease
@@ -544,8 +543,7 @@ impl Replicator for Group {
                 if self.is_promised(term, began) {
                     return true;
                 }
-                // openraft has counted the response to an earlier request; the one to this check's request is
-                // still in flight.
+                // openraft counted a response to an earlier request; this check's own response is still in flight.
                 if self.options.reads == ReadMode::Lease || began.elapsed() >= lease {
                     break;
                 }
@@ -561,7 +559,7 @@ impl Replicator for Group {
             let now = metrics.borrow_watched();
             now.state == ServerState::Leader && now.vote.leader_id.term == term
         };
-        // Revocation is checked last, so that it covers the checks before it.
+        // Check revocation last, to catch one that happens during the other checks.
         self.options.reads == ReadMode::Lease
             && leads()
             && self.is_promised(term, Instant::now())
@@ -582,14 +580,14 @@ fn config(shard: ShardId, options: &GroupOptions) -> Config {
         heartbeat_interval: options.election_timeout_min_ms.saturating_sub(1).max(1),
         election_timeout_min: options.election_timeout_min_ms,
         election_timeout_max: options.election_timeout_max_ms,
-        // The log is the event log and stays whole.
+        // The Raft log is the event log, so it is never compacted.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         // A restart begins a new term, so that no term spans two processes.
         enable_leader_restore: Some(false),
         // Keeps a partitioned node from disrupting the leader.
         enable_pre_vote: Some(true),
-        // Until any lease granted before the restart has expired; see `Group::begin`.
+        // Elections stay off until any lease granted before the restart has expired; see `Group::begin`.
         enable_elect: false,
         // Otherwise a follower that has lost entries would count as up to date, and never get them again from
         // this leader.

@@ -9,7 +9,6 @@ use super::ShardRaft;
 use super::status::end_at;
 use crate::storage::types::RaftLogId;
 
-/// Reasons not to stand for election.
 #[derive(Debug)]
 struct Reasons {
     /// A lease granted before the restart may still be valid.
@@ -38,14 +37,13 @@ impl Reasons {
     }
 }
 
-/// The reasons that currently keep a group from campaigning.
 #[derive(Debug)]
 pub(crate) struct Candidacy {
     reasons: Mutex<Reasons>,
 }
 
 impl Candidacy {
-    /// Stands for no election until [`Self::expire_lease_promises`].
+    /// Elections start disabled, until [`Self::expire_lease_promises`].
     pub(super) fn new(behind: Option<LogEnd>) -> Self {
         Self {
             reasons: Mutex::new(Reasons {

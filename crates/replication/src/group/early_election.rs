@@ -19,11 +19,11 @@ use phalanx_net::NodeId;
 
 use super::Group;
 
-/// Turns of all followers together. Two followers get two each, because the other's lease may outlast the
-/// first. More would postpone the ordinary election, whose timeout restarts with each pre-vote.
+/// Early pre-votes across all followers. Two followers get two each, because the other's lease may outlast
+/// the first try. More would postpone the ordinary election, whose timeout restarts with each pre-vote.
 const TURNS: u32 = 4;
-/// Between the end of the lease and the first turn: followers receive the same message at slightly different
-/// times.
+/// The delay from lease expiry to the first pre-vote: followers receive the same message at slightly
+/// different times.
 const LEASE_SKEW: Duration = Duration::from_millis(5);
 
 impl Group {
@@ -39,7 +39,7 @@ impl Group {
         });
     }
 
-    /// Starts a pre-vote at each turn that is still ahead, until the reason for it has gone.
+    /// Starts a pre-vote at each of this node's remaining turns, while the leader stays disconnected.
     async fn take_turns(&self) {
         let mut awaited: Option<Duration> = None;
         while let Some(silence) = self.leader_silence().await {
@@ -64,8 +64,8 @@ impl Group {
         Some(renewed.ok()??.elapsed())
     }
 
-    /// This node's turns, as lengths of the leader's silence. None unless the leader is disconnected and this
-    /// node is a voter that could serve the shard.
+    /// When this node should start pre-votes, measured from the leader's last message. Empty unless the
+    /// leader is disconnected and this node is a voter that could serve the shard.
     fn early_turns(&self) -> Vec<Duration> {
         let me = self.options.node_id;
         let (leader, membership) = {

@@ -32,7 +32,7 @@ pub async fn send_heartbeats(
 }
 
 impl Group {
-    /// Tells the followers that this node still leads, if it does and `reaches` enough of them.
+    /// Sends a heartbeat if this node leads, unless it has lost contact with its quorum.
     ///
     /// Ticks only drive elections, so they pause while there is a leader. They resume at most two heartbeat intervals
     /// after the leader's last message, before any election is due.

@@ -155,8 +155,8 @@ impl Group {
             "the departing voters have learned of their removal",
         );
         if notified.await.is_err() {
-            // It is far behind or dead. It may go on campaigning, which the others refuse while they hear from
-            // a leader.
+            // The removed voter is far behind or dead. It may go on campaigning, which the others refuse while they
+            // hear from a leader.
             phalanx_base::debug!(
                 shard = self.shard,
                 "removing a voter that has not learned of its removal"
@@ -220,8 +220,8 @@ impl Group {
         })
     }
 
-    /// Makes a change and waits until this node sees it. Fails unless the membership is still the one in the
-    /// entry `from`: applied to a later, joint one, the change could restore the old voters.
+    /// Changes the membership and waits until that is visible here. Fails unless `from` is still the latest membership
+    /// entry: on a later joint membership, the change could restore the old voters.
     pub(super) async fn change(
         &self,
         from: Option<RaftLogId>,

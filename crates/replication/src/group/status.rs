@@ -94,7 +94,7 @@ impl Group {
     }
 
     /// Whether the local replica, if any, has everything committed at first contact with a leader, and nearly
-    /// everything since. A few entries may be many megabytes.
+    /// everything since. A small lag alone is not enough: a few entries may hold many megabytes.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -104,7 +104,7 @@ impl Group {
         }
         let leader_commit = self.leader_commit.load(Ordering::Relaxed);
         let has = now.last_log_index.map_or(0, |last| last + 1);
-        // Far behind the log only while the index is being rebuilt.
+        // `applied` lags far behind the log only during an index rebuild.
         let applied = now.last_applied.map_or(0, |last| last.index() + 1);
         let is_complete = |first: &u64| *first <= has && *first <= applied + MAX_LAG;
         self.first_leader_commit.get().is_some_and(is_complete)
@@ -147,7 +147,7 @@ impl Group {
         if let Some(at) = now.last_quorum_acked {
             return Some((*at).elapsed());
         }
-        // The votes were the last acknowledgements, and openraft does not count them.
+        // Measure from the election: openraft does not count votes as acknowledgements.
         let mut elected = self.elected.lock();
         if elected.0 != now.current_term {
             *elected = (now.current_term, Instant::now());
@@ -176,7 +176,7 @@ impl Group {
     /// # Errors
     /// When the group has stopped.
     pub async fn hand_over(&self, to: NodeId) -> Result<(), String> {
-        // Nobody serves the shard until the successor has the whole log.
+        // Stop delaying appends: the shard is unavailable until the successor has the whole log.
         self.options.pace.suspend();
         let handed = self.raft.trigger().transfer_leader(to).await;
         handed.map_err(|error| error.to_string())

@@ -304,7 +304,7 @@ async fn a_proposal_returns_with_its_batch_in_the_log_and_every_replica_gets_the
 async fn a_refusal_is_known_before_anything_else_can_be_proposed() {
     let (members, at, term) = Box::pin(three_led_by_the_first()).await;
     assert_eq!(propose(&members[at], term, 1).await.1, Proposed::Committed);
-    // A leader that hands over refuses writes, in its own term and for a while only.
+    // A leader temporarily refuses writes during a leadership transfer.
     members[at].group.hand_over(2).await.unwrap();
     let (at_once, at_last) = propose(&members[at], term, 2).await;
     assert_eq!(

@@ -23,7 +23,7 @@ use super::Group;
 use crate::network::wire;
 use crate::storage::types::{self, RaftLogId, RaftVote};
 
-/// Why a replica does not take part.
+/// Why a copied replica refuses votes and appends.
 #[derive(Debug, thiserror::Error)]
 #[error("this node's data directory is a copy, and its replica has not caught up")]
 pub(crate) struct NotCaughtUp;
@@ -38,7 +38,7 @@ enum Stage {
     Lifted,
 }
 
-/// What a replica from a copied data directory must assume that it acknowledged.
+/// The highest vote and log end that a replica from a copied data directory may have acknowledged.
 #[derive(Debug)]
 pub(super) struct VoteFloor(Mutex<Stage>);
 
@@ -82,8 +82,8 @@ impl VoteFloor {
 }
 
 impl Group {
-    /// Takes the next step towards voting freely, given the shard's current `voters`. Returns whether a
-    /// restart would be safe without the floor.
+    /// Lifts a copied replica's voting restrictions once it has caught up with `voters`. Returns whether a
+    /// restart would be safe without them.
     pub async fn lift_vote_floor(&self, voters: &[NodeId], peers: &dyn Peers) -> bool {
         if matches!(self.vote_floor.stage(), Stage::Unknown) {
             let stage = self.survey(voters, peers).await;

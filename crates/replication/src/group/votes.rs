@@ -45,7 +45,6 @@ impl Group {
         )?)
     }
 
-    /// Handles a pre-vote request.
     pub(crate) async fn pre_vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
         let request = wire::vote_ask_from_bytes(request)?;
         self.knows_removal(request.last_log_id)?;
@@ -72,9 +71,8 @@ impl Group {
         Ok(wire::vote_answer_to_bytes(&answer)?)
     }
 
-    /// Refuses a candidate whose log does not go beyond the removal of this node's discarded replica. That
-    /// replica may have acknowledged entries up to its removal, and against the empty log of its successor a
-    /// candidate without them would look up to date.
+    /// Refuses a candidate whose log does not extend past the removal of this node's discarded replica. It
+    /// may lack entries that the old replica acknowledged, yet look up to date against the new, empty log.
     fn knows_removal(&self, last: Option<RaftLogId>) -> Result<(), RaftCallError> {
         if self.candidacy.may_lack(last) {
             return Err(RaftCallError::CandidateBehindDiscard(self.shard));

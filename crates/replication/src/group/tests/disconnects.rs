@@ -272,7 +272,7 @@ async fn the_second_follower_is_elected_early_if_the_first_lacks_an_entry() {
 async fn a_follower_that_stands_aside_leaves_out_its_turn() {
     let scene = Scene::new().await;
     scene.cut(&[2, 3], Fault::Closed);
-    // By now it has scheduled its turn.
+    // By now node 2 has scheduled its pre-vote.
     sleep_until(scene.heard + LEASE - STEP).await;
     scene.groups[&2].stand_aside(true);
     scene.assert_early_successor(3).await;

@@ -274,7 +274,7 @@ async fn a_newcomer_that_has_confirmed_nothing_gets_no_vote_though_the_log_is_sh
     assert!(group.raft.voter_ids().eq([1, 2, 3]));
 }
 
-/// openraft mistakes the late response for one to the commit notice, which was sent later.
+/// openraft credits the late response to the commit notice, which was sent later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_answer_renews_no_lease() {
     let script = Script::new([2, 3]);
@@ -325,7 +325,7 @@ async fn the_index_is_read_after_an_answer_to_a_later_request() {
     group.shutdown().await;
 }
 
-/// openraft mistakes the second entry's response for one to the first's commit notice, which passes its read check.
+/// openraft credits the second entry's response to the first entry's commit notice, so its read check passes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_among_writes_waits_for_its_own_answer() {
     let script = Script::new([2, 3]);

@@ -12,7 +12,7 @@ use crate::storage::types::{RaftEntry, RaftVote};
 
 /// Longer than a test waits for anything.
 const ENDLESS: Duration = Duration::from_secs(3600);
-/// Entries that are committed while node 3 rests.
+/// Entries committed while appends to node 3 are delayed.
 const MISSED: u64 = 10;
 
 struct Scene {
@@ -43,7 +43,7 @@ impl Scene {
             position: 0,
             _dir,
         };
-        // A rest begins once the follower has answered in a stream, and is overtaken after that.
+        // Batching begins once the follower has responded and a later entry commits without it.
         while scene.lacks() < Some(MISSED) {
             assert!(scene.position < 500, "node 3 does not rest");
             scene.script.0[&3].hold();
