@@ -64,7 +64,6 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// `leader_lease` records the followers' grants.
     pub(crate) fn new(
         shard: ShardId,
         log: ShardLog,
@@ -110,7 +109,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &BasicNode) -> Client {
-        // openraft creates the follower's replication client next. The tasks of earlier terms keep theirs.
+        // openraft creates the replication client next, which shares this `LogReversion`. Earlier terms'
+        // tasks keep their own.
         self.reversions.insert(target, Arc::default());
         Client {
             is_for_heartbeats: true,
@@ -217,8 +217,8 @@ impl PeerLink {
     }
 }
 
-/// Removes a commit of a later term than the request's. A stream that outlives its term can read one, and
-/// the follower would take it to cover this term's entries, which the later leader may have replaced.
+/// Clears `leader_commit` if it is from a later term than the request, as can happen when a stream outlives
+/// its term. The follower would otherwise commit entries that the later leader may have replaced.
 fn without_later_commit(
     mut request: AppendEntriesRequest<TypeConfig>,
 ) -> AppendEntriesRequest<TypeConfig> {

@@ -1,11 +1,10 @@
 //! Batches appends to a follower that is not needed for the quorum.
 //!
-//! A message costs a follower about the same, including its sync, whether it carries one entry or
-//! twenty. So a follower that commits have overtaken *rests*: it receives the accumulated entries
-//! once per interval, for all shards that this node leads at the same time. This is the "thrifty"
-//! operation of Moraru et al., *There Is More Consensus in Egalitarian Parliaments* (SOSP 2013),
-//! except that the last replica is delayed instead of skipped. Commit rules are unaffected: to
-//! Raft, a rest looks like a slow network.
+//! A message costs a follower about the same, including its sync, whether it carries one entry or twenty. So a
+//! follower that lags behind the commit index *rests*: it receives the accumulated entries once per interval, for all
+//! shards that this node leads at the same time. This is the "thrifty" operation of Moraru et al., *There Is More
+//! Consensus in Egalitarian Parliaments* (SOSP 2013), except that the last replica is delayed instead of skipped.
+//! Commit rules are unaffected: to Raft, a rest looks like a slow network.
 //!
 //! Invariants: only one follower rests at a time; a rest lasts at most one interval, which bounds
 //! how long a commit waits for that follower when the others fail.
@@ -17,30 +16,30 @@ use phalanx_net::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// After this many rests, a follower races the others for one interval. A resting follower is always overtaken, so it
-/// would otherwise keep resting after becoming the faster one.
+/// After this many batched intervals, a follower gets one without delay. A delayed follower always lags, so otherwise
+/// it could never prove to be the faster one.
 const RACE_EVERY_INTERVALS: u32 = 32;
 
-/// Decides which follower rests. Shared by all groups of a node.
+/// Decides which follower's appends are delayed and batched. Shared by all groups of a node.
 #[derive(Debug)]
 pub struct FollowerBatching {
     interval: Duration,
     last: Mutex<Option<Turn>>,
-    /// Rests are suspended until then.
+    /// Batching is suspended until then.
     suspended_until: watch::Sender<Option<Instant>>,
 }
 
-/// One interval of one follower.
+/// One follower's batching interval.
 #[derive(Debug, Clone, Copy)]
 struct Turn {
     follower: NodeId,
     until: Instant,
-    /// This follower's consecutive earlier rests; at [`RACE_EVERY_INTERVALS`] this turn is a race.
+    /// This follower's consecutive batched intervals so far. At [`RACE_EVERY_INTERVALS`], appends are not delayed.
     rests: u32,
 }
 
 impl FollowerBatching {
-    /// Rests last `interval`; zero disables batching.
+    /// Delays appends by up to `interval`; zero disables batching.
     #[must_use]
     pub fn new(interval: Duration) -> Self {
         Self {
@@ -50,7 +49,7 @@ impl FollowerBatching {
         }
     }
 
-    /// When the rest of an overtaken follower ends; `None` if it must keep up.
+    /// Until when to delay appends to a lagging follower; `None` to send at once.
     pub(crate) fn rest(&self, follower: NodeId, now: Instant) -> Option<Instant> {
         if self.interval.is_zero() || Some(now) < *self.suspended_until.borrow() {
             return None;
@@ -73,13 +72,13 @@ impl FollowerBatching {
         (turn.rests < RACE_EVERY_INTERVALS).then_some(turn.until)
     }
 
-    /// Ends the rest and allows none for an interval, because the resting follower is needed soon.
+    /// Suspends batching for one interval, because the delayed follower is needed soon.
     pub(crate) fn suspend(&self) {
         self.suspended_until
             .send_replace(Some(Instant::now() + self.interval));
     }
 
-    /// Waits for the end of a rest; for ever where there is none. Safe to cancel.
+    /// Waits until the deadline `rest` or until batching is suspended; for ever if `None`. Safe to cancel.
     pub(crate) async fn rested(&self, rest: Option<Instant>) {
         let Some(until) = rest else {
             return std::future::pending().await;

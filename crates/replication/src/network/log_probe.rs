@@ -67,7 +67,7 @@ impl LogProbe {
                 vote,
                 prev_log_id: Some(entry),
                 entries: Vec::new(),
-                // The log here may be that of a later leader by now.
+                // Send no commit index: a later leader may have overwritten the local log.
                 leader_commit: None,
             };
             let has = matches!(link.append(question).await?, AppendEntriesResponse::Success);

@@ -43,8 +43,8 @@ impl LogReversion {
 
     /// Ends a replication stream with the conflict as soon as there is one.
     ///
-    /// The conflict stays for the next stream to [take](Self::take), because openraft ignores it on a
-    /// stream whose probe has been answered.
+    /// The conflict is kept for the next stream to [take](Self::take), because openraft ignores conflicts
+    /// once a stream's probe is answered.
     pub(super) fn interrupt(
         self: Arc<Self>,
         responses: BoxStream<'_, Response>,

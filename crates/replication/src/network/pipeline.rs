@@ -4,13 +4,13 @@
 //! the same order however they arrive. The pipeline stops after a failure, a conflict or a partial
 //! success; openraft then restarts from what the follower has.
 //!
-//! openraft creates a message for each commit that no entries carry. Such a message waits briefly
-//! to be merged with entries, whose response covers both: openraft treats a response as
-//! acknowledging all earlier requests. Entries carry a new commit index only at intervals, because
-//! applying one entry costs a follower as much as applying several.
+//! With no entries to send, openraft announces a commit in an empty append. This *commit notice* waits briefly to be
+//! merged with entries, whose response covers both: openraft treats a response as acknowledging all earlier requests.
+//! Entries carry a new commit index only at intervals, because applying one entry costs a follower as much as
+//! applying several.
 //!
-//! While the follower rests (`follower_batching.rs`), no request is read, so the next one contains
-//! everything accumulated meanwhile.
+//! While appends are delayed (`follower_batching.rs`), no request is read, so the next one contains everything
+//! accumulated meanwhile.
 //!
 //! Invariants: at most [`MAX_IN_FLIGHT`] requests and about [`DEPTH_BYTES`] are in flight. All
 //! requests on one lane are answered before another lane is used, so a follower never sees entries
@@ -30,7 +30,7 @@ use crate::storage::types::{RaftLogId, TypeConfig};
 
 /// Requests in flight per follower and shard.
 const MAX_IN_FLIGHT: usize = 16;
-/// Their total bytes; one request may overshoot.
+/// Bytes in flight per follower and shard; one request may overshoot.
 const DEPTH_BYTES: usize = 2 << 20;
 /// Bytes in flight to a node on the Raft lane, across all shards: 100 ms at 10 Mbit/s. Further entries take the bulk
 /// lane, so that they do not delay heartbeats.
@@ -38,19 +38,19 @@ const RAFT_LANE_BYTES: usize = 128 * 1024;
 /// Entries this far below the commit index also take the bulk lane: no commit waits for them, and thousands more
 /// follow.
 const OLD_ENTRIES: u64 = 256;
-/// How long after the previous commit notice the next waits for entries to carry it. This delays only the followers'
-/// apply, which nothing waits for.
+/// How long a commit notice may wait to piggyback on entries, counted from the previous notice. This delays only the
+/// followers' apply, which nothing waits for.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(20);
 /// How often entries carry a new commit index.
 const COMMIT_NOTICE_INTERVAL: Duration = Duration::from_millis(10);
-/// A message of this size is worth its cost: no rest follows it.
+/// An append of this size needs no batching, so the next is not delayed.
 const FULL_BYTES: usize = 64 * 1024;
 /// Multiplies the append timeout on the bulk lane.
 const BULK_TIMEOUT_FACTOR: u32 = 10;
 
 type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// A request without entries that waits for one with entries.
+/// A commit notice waiting to piggyback on entries.
 struct News {
     request: AppendEntriesRequest<TypeConfig>,
     due: Instant,
@@ -60,14 +60,13 @@ struct News {
 struct Ready {
     bytes: bytes::Bytes,
     has_entries: bool,
-    /// Whether it [catches up](OLD_ENTRIES).
+    /// Whether its entries are [far below the commit index](OLD_ENTRIES).
     is_old: bool,
     term: u64,
     prev: Option<RaftLogId>,
     last: Option<RaftLogId>,
 }
 
-/// A request that was sent.
 struct Sent {
     pending: Pending,
     term: u64,
@@ -86,7 +85,7 @@ pub(crate) struct Pipeline<S> {
     last_commit_sent: Option<(Option<RaftLogId>, Instant)>,
     /// The last entry that the follower has confirmed.
     confirmed: Option<RaftLogId>,
-    /// Until when no request is read.
+    /// The end of the batching delay, during which `input` is not read.
     rest: Option<Instant>,
     held: Option<Ready>,
     lane: Lane,
@@ -195,7 +194,7 @@ where
         }
         self.news = None;
         let ready = self.encode(request)?;
-        // A follower catching up never rests.
+        // Never delay appends to a follower that is catching up.
         if ready.last >= committed && ready.bytes.len() < FULL_BYTES {
             self.rest_if_overtaken(committed);
         }
@@ -203,8 +202,8 @@ where
         Ok(())
     }
 
-    /// Lets the follower rest if something was committed without it. One that has not answered yet is being
-    /// probed, or sent a heartbeat.
+    /// Starts batching if an entry was committed without this follower. Never before its first response: until then,
+    /// requests are probes or heartbeats.
     fn rest_if_overtaken(&mut self, committed: Option<RaftLogId>) {
         if self.confirmed.is_some() && self.confirmed < committed {
             self.rest = self.link.batching.rest(self.link.target, Instant::now());
@@ -257,7 +256,7 @@ where
         }
     }
 
-    /// Sends what is held unless it has to wait for the other lane.
+    /// Sends the `held` request, unless requests on another lane are still unanswered.
     fn send_held(&mut self) -> Result<(), RPCError<TypeConfig>> {
         let Some(lane) = self.held.as_ref().map(|held| self.lane_for(held)) else {
             return Ok(());
@@ -292,7 +291,7 @@ where
         Ok(())
     }
 
-    /// Turns the answer to the oldest request into openraft's terms.
+    /// Converts the oldest request's response into an openraft result.
     fn take(&mut self, answer: Result<bytes::Bytes, CallError>) {
         let Some(sent) = self.sent.pop_front() else {
             return;
@@ -337,7 +336,7 @@ where
 
     fn end(&mut self, error: RPCError<TypeConfig>) -> Item {
         if self.confirmed.is_some() {
-            // Commits may have counted on this follower.
+            // The quorum may now need the delayed follower instead of this one.
             self.link.batching.suspend();
         }
         self.broken = true;

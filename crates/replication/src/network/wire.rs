@@ -25,7 +25,7 @@ use crate::storage::types::{
     self, CommandBatch, RaftEntry, RaftLogId, RaftVote, StoredLogId, StoredVote, TypeConfig,
 };
 
-/// In place of the number of records: one sealed payload that is no batch of commands.
+/// A record count that marks a blank or membership entry.
 const OTHER: u32 = u32::MAX;
 /// Bytes of an entry before its records.
 const ENTRY_HEAD: usize = 20;
@@ -37,7 +37,6 @@ struct AppendHead {
     commit: Option<StoredLogId>,
 }
 
-/// How an append ended.
 #[derive(Serialize, Deserialize)]
 enum AppendAnswer {
     Success,
@@ -71,7 +70,6 @@ fn cut_short() -> CodecError {
     CodecError::Decode(bincode::error::DecodeError::Other("a message is cut short"))
 }
 
-/// Reads which shard a message is for.
 pub(crate) fn take_shard(message: &mut Bytes) -> Result<ShardId, CodecError> {
     message.try_get_u32_le().map_err(|_| cut_short())
 }
@@ -87,7 +85,6 @@ fn reply<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
     Ok(codec::to_bytes(value)?.into())
 }
 
-/// The bytes of an append.
 pub(crate) fn append_to_bytes(
     shard: ShardId,
     request: &AppendEntriesRequest<TypeConfig>,
