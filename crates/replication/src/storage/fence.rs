@@ -1,8 +1,8 @@
 //! The fencing vote that remains when a corrupt replica is discarded.
 //!
-//! A node that forgets its vote could vote twice in a term and help elect two leaders. So the
-//! replica keeps its vote if that is still readable, and in any case starts with a vote for the
-//! leader that no longer counts it: it grants no vote in that leader's term or an older one.
+//! A node that forgets its vote could vote twice in a term and help elect two leaders. So the replica keeps
+//! its vote if that is still readable, and in any case starts with a vote for the leader that confirmed its
+//! removal: it grants no vote in that leader's term or an older one.
 //!
 //! It also denies a candidate whose log ends before the point recorded in the stored note. The
 //! entries that the old replica acknowledged are gone, possibly including its own removal, so a
@@ -28,8 +28,7 @@ pub fn vote_to_keep(stored: Option<&[u8]>, node: NodeId, term: u64) -> Result<By
     types::vote_to_bytes(&vote)
 }
 
-/// What the next replica must know of the discarded one: the leader's log end when it showed a membership
-/// without this node.
+/// Encodes the note for the replacement replica: the leader's log end when it confirmed this node's removal.
 ///
 /// # Errors
 /// When encoding fails.

@@ -22,12 +22,12 @@ use tokio::sync::oneshot;
 use super::types::{self, CommandBatch, RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::election::vote_guard::VoteGuard;
 
-/// Bytes that one read for replication or applying may bring into memory. One more entry may follow,
-/// so a message of replication is never larger than this and `raft.max_batch_bytes`.
+/// The byte limit of one read for replication or applying. One entry may overshoot, so an append is at most this
+/// plus `raft.max_batch_bytes`.
 const READ_BYTES: usize = 1 << 20;
 /// How long replication to a follower pauses when it needs an entry that is damaged here.
 const DAMAGE_BACKOFF: Duration = Duration::from_millis(200);
-/// Pauses per follower within which the leader must transfer leadership: about five seconds.
+/// Backoffs per follower before a damaged leader stops its group: about five seconds to transfer leadership.
 const MAX_DAMAGE_BACKOFFS: u32 = 24;
 
 /// One shard's Raft log and vote. Cheap to clone; clones read the same log.
@@ -86,8 +86,8 @@ impl ShardLog {
     /// One entry for a follower, or none if that entry is committed and damaged. An error would end the group,
     /// whose vote may be needed. The follower gets the entry from the next leader instead.
     ///
-    /// A hand-over needs a follower that has the whole log, and the damage may keep all of them from that. The
-    /// group then ends after all, so that the others can elect a leader.
+    /// A leadership transfer needs a fully caught-up follower, which the damage may prevent. So the read
+    /// eventually fails and stops the group, and the others elect a leader.
     async fn read_around_damage(&mut self, index: u64) -> io::Result<Vec<RaftEntry>> {
         let applied = self.journal.applied(self.shard).map_err(journal_error)?;
         let read = self.read(index, index + 1, READ_BYTES).await;
@@ -139,7 +139,7 @@ impl ShardLog {
 fn completion() -> (Done, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
     let done: Done = Box::new(move |result| {
-        // The core may be shutting down and not listen any more.
+        // openraft may be shutting down and no longer listening.
         let _gone = sender.send(result);
     });
     let written = async {
@@ -287,8 +287,8 @@ impl RaftLogStorage<TypeConfig> for ShardLog {
         written.await
     }
 
-    /// Hides what was purged. The log is the event log: nothing is ever deleted from it, and the
-    /// configuration of every group keeps openraft from asking.
+    /// Only hides the entries: the log is the event log, so nothing is deleted. Groups are configured never to
+    /// call this.
     async fn purge(&mut self, log_id: RaftLogId) -> Result<(), io::Error> {
         let bytes = types::log_id_to_bytes(log_id).map_err(codec_error)?;
         self.written(|journal, done| journal.save_purged(self.shard, bytes, done))

@@ -65,7 +65,7 @@ fn follow(membership: &mut RaftStoredMembership, entry: &LogEntry) -> Result<(),
 }
 
 /// Summarizes a replica; `None` if its log is empty. With `reads_all`, the whole log is read and so verified,
-/// and the applied mark is not used. `progress` receives the completed fraction.
+/// and the applied index is not used. `progress` receives the completed fraction.
 pub fn inspect(
     journal: &Journal,
     shard: ShardId,
@@ -103,7 +103,7 @@ pub fn inspect(
             break;
         }
     }
-    // A replica that is being rebuilt replays memberships that counted its predecessor.
+    // A replica being rebuilt replays old memberships, which refer to the discarded replica.
     let discarded_at = journal.read_note(shard)?;
     let discarded_at = discarded_at
         .map(|note| fence::open_note(&note))
@@ -182,7 +182,7 @@ pub async fn make_sole_voter(
     let vote = journal.read_vote(shard)?;
     let vote = vote.map(|vote| types::vote_from_bytes(&vote)).transpose()?;
     let term = vote.map_or(0, |vote| vote.leader_id.term).max(end.term) + 1;
-    // A later term than the log's, so that the node never takes itself for that term's leader.
+    // Vote in a later term, so that the node never assumes it leads the log's last term.
     let vote = types::vote_to_bytes(&RaftVote::new(term + 1, node))?;
     written(|done| journal.save_vote(shard, vote, done)).await?;
     let nodes = BTreeMap::from([(node, BasicNode::default())]);

@@ -38,7 +38,7 @@ impl LogSeed {
         let membership = RaftMembership::new(voters, nodes).map_err(|_| {
             CodecError::Encode(bincode::error::EncodeError::Other("not a membership"))
         })?;
-        // A later term than the log's, so that the node never takes itself for that term's leader.
+        // Vote in a later term, so that the node never assumes it leads the log's last term.
         let vote = types::vote_to_bytes(&RaftVote::new(TERM + 1, node))?;
         // Writes are ordered, so if this one fails, the next reports it.
         journal.save_vote(shard, vote, Box::new(drop));

@@ -1,7 +1,7 @@
 //! The Raft state machine: applying a committed entry writes its index rows.
 //!
-//! The log already holds the events, so applying writes only the index and the applied mark,
-//! atomically. After a crash, entries beyond the mark are applied again with the same result.
+//! The log already holds the events, so applying writes only index rows and the last applied log id, atomically.
+//! After a crash, later entries are applied again with the same result.
 
 use std::io;
 
@@ -37,7 +37,7 @@ impl ShardIndex {
     /// Reads how far the shard was applied.
     ///
     /// # Errors
-    /// When the stored mark is damaged.
+    /// When the stored applied state is damaged.
     pub fn open(journal: Journal, shard: ShardId) -> Result<Self, io::Error> {
         let stored = journal.applied(shard).map_err(journal_error)?;
         let (last, membership) = stored
@@ -160,7 +160,7 @@ impl RaftStateMachine<TypeConfig> for ShardIndex {
     }
 }
 
-/// A snapshot that was taken when its builder was asked for.
+/// A snapshot builder that holds an already finished snapshot.
 #[derive(Debug)]
 pub struct ShardSnapshot(Option<Result<SnapshotOf<TypeConfig, Vec<u8>>, io::Error>>);
 

@@ -74,7 +74,7 @@ impl CommandBatch {
         }
     }
 
-    /// A batch that is proposed here, and how its proposer learns that it is in the log.
+    /// A batch to propose, and the signal of its append to the log.
     pub(crate) fn proposed(records: Arc<[Record]>) -> (Self, Arc<AppendSignal>) {
         let append_signal = Arc::<AppendSignal>::default();
         let batch = Self {
@@ -115,7 +115,6 @@ impl AppendSignal {
     }
 }
 
-/// A log id as stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredLogId {
     term: u64,
