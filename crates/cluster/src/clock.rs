@@ -29,9 +29,9 @@ pub const MAX_SKEW: SignedDuration = SignedDuration::from_secs(5);
 const SECOND_US: i64 = 1_000_000;
 /// Clocks that are this close agree. A wall clock that agrees with the cluster's time is used as it is.
 const TOLERANCE_US: i64 = SECOND_US;
-/// Older readings are dropped: the peer's clock may have been corrected.
+/// Older samples of a peer's clock are dropped: it may have been corrected since.
 const READING_LIFETIME_US: i64 = 10 * SECOND_US;
-/// The largest step that a node without peers follows at once.
+/// The largest wall-clock jump that a node without peers follows at once.
 const MAX_STEP_US: i64 = 3600 * SECOND_US;
 const STEP_HOLD_US: i64 = 3600 * SECOND_US;
 
@@ -52,13 +52,13 @@ pub struct ClusterClock {
 struct State {
     peers: BTreeMap<NodeId, Reading>,
     step: Option<Step>,
-    /// The lowest origin at which time has not run backwards since the previous process.
+    /// A lower origin would set the time back to before the previous process's last timestamp.
     earliest_us: Option<i64>,
 }
 
 impl State {
-    /// Decides between two origins without a majority. The earlier one fires no pending timer, so it wins unless
-    /// time would have run backwards since the previous process.
+    /// Picks one of two clock origins when neither has a majority. The earlier cannot fire timers early, so it
+    /// wins unless time would have run backwards since the previous process.
     fn break_tie(&self, one_us: i64, other_us: i64) -> i64 {
         let (early_us, late_us) = (one_us.min(other_us), one_us.max(other_us));
         match self.earliest_us {
@@ -68,7 +68,7 @@ impl State {
     }
 }
 
-/// Bounds on a wall clock's origin. They differ by the time that the reading took.
+/// One sample of a wall clock, as bounds on its origin. Their distance is the time taken to sample.
 #[derive(Debug, Clone, Copy)]
 struct Reading {
     min_us: i64,
@@ -123,7 +123,7 @@ impl ClusterClock {
         SignedDuration::from_micros(origin_us.clamp(own.min_us, own.max_us) - origin_us)
     }
 
-    /// Reports skew, and follows the wall clock while there are no peers, until it is dropped.
+    /// Reports skew, and follows the wall clock while there are no peers, until the future is dropped.
     pub async fn run(self: Arc<Self>, peers: Arc<dyn Peers>) {
         describe_gauge!(SKEW, "The wall clock's lead over the cluster's time");
         let (gauge, mut was_skewed) = (gauge!(SKEW), false);
@@ -140,21 +140,21 @@ impl ClusterClock {
             match (was_skewed, is_skewed) {
                 (false, true) if is_alone => phalanx_base::warn!(
                     skew_s,
-                    "the clock has stepped; events, timers and purges keep the former time for an \
+                    "the clock has stepped; events, timers and purges ignore the step for an \
                      hour. If the new time is wrong, correct it by then"
                 ),
                 (false, true) => phalanx_base::warn!(
                     skew_s,
                     "this node's clock differs from the cluster's time, and is not used; check NTP"
                 ),
-                (true, false) => phalanx_base::info!("this node's clock is in use again"),
+                (true, false) => phalanx_base::info!("this node's clock is back in sync"),
                 _ => {}
             }
             was_skewed = is_skewed;
         }
     }
 
-    /// What this node reports to peers. Reporting its estimate would let one clock count several times.
+    /// The raw wall time, for peers. Reporting the cluster's time would count one clock several times.
     pub(crate) fn wall_time(&self) -> Timestamp {
         self.local.now()
     }
@@ -193,7 +193,7 @@ impl ClusterClock {
         !self.state.lock().peers.is_empty()
     }
 
-    /// Lets leaders use the present estimate.
+    /// Marks the clock as synchronized, which releases waiting leaders.
     pub(crate) fn accept_estimate(&self) {
         self.is_synchronized.send_replace(true);
     }
@@ -234,8 +234,8 @@ impl ClusterClock {
     }
 }
 
-/// The latest origin that a majority is at or after, and the earliest that a majority is at or before.
-/// Majorities overlap, so the first is never the greater.
+/// Lower and upper bounds on the median clock origin. Each bound holds for a majority of the samples, and
+/// majorities overlap, so the bounds never cross.
 fn median_bounds<'a>(readings: impl Iterator<Item = &'a Reading>) -> (i64, i64) {
     let (mut mins, mut maxes): (Vec<i64>, Vec<i64>) =
         readings.map(|it| (it.min_us, it.max_us)).unzip();

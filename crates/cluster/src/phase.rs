@@ -78,7 +78,7 @@ impl Service {
             } => {
                 gap = timeline::gap_records(0, *start, router.now()).map_err(internal)?;
             }
-            // Stores the outbox's checkpoints, so that the successor repeats few messages.
+            // Stores the outbox's checkpoints, so that the promoted standby repeats few messages.
             PhaseChange::Seal(_) if phase.is_serving() && phase.after(change).is_some() => {
                 router.prepare_transfer(leadership.shard()).await;
             }

@@ -11,12 +11,12 @@ pub(crate) use phalanx_net::handshake::peer_addresses::PeerAddresses;
 pub(crate) use phalanx_net::rpc::peers::Peers;
 pub(crate) use phalanx_net::rpc::transport::{CallError, CallKind, Lane, PeerState, Pending};
 
-/// What such a peer does.
+/// A fake peer's behaviour.
 pub(crate) trait Answering: Debug + Send + Sync + 'static {
     /// The other nodes, in ascending order.
     fn members(&self) -> Vec<NodeId>;
 
-    /// Whether one of them cannot be reached.
+    /// Whether the peer is unreachable.
     fn is_away(&self, _peer: NodeId) -> bool {
         false
     }
