@@ -91,7 +91,7 @@ enum Command {
     CheckConfig(check_config::Arguments),
     /// Ask a running cluster whether it is fit for production
     Doctor(cluster::doctor::Arguments),
-    /// Check that this build replays a data directory's events to the recorded states
+    /// Check that this binary replays a data directory's events to the recorded states
     Verify(verify::Arguments),
     /// Make a stopped survivor the only voter, after a permanent loss of quorum
     Recover(recover::Arguments),
@@ -246,7 +246,7 @@ mod tests {
                 ExitCode::from(9)
             },
         );
-        // Without cargo, `serve` takes this binary for a program and logs its panics.
+        // Outside cargo, `serve` cannot tell that this is a test, and installs its panic hook.
         drop(std::panic::take_hook());
 
         assert_eq!(seen, Some((7, 3)));

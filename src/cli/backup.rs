@@ -22,7 +22,7 @@ use super::{output, table};
 use crate::cli::client::{self, NodeUrl, RequestError};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between attempts to create a restore point while the backup lags.
+/// Delay between attempts to create a restore point while the backup lags.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
@@ -145,7 +145,7 @@ fn describe(status: &Status) -> String {
         State::Running | State::Off => "running",
     };
     let mut text = format!(
-        "backup to {}: {state}, timeline {}, every {} s\n{} events are not in the store, the oldest for {:.1} s\n\n",
+        "backup to {}: {state}, timeline {}, every {} s\n{} events are not backed up yet, the oldest for {:.1} s\n\n",
         output::printable(url),
         status.timeline,
         status.interval_s,

@@ -228,7 +228,7 @@ fn base(url: &str) -> Option<String> {
     is_prefix.then(|| origin + prefix)
 }
 
-/// `scheme://host:port` of a URL that has nothing more but a trailing slash.
+/// Normalizes a URL to `scheme://host:port`. `None` if anything but a slash follows.
 pub(crate) fn origin(url: &str) -> Option<String> {
     let (scheme, rest) = url.trim().split_once("://")?;
     let scheme = scheme.to_ascii_lowercase();

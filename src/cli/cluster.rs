@@ -243,7 +243,7 @@ fn local_role(shard: &ShardView, node: NodeId) -> &'static str {
     match (&shard.refusal, shard.serving) {
         (Some(_), _) => "refused",
         (None, true) => "serves",
-        // Elected a moment ago, or no majority answers.
+        // This node was only just elected, or cannot reach a majority.
         (None, false) if shard.leader == Some(node) => "waits",
         (None, false) if has_replica() => "follows",
         (None, false) => "-",

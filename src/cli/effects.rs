@@ -229,7 +229,7 @@ fn encoded(text: &str) -> String {
     utf8_percent_encode(text.trim(), NON_ALPHANUMERIC).to_string()
 }
 
-/// A further parameter of a query, if it has a value.
+/// Returns `&name=value`, or nothing for `None`.
 fn parameter(name: &str, value: Option<&str>) -> String {
     value.map_or_else(String::new, |value| format!("&{name}={}", encoded(value)))
 }

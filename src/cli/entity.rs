@@ -260,7 +260,7 @@ fn read(file: &PathBuf) -> std::io::Result<String> {
 /// The path of an aggregate, followed by `rest`.
 pub(super) fn aggregate_path(stream: &StreamName, rest: &str) -> String {
     let kind = stream.aggregate_type();
-    // The only character of ids that a path may not contain.
+    // `|` is the only id character that needs escaping in a path.
     let id = stream.id().replace('|', "%7C");
     format!("/v1/aggregates/{kind}/{id}{rest}")
 }

@@ -27,7 +27,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// A node's maximum page size.
 const DEAD_LETTER_PAGE_SIZE: usize = 1000;
-/// Letters that one request of `--all` attempts.
+/// Dead letters per request with `--all`.
 const RETRY_PAGE_SIZE: usize = 100;
 
 #[derive(Debug, Args)]
@@ -136,7 +136,7 @@ struct Projection {
     /// The generation of the served rows; grows with each rebuild.
     build: i64,
     state: String,
-    /// Absent in earlier releases.
+    /// Whether the view has caught up. Absent in earlier releases.
     whole: Option<bool>,
     #[serde(default)]
     kept_rows: bool,
@@ -181,7 +181,7 @@ struct Projections {
 }
 
 impl Projections {
-    /// The node that writes a projection's store, unless that is the one that answered.
+    /// The node that writes the projection's store, if it is not the responding node.
     fn other_writer(&self, projection: &Projection) -> Option<u64> {
         let name = projection.store.as_deref()?;
         let store = self.stores.iter().find(|it| it.name == name)?;
@@ -337,7 +337,7 @@ impl Named {
         })
     }
 
-    /// Follows the cursor to its end. `--json` prints each response on a line.
+    /// Retries or skips all dead letters, page by page. `--json` prints one response per line.
     fn attempt_all(&self, what: &str) -> Result<String, Failed> {
         let path = self.path(&format!("/dead-letters/{what}?limit={RETRY_PAGE_SIZE}"));
         let mut answer = self.node.post(&path, RETRY_TIMEOUT)?;
@@ -354,7 +354,7 @@ impl Named {
             let Some(cursor) = part.next_cursor else {
                 break;
             };
-            // A cursor means nothing to another member.
+            // A cursor is valid only on the member that issued it.
             let cursor = utf8_percent_encode(&cursor, ENCODED);
             let next = format!("{path}&cursor={cursor}&node={}", part.node);
             answer =
@@ -533,7 +533,7 @@ fn letter_table(letters: &DeadLetters, named: &Named) -> String {
             letter.event_type.clone().unwrap_or_else(|| "-".to_owned()),
             letter.attempts.to_string(),
             letter.parked_at.clone(),
-            // One line each, whatever a reason looks like.
+            // Collapse whitespace, so each reason fits on one line.
             letter
                 .reason
                 .split_whitespace()

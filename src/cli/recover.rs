@@ -60,7 +60,7 @@ impl Arguments {
         }
         let owner = Owner::of(&loaded.settings.node.data_dir);
         let code = self.recover(&loaded.settings);
-        // Even a plan writes files, as it opens the database.
+        // Restore file ownership even without `--yes`: opening the database creates files.
         match owner.map_or(Ok(()), |owner| owner.hand_over()) {
             Ok(()) => code,
             Err(error) => output::failed(&error),
@@ -95,7 +95,9 @@ impl Arguments {
             );
         }
         let objection = match &backup {
-            Err(_) => Some("the backup may hold more. Make it readable, or add --accept-stale"),
+            Err(_) => {
+                Some("the backup may hold newer events. Make it readable, or add --accept-stale")
+            }
             Ok(Some(stored)) if missing_events(&recovery, &stored.positions) > 0 => Some(
                 "some replicas are behind the backup. Restore it instead (phalanx restore), pass another \
                  survivor with --from, or give those events up with --accept-stale",

@@ -13,7 +13,7 @@ use crate::cli::client::RequestError;
 /// The request's target, which determines the advice.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Subject<'a> {
-    /// Any other resource at this address.
+    /// A request to this URL that concerns neither subscriptions nor projections.
     Node(&'a str),
     /// Subscriptions, at this address.
     Subscriptions(&'a str),
@@ -26,7 +26,7 @@ pub(crate) fn show(error: &RequestError, subject: Subject<'_>, as_json: bool) ->
     if matches!(error, RequestError::Url { .. } | RequestError::Options(_)) {
         return output::unusable(error);
     }
-    // A response without a problem came from a proxy or another program.
+    // A response without problem details came from a proxy or another server.
     match problem(error) {
         Some(problem) if as_json => {
             output::result(format!("{problem:#}\n").as_bytes());
@@ -123,11 +123,12 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
             )
         }
         ("erasure-refused", _) => {
-            "bring the aggregate into a state in which its type allows that, and retry.".to_owned()
+            "bring the aggregate into a state in which its type allows erasure, and retry."
+                .to_owned()
         }
         ("not-erased", _) => format!("`phalanx erase TYPE/ID {node_flags}` erases it."),
         ("unknown-aggregate-type", _) => format!("{url}/v1/types lists the types of the node."),
-        ("sequence-not-reached", _) => "ask for a sequence number that it has reached.".to_owned(),
+        ("sequence-not-reached", _) => "ask for a sequence number that exists.".to_owned(),
         ("not-found" | "unknown-view", _) => format!(
             "{projections} shows the projections, `phalanx projections dead-letters NAME {node_flags}` \
              their dead letters."

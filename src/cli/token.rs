@@ -98,7 +98,7 @@ impl Arguments {
             },
         };
         let code = output::result(format!("{token}\n").as_bytes());
-        // A closed standard error does not undo the token.
+        // Ignore a closed standard error: the token is already issued.
         io::stderr().write_all(note.as_bytes()).ok();
         code
     }

@@ -22,7 +22,7 @@ use crate::verify::{Finding, Progress, Report, VerifyOptions, verify};
 
 /// How often the progress line is drawn.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
-/// Characters of the bar.
+/// The progress bar's width in characters.
 const BAR_WIDTH: u64 = 30;
 
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ pub(crate) struct Arguments {
     /// Data directory of a stopped node, or a copy of one
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Try this module in place of the stored one of its name; repeatable
+    /// Try this module instead of the stored module with the same name; repeatable
     #[arg(long = "module", value_name = "[NAME=]FILE")]
     modules: Vec<PathBuf>,
     /// Check only N aggregates, the same ones on every run

@@ -1,4 +1,4 @@
-//! The aggregate types with which `verify`, `export` and `import` read events: the program's and its modules'.
+//! Loads the aggregate types, compiled in or from modules, for `verify`, `export` and `import`.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -44,7 +44,7 @@ pub(in crate::cli) fn load(
     Ok((modules.types(program).map_err(unusable)?, modules))
 }
 
-/// Splits `NAME=FILE`, unless a file has that whole name.
+/// Splits `NAME=FILE`, unless the argument itself is an existing path.
 fn named(argument: &Path) -> (Option<&str>, &Path) {
     match argument.to_str().and_then(|text| text.split_once('=')) {
         Some((name, file)) if !argument.exists() => (Some(name), Path::new(file)),

@@ -39,7 +39,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 complete, 1 failed and the output is incomplete, 2 wrong arguments, 3 the cut of --from, or --allow-loss, left events out."
+    after_help = "Exit codes: 0 complete, 1 failed and the output is incomplete, 2 wrong arguments, 3 events were left out, for consistency (--from) or damage (--allow-loss)."
 )]
 pub(crate) struct Arguments {
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub(crate) struct Arguments {
     /// Read the data directory of a stopped node
     #[arg(long, value_name = "DIR", conflicts_with = "url")]
     data_dir: Option<PathBuf>,
-    /// With --data-dir: export every readable event despite damage, and name the aggregates that lack some
+    /// With --data-dir: export every readable event despite damage, and list the aggregates with missing events
     #[arg(long, requires = "data_dir", conflicts_with_all = ["url", "from"])]
     allow_loss: bool,
     /// Export only this aggregate type; repeatable
@@ -105,7 +105,7 @@ impl Failed {
 /// What a finished export lacks.
 #[derive(Default)]
 struct Missing {
-    /// `None` if a node of an earlier release did not count.
+    /// Counts of unexported timers, claims and the like. `None` if the node is too old to report them.
     omitted: Option<Omitted>,
     left_out: Vec<LeftOut>,
     /// Losses to damage, one line each.
@@ -225,7 +225,7 @@ impl Arguments {
         )))
     }
 
-    /// A store's client belongs to one runtime, so each run opens its own.
+    /// Call once per `offline::run`: a store's client is tied to one Tokio runtime.
     fn open_store(&self) -> Result<Store, ExitCode> {
         let settings = offline::load_settings(self.config.as_deref())?;
         offline::open_store(&settings, self.from.as_deref())
@@ -358,7 +358,7 @@ fn from_directory(
     })
 }
 
-/// Standard output, with a count of its lines on a terminal.
+/// Writes events to standard output, and shows a running count on the terminal.
 struct Output {
     /// `None` if the events themselves go to a terminal.
     progress: Option<ProgressLine>,

@@ -115,7 +115,7 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
         "imported {events} events of {aggregates} aggregates into {data_dir}, on timeline {timeline}\n"
     );
     if *duplicates > 0 {
-        let why = "each repeats an earlier one, with its `source` and `id`";
+        let why = "each has the same `source` and `id` as an earlier event";
         writeln!(text, "{duplicates} events were skipped: {why}").ok();
     }
     if *nonconforming > 0 {
@@ -136,13 +136,17 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
     }
     if *nudged > 0 {
         let why = "to keep the order of events with equal times";
-        writeln!(text, "{nudged} events are a few microseconds later, {why}").ok();
+        writeln!(
+            text,
+            "{nudged} events were moved a few microseconds later, {why}"
+        )
+        .ok();
     }
     if *undated > 0 {
-        let what = "have no `time`, and got that of the import";
+        let what = "have no `time`; the import time was used";
         writeln!(text, "{undated} events {what}").ok();
     }
-    // Undated events make others count as unsorted, and sorting does not mend that.
+    // Undated events inflate `unsorted`, so the advice to sort the file would not help.
     if *overtaken > 0 {
         let what = "precede dated events in the file, but views with shared rows may get those first; \
                     if that matters, give each a `time` no later than that of the next event, \

@@ -1,4 +1,4 @@
-//! Shared by the offline commands: their source, runtime and progress.
+//! Helpers for offline commands: backup access, async runtime and progress.
 
 use std::io;
 use std::path::Path;
@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::progress::{self, ProgressLine, WithoutTerminal};
 use crate::cli::{output, settings};
 
-/// Exit code for a result that is usable, but lacks events within its target.
+/// Exit code for a result that is usable, but lacks some requested events.
 pub(super) const EXIT_INCOMPLETE: u8 = 3;
 
 /// Which state of a backup is meant.
@@ -64,7 +64,7 @@ pub(super) fn load_all_settings(file: Option<&Path>) -> Result<LoadedSettings, E
     Ok(loaded)
 }
 
-/// The store at `from`, or else at `backup.url`, with the other keys of `[backup]`.
+/// Opens the store at `from`, or else at `backup.url`, using the `[backup]` settings.
 pub(super) fn open_store(settings: &Settings, from: Option<&str>) -> Result<Store, ExitCode> {
     let mut backup = settings.backup.clone();
     if let Some(from) = from {
@@ -118,7 +118,7 @@ pub(super) fn show(line: &mut ProgressLine, Progress { percent, events }: Progre
     line.show(&format!("{percent:>3} %  {events} events"));
 }
 
-/// Explains on standard error what a cut has left out, and gives the exit code for it.
+/// Reports events that were left out for consistency, and returns the exit code.
 pub(super) fn report_left_out(left_out: &[LeftOut]) -> ExitCode {
     if left_out.is_empty() {
         return ExitCode::SUCCESS;

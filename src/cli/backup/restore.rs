@@ -1,4 +1,5 @@
-//! `phalanx restore`: fills a node's empty data directory from a backup, and prints the cut.
+//! `phalanx restore`: fills a node's empty data directory from a backup, and prints the restored
+//! positions.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -87,7 +88,7 @@ impl Arguments {
         }
         if restored.reordered > 0 {
             cli::settings::warn(&format!(
-                "events that views with shared rows now get before an event of the same time that they followed, \
+                "events with equal times that are now reordered for views with shared rows, \
                  as in a transaction or an import: {}. If a view depends on that order, restore with the backup's \
                  shard count and boundaries, or export and import, which keeps it",
                 restored.reordered
@@ -170,7 +171,7 @@ fn warn_of_effects(report: &ErasureReport) {
         &report.cascades,
     );
     warn_of(
-        "the tombstones of these aggregates cannot be read, so erase what their cascades have left",
+        "the tombstones of these aggregates cannot be read, so manually erase whatever their cascades have left",
         &report.unknown_cascades,
     );
 }
@@ -237,7 +238,7 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
         writeln!(text, "- set cluster.shards = {shards}").ok();
     }
     if restored.is_rehashed {
-        text += "- every position has changed: consumers of /v1/events must drop their ids, and share \
+        text += "- every position has changed: consumers of /v1/events must drop their ids, and divide up \
                  the new shards\n";
     }
     for (key, url) in extra.store_urls(settings) {
@@ -259,7 +260,7 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
     if restored.drill {
         return text
             + "- start it. It is a drill, so it never writes a backup\n\
-               - effects and subscriptions are paused. Resumed, they reach the providers and sinks that \
+               - effects and subscriptions are paused. If resumed, they reach the providers and sinks that \
                they are set up with\n";
     }
     if !settings.backup.url.trim().is_empty() {

@@ -13,7 +13,7 @@ use crate::cli::output::{self, printable};
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 whole, 1 something is missing or damaged, 2 wrong arguments or settings, 3 a restore would leave events out."
+    after_help = "Exit codes: 0 intact, 1 something is missing or damaged, 2 wrong arguments or settings, 3 a restore would leave events out."
 )]
 pub(super) struct Arguments {
     /// Backup location: file:///directory or s3://bucket/prefix; defaults to backup.url

@@ -43,7 +43,7 @@ pub(crate) enum Builtin {
 }
 
 impl Builtin {
-    /// The commands of the measured part.
+    /// The commands to measure.
     pub(super) fn commands(self, shape: Shape<'_>) -> Vec<WeightedCommand> {
         match self {
             Self::Account { withdrawals } => {
@@ -108,7 +108,7 @@ fn add_item(shape: Shape<'_>, product_bytes: usize) -> Template {
     Template::command(shape, "AddItem", &body)
 }
 
-/// How long a product's name must be for an event that is stored in `event_bytes`.
+/// The product name length that makes a stored event `event_bytes` long.
 ///
 /// Found by encoding such events with the node's own codec, so that it cannot drift from what the
 /// node stores.
@@ -127,11 +127,11 @@ pub(crate) fn product_bytes(event_bytes: usize) -> Result<usize, BenchError> {
         }
     }
     refused(format!(
-        "no event is stored in exactly {event_bytes} bytes; take a few more or fewer"
+        "no event is stored in exactly {event_bytes} bytes; try a slightly different --event-bytes"
     ))
 }
 
-/// The stored length of an event whose product's name has this length.
+/// The stored size of an event with a product name of `product_bytes`.
 fn stored_bytes(product_bytes: usize) -> Result<usize, BenchError> {
     let event = OrderEvent::ItemAdded {
         product: "x".repeat(product_bytes),

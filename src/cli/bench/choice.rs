@@ -70,7 +70,6 @@ pub(super) struct Slot {
 }
 
 impl Choice {
-    /// Prepares the choice among `aggregates`.
     pub(super) fn new(distribution: Distribution, aggregates: u32, exponent: f64) -> Self {
         match distribution {
             Distribution::Uniform => Self::Uniform(u64::from(aggregates)),

@@ -23,7 +23,7 @@ const RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 /// Replies are only sampled for leader hints, to save the generator's CPU time.
 const REPLIES_PER_HINT: u64 = 16;
 
-/// When things happen in a run.
+/// The start and end times of a run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
     /// When the warm-up starts.
@@ -45,7 +45,7 @@ pub(crate) struct Client {
     workload: Workload,
     directory: Option<Arc<Directory>>,
     replies: u64,
-    /// One for each target, made when it is needed.
+    /// One connection per target, opened lazily.
     connections: Vec<Option<Connection>>,
 }
 
@@ -95,7 +95,7 @@ impl Client {
         }
     }
 
-    /// One request, counted from `intended`. Returns the time at its end.
+    /// Sends one request, measuring latency from `intended`. Returns when it finished.
     async fn request(&mut self, intended: Instant, begun: Instant) -> Instant {
         let recorder = Recorder {
             live: &self.live,

@@ -20,25 +20,22 @@ use tokio_rustls::TlsConnector;
 use super::response::{BadResponse, Head, parse_head};
 use super::target::Target;
 
-/// The largest head, and the part of a body that is kept for reading error codes.
+/// Limits the response head, plus the part of the body kept for reading error codes.
 const BUFFER_BYTES: usize = 16 * 1024;
 
 /// Why an exchange did not end in a reply.
 #[derive(Debug, Error)]
 pub(crate) enum ExchangeError {
-    /// The connection could not be made.
     #[error("failed to connect: {0}; is a node running there?")]
     Connect(#[source] io::Error),
     /// The connection was not made in time.
     #[error("not connected in time")]
     ConnectTimeout,
-    /// The connection broke.
     #[error("the connection broke: {0}")]
     Broken(#[source] io::Error),
     /// The server closed the connection instead of answering.
     #[error("the server closed the connection before it answered")]
     Closed,
-    /// No reply came in time.
     #[error("no reply in time")]
     Timeout,
     /// The reply is not one this client can read.
@@ -89,7 +86,7 @@ pub(crate) struct Connection {
     buffer: Box<[u8]>,
     /// The last reply's body within `buffer`.
     body: std::ops::Range<usize>,
-    /// Reset only when it fires, to avoid registering a timer per request.
+    /// The timeout timer. Reset only when it fires, to avoid registering a timer per request.
     alarm: Pin<Box<Sleep>>,
     time_limit: Duration,
 }
@@ -110,7 +107,7 @@ impl Connection {
         })
     }
 
-    /// Sets the largest reply that is kept whole.
+    /// Sets the buffer size, which limits how much of a reply is retained.
     pub(super) fn with_buffer(mut self, bytes: usize) -> Self {
         self.buffer = vec![0; bytes].into_boxed_slice();
         self

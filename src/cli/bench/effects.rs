@@ -1,5 +1,5 @@
-//! `phalanx bench --effects`: single deposits, batches, transfers and timers of the stock node, one after the other
-//! in one run, so that their ratios mean something.
+//! `phalanx bench --effects`: measures single deposits, batches, transfers and timers on the stock node. One run
+//! covers them all, so their rates are comparable.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -158,7 +158,7 @@ impl Bench<'_> {
         ])
     }
 
-    /// Standing orders whose first payment is ten years away.
+    /// Creates standing orders whose first payment is ten years away.
     async fn set_idle_timers(&self, count: u64) -> Result<()> {
         let body = r#"{"from":"a","to":"b","amount_cents":1,"every_s":315360000}"#;
         let order = |n| {
@@ -298,7 +298,7 @@ async fn exchange(
         .exchange(request.as_bytes(), Instant::now())
         .await?;
     let reply = String::from_utf8_lossy(connection.body());
-    // Only problems have a `code`, also as items of a batch.
+    // A `code` field means an error, in the reply or in a batch item.
     match (head.status, reply.find("\"code\":")) {
         (200..300, None) => Ok(()),
         (status, at) => {
@@ -333,7 +333,7 @@ fn bucket(line: &str) -> Option<(f64, f64)> {
     Some((bound.parse().ok()?, count.parse().ok()?))
 }
 
-/// The bound of the first bucket that holds this share of the samples between two readings.
+/// The upper bucket bound of quantile `share`, for the samples added between two histogram snapshots.
 fn quantile(before: &[(f64, f64)], after: &[(f64, f64)], share: f64) -> Option<f64> {
     let earlier = |place: usize| before.get(place).map_or(0.0, |(_, count)| *count);
     let added = after

@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// The shortest sleep: what the kernel's timer slack gives anyway.
+/// The shortest sleep, equal to the kernel's default timer slack.
 const QUANTUM: Duration = Duration::from_micros(50);
 
-/// The requests that may begin.
+/// Releases open-loop requests to clients as they become due.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     start: Instant,
@@ -26,7 +26,6 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// A schedule from `start` to `end`.
     pub(super) fn new(start: Instant, end: Instant, rate_per_second: f64) -> Arc<Self> {
         Arc::new(Self {
             start,

@@ -18,7 +18,7 @@ const MAX_CLIENTS: usize = 20_000;
 const MAX_AGGREGATES: u64 = 50_000_000;
 const MAX_URLS: usize = 100;
 
-/// A checked run.
+/// A validated benchmark configuration.
 #[derive(Debug)]
 pub(crate) struct Plan {
     /// The arguments as given.
@@ -36,7 +36,6 @@ pub(crate) struct Plan {
 /// A command and how often it is chosen.
 #[derive(Debug, Clone)]
 pub(crate) struct WeightedCommand {
-    /// The request.
     pub(super) template: Template,
     /// The share of the commands, 0 to 1; the shares of a workload add up to 1.
     pub(super) share: f64,
@@ -105,7 +104,7 @@ impl Plan {
         self.args.warmup + self.args.duration
     }
 
-    /// The commands of the measured part, for one of the targets.
+    /// The commands to measure against `target`.
     pub(super) fn commands(&self, target: &Target) -> Vec<WeightedCommand> {
         let shape = self.shape(target);
         match (&self.args.command, self.builtin) {
@@ -119,7 +118,7 @@ impl Plan {
         }
     }
 
-    /// The read of the measured part, for one of the targets.
+    /// The read request to measure against `target`.
     pub(super) fn read(&self, target: &Target) -> Template {
         let shape = self.shape(target);
         match &self.args.view {
@@ -131,7 +130,7 @@ impl Plan {
     /// The setup commands for each aggregate. If the domain rejects the first, an earlier run prepared the aggregate,
     /// and the rest are skipped.
     pub(super) fn setup(&self, target: &Target) -> Vec<Template> {
-        // Setup commands are safe to repeat, and keys would need another counter.
+        // Omit idempotency keys: setup commands are safe to repeat, and keys would need another counter.
         let shape = Shape {
             key_prefix: None,
             ..self.shape(target)
@@ -150,7 +149,7 @@ impl Plan {
         self.targets.get(client % self.targets.len().max(1))
     }
 
-    /// The stored length of every event of the measured part, where it is known.
+    /// The stored size of each measured event, if known.
     pub(super) fn event_bytes(&self) -> Option<usize> {
         let is_order = matches!(self.builtin, Some(Builtin::Order { .. }));
         let own = is_order && self.args.command.is_none();
@@ -233,7 +232,7 @@ fn check(args: &Args) -> Result<(), BenchError> {
     check_texts(args)
 }
 
-/// These texts are sent as they are, so they must not be able to end a line or a path.
+/// Rejects arguments that could break a header line or URL path, since they are sent unescaped.
 fn check_texts(args: &Args) -> Result<(), BenchError> {
     let is_path_part = |text: &str| {
         text.bytes()

@@ -71,7 +71,7 @@ impl Seen {
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "a rate for the eye"
+        reason = "the rate is only displayed"
     )]
     fn since(&self, before: &Self) -> String {
         let seconds = self.at.duration_since(before.at).as_secs_f64();

@@ -34,9 +34,9 @@ pub(crate) struct Measured {
 pub struct Report {
     /// The measured nodes.
     pub nodes: Vec<Node>,
-    /// How requests were spread over them: `any`, `leader` or `other`.
+    /// How requests were spread over the nodes: `any`, `leader` or `other`.
     pub route: &'static str,
-    /// `leader` and `other`: shards whose leader changed during the run.
+    /// How many shards changed leader during the run. `None` for the route `any`.
     pub leaders_moved: Option<u64>,
     /// The aggregate type that was driven.
     pub aggregate_type: String,
@@ -64,13 +64,13 @@ pub struct Report {
     pub statuses: BTreeMap<u16, u64>,
     /// Domain rejections by code. These are not errors.
     pub rejections: BTreeMap<String, u64>,
-    /// Every other reply by `status code`.
+    /// Error replies, keyed by status and problem code.
     pub errors: BTreeMap<String, u64>,
     /// Requests without a reply, by what went wrong.
     pub connection_errors: BTreeMap<String, u64>,
-    /// What the latencies mean.
+    /// Explains how the latencies account for coordinated omission.
     pub coordinated_omission: String,
-    /// Closed loop: the interval by which the corrected latencies fill gaps.
+    /// Closed loop: the request interval assumed when correcting for coordinated omission.
     pub expected_interval_us: Option<f64>,
     /// Open loop: late and unsent requests.
     pub schedule: Option<Schedule>,
@@ -98,20 +98,20 @@ pub struct Requests {
     pub answered: u64,
     /// Sent, and no reply came; `connection_errors` says why.
     pub unanswered: u64,
-    /// Not sent, because no connection could be made; in `connection_errors` as well.
+    /// Not sent because connecting failed. Also counted in `connection_errors`.
     pub not_sent: u64,
-    /// Sent before the measured window; in no other figure.
+    /// Sent during the warm-up, and excluded from the other counts.
     pub sent_in_warmup: u64,
 }
 
-/// One kind of request.
+/// Throughput and latency of one kind of request.
 #[derive(Debug, Clone, Serialize)]
 pub struct Part {
     /// How many.
     pub count: u64,
     /// How many per second.
     pub per_second: f64,
-    /// As measured.
+    /// Uncorrected in a closed loop; from the scheduled start in an open loop.
     pub latency: Latency,
     /// Closed loop only: corrected for coordinated omission.
     pub latency_corrected: Option<Latency>,
@@ -252,7 +252,7 @@ impl Generator {
     }
 }
 
-/// How often each client of a closed loop would have sent at the measured rate.
+/// The mean time between one client's requests in a closed loop.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -328,7 +328,7 @@ fn unexpected(args: &Args, measured: &Measured) -> Vec<String> {
 
 #[expect(
     clippy::cast_precision_loss,
-    reason = "figures of a report, not of an account"
+    reason = "reported statistics need not be exact"
 )]
 fn ratio(value: u64, divisor: u64) -> f64 {
     value as f64 / divisor as f64

@@ -7,11 +7,9 @@ use thiserror::Error;
 /// A parsed response head. Lengths are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// The status code.
     pub(super) status: u16,
     /// The length of the head with its empty line.
     pub(super) head_len: usize,
-    /// The length of the body.
     pub(super) body_len: usize,
     /// The server closes the connection after this reply.
     pub(super) close: bool,
@@ -23,10 +21,9 @@ pub(crate) enum BadResponse {
     /// The first line is not an HTTP/1 status line.
     #[error("the status line is not HTTP/1")]
     StatusLine,
-    /// Neither a length nor a status that has no body.
+    /// `Content-Length` is missing, although the status allows a body.
     #[error("the reply has no Content-Length")]
     NoLength,
-    /// A length that is not a number.
     #[error("the Content-Length is not a number")]
     BadLength,
 }

@@ -24,7 +24,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Directory {
     /// By shard: indexes into the URL list, never empty.
     candidates: Vec<Vec<usize>>,
-    /// By shard, when the run began.
+    /// Each shard's leader when the run began.
     leaders: Vec<u64>,
     /// The node id of each URL.
     nodes: Vec<u64>,
@@ -103,7 +103,7 @@ impl Directory {
         })
     }
 
-    /// Follows the leader that a reply's head names, if its URL is given.
+    /// Updates a shard's route from a reply's leader hint, if that leader's URL was given.
     pub(super) fn learn(&self, head: &[u8]) {
         if !self.followed.is_empty()
             && let Some((shard, leader)) = leader_hint(head)
@@ -114,7 +114,7 @@ impl Directory {
         }
     }
 
-    /// Moves the shards of a URL that failed to the next one, whose replies name their leaders.
+    /// Reroutes shards from a failed URL to the next URL, whose replies will name their leaders.
     pub(super) fn avoid(&self, place: usize) {
         for followed in &self.followed {
             if followed.load(Ordering::Relaxed) == place {

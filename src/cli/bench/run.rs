@@ -35,7 +35,7 @@ pub enum BenchError {
     /// The URL is not one that can be measured.
     #[error("cannot measure `{url}`: {reason}")]
     Url {
-        /// As given.
+        /// The URL as given.
         url: String,
         /// What is wrong with it.
         reason: String,
@@ -68,7 +68,6 @@ pub fn measure(args: Args) -> Result<Report, BenchError> {
     measure_plan(Plan::new(args)?)
 }
 
-/// Carries out a checked plan.
 pub(crate) fn measure_plan(plan: Plan) -> Result<Report, BenchError> {
     let plan = Arc::new(plan);
     let live = Arc::new(Live::default());
@@ -163,7 +162,7 @@ fn prepare(plan: &Arc<Plan>, live: &Arc<Live>) -> Result<(), BenchError> {
     results.into_iter().collect()
 }
 
-/// What every thread needs to know of a run.
+/// The run's state that all threads share.
 struct Job {
     plan: Arc<Plan>,
     live: Arc<Live>,
@@ -172,7 +171,7 @@ struct Job {
     window: Window,
 }
 
-/// One thread's clients, from the first request to the last reply.
+/// Runs one thread's clients. Returns their statistics and the thread's CPU time.
 fn drive(
     job: Job,
     clients: std::ops::Range<usize>,

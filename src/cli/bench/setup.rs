@@ -20,8 +20,8 @@ use super::template::Template;
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Waits until the view of `--view` has no lag at any target, because a row that it has yet to write would be read as
-/// 404. After one timeout the run begins anyway: other clients may never let the lag reach zero.
+/// Waits until `--view` has caught up on every target, since reading an unwritten row gives 404. Gives up after
+/// `--timeout`, because other writers may keep the lag above zero.
 pub(super) async fn await_view(plan: &Plan) {
     let caught_up = async {
         for target in &plan.targets {
@@ -33,7 +33,7 @@ pub(super) async fn await_view(plan: &Plan) {
     let _either = timeout(plan.args.timeout, Box::pin(caught_up)).await;
 }
 
-/// `None` for a failure or a reply without a lag, which are left to the run and its report.
+/// `None` if the request fails or the reply has no lag field. The run itself reports failures.
 async fn is_view_behind(plan: &Plan, target: &Target) -> Option<bool> {
     let mut connection = Connection::open(target, plan.args.timeout).await.ok()?;
     let mut read = plan.read(target);
@@ -57,14 +57,13 @@ pub(crate) struct Setup {
 enum Attempt {
     /// The command took effect.
     Done,
-    /// Rejected by the domain, so already applied.
+    /// The domain rejected the command, which means that it was applied earlier.
     DoneBefore,
-    /// Worth another try, and why.
+    /// A retryable failure, with its reason.
     Again(String),
 }
 
 impl Setup {
-    /// All aggregates of the plan.
     pub(super) fn new(plan: Arc<Plan>, live: Arc<Live>) -> Arc<Self> {
         Arc::new(Self {
             plan,

@@ -71,7 +71,7 @@ pub(crate) struct Stats {
     pub(super) statuses: BTreeMap<u16, u64>,
     /// Domain refusals (422 `command-rejected`) by rejection: answers, not errors.
     pub(super) rejections: BTreeMap<String, u64>,
-    /// Every other reply by status and code.
+    /// Error replies by status and code.
     pub(super) errors: BTreeMap<(u16, String), u64>,
     /// Requests without a reply, by what went wrong.
     pub(super) broken: BTreeMap<&'static str, u64>,
@@ -107,7 +107,6 @@ impl Stats {
         })
     }
 
-    /// Records a reply.
     pub(super) fn reply(
         &mut self,
         kind: Kind,

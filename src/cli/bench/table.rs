@@ -7,7 +7,7 @@ use super::report::{Latency, Part, Report};
 use crate::cli::table::Column::{self, Left, Right};
 use crate::cli::table::row;
 
-/// The name, the count, the rate and five latencies.
+/// Table columns: name, count, rate and five latencies.
 const COLUMNS: [Column; 8] = [
     Left(20),
     Right(12),
@@ -19,7 +19,6 @@ const COLUMNS: [Column; 8] = [
     Right(10),
 ];
 
-/// Writes the report.
 pub(crate) fn print(report: &Report, json: bool) -> io::Result<()> {
     let mut text = if json {
         serde_json::to_string_pretty(report).map_err(io::Error::other)?

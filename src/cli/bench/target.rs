@@ -19,14 +19,14 @@ pub(crate) struct Target {
     pub(super) host: String,
     /// The first address the name resolves to.
     pub(super) address: SocketAddr,
-    /// The whole `Authorization` line of a request, or nothing.
+    /// The `Authorization` header line; empty without a token.
     pub(super) authorization: String,
-    /// For `https://`.
+    /// TLS configuration, for `https://` URLs.
     pub(super) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
 
 impl fmt::Debug for Target {
-    /// Without the token.
+    /// Omits the token.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.host)
     }

@@ -12,14 +12,13 @@ const AMOUNT_DIGITS: usize = 3;
 /// Digits of the counter that ends an idempotency key.
 const COUNTER_DIGITS: usize = 16;
 
-/// What a template is made of.
+/// The fixed parts of a request template.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Shape<'a> {
     /// The `Host` header.
     pub(super) host: &'a str,
     /// The `Authorization` line, or nothing.
     pub(super) authorization: &'a str,
-    /// The aggregate type.
     pub(super) aggregate_type: &'a str,
     /// What ids begin with.
     pub(super) prefix: &'a str,
@@ -61,7 +60,7 @@ impl Template {
         }
     }
 
-    /// The transaction `MoveMoney`; the number that is patched in is the payer's.
+    /// A `MoveMoney` transaction. The `number` passed to `patch` selects the payer.
     pub(super) fn transfer(shape: Shape<'_>) -> Self {
         let mut body = Vec::new();
         let payer = begin(&mut body, shape, r#"{"from":""#);
@@ -132,7 +131,8 @@ impl Template {
     }
 }
 
-/// Writes the headers of a JSON body and the empty line; returns the hole in the idempotency key.
+/// Writes a JSON request's headers and blank line. Returns the byte range of the idempotency key's
+/// counter.
 fn post_headers(bytes: &mut Vec<u8>, shape: Shape<'_>, body_bytes: usize) -> Option<Range<usize>> {
     bytes.extend_from_slice(format!("Host: {}\r\n", shape.host).as_bytes());
     bytes.extend_from_slice(shape.authorization.as_bytes());
@@ -148,21 +148,21 @@ fn post_headers(bytes: &mut Vec<u8>, shape: Shape<'_>, body_bytes: usize) -> Opt
     counter
 }
 
-/// Writes `line` and an aggregate's id; returns the hole for its number.
+/// Writes `line` and an aggregate id. Returns the byte range of the id's number.
 fn begin(bytes: &mut Vec<u8>, shape: Shape<'_>, line: &str) -> Range<usize> {
     bytes.extend_from_slice(line.as_bytes());
     bytes.extend_from_slice(shape.prefix.as_bytes());
     hole(bytes, NUMBER_DIGITS)
 }
 
-/// Reserves digits.
+/// Appends a placeholder of `digits` zeros, and returns its range.
 fn hole(bytes: &mut Vec<u8>, digits: usize) -> Range<usize> {
     let start = bytes.len();
     bytes.resize(start + digits, b'0');
     start..start + digits
 }
 
-/// Replaces `{pad}` by characters and the first `{amount}` by a hole.
+/// Expands `{pad}`, and reserves digits for the first `{amount}`, whose offset is returned.
 fn render_body(body: &str, payload_bytes: usize) -> (Vec<u8>, Option<usize>) {
     let padded = body.replace("{pad}", &"x".repeat(payload_bytes));
     let amount = padded.find("{amount}");

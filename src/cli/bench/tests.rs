@@ -55,7 +55,7 @@ fn converse(mut stream: TcpStream, answer: &Answer, seen: &AtomicU64) {
         let Some(text) = answer(number, &request) else {
             return;
         };
-        // In two parts, so that a reply does not always arrive whole.
+        // Write in two parts, to exercise partial reads.
         let (head, tail) = text.split_at(text.len() / 2);
         if stream.write_all(head.as_bytes()).is_err() || stream.write_all(tail.as_bytes()).is_err()
         {

@@ -12,9 +12,7 @@ use super::template::Template;
 /// What is being timed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A command.
     Command,
-    /// A read.
     Read,
 }
 
@@ -31,7 +29,7 @@ pub(crate) struct Workload {
     counter: u64,
 }
 
-/// The requests to one target, which differ from those to others in their `Host`.
+/// Request templates for one target, since each target needs its own `Host` header.
 #[derive(Debug)]
 struct Requests {
     commands: Vec<WeightedCommand>,
@@ -50,7 +48,6 @@ pub(crate) struct Next<'a> {
 const KEYS_PER_CLIENT: u64 = 100_000_000_000;
 
 impl Workload {
-    /// The requests of the client with this number.
     pub(super) fn new(plan: Arc<Plan>, directory: Option<Arc<Directory>>, client: usize) -> Self {
         let picker = TargetPicker::new(&plan.args, client);
         let client = client as u64;
@@ -131,7 +128,7 @@ mod tests {
         }
     }
 
-    /// The numbers of payer and payee of many transfers between five accounts.
+    /// The distinct (payer, payee) pairs in many transfers between five accounts.
     fn transfers(pairs: Pairs) -> std::collections::BTreeSet<[u64; 2]> {
         let args = ["bench", "http://127.0.0.1:1", "--aggregates", "5"];
         let plan = Plan::transfers(Args::try_parse_from(args).unwrap(), pairs).unwrap();

@@ -5,10 +5,11 @@ use clap::{Args, ValueHint};
 const URL_VARIABLE: &str = "PHALANX_URL";
 const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 
-/// A command flattens this, and its subcommands read the value with `#[arg(from_global)] url: String`.
+/// Commands include this with `#[command(flatten)]`; subcommands read it with
+/// `#[arg(from_global)] url: String`.
 ///
-/// The variable replaces the default instead of being clap's `env`. That way it conflicts with no other
-/// option, such as `export --from`, and an empty one counts as unset.
+/// `PHALANX_URL` sets the default instead of using clap's `env`. That way it conflicts with no other
+/// option, such as `export --from`, and an empty value counts as unset.
 #[derive(Debug, Args)]
 #[command(about = None, long_about = None)]
 pub(crate) struct NodeUrl {

@@ -32,7 +32,7 @@ pub(crate) struct ClientOptions {
     )]
     #[arg(value_hint = ValueHint::FilePath)]
     ca: Option<OsString>,
-    /// Read on first use, and once, because the file may be a pipe.
+    /// The cached token header. The token file may be a pipe, so it is read only once.
     #[arg(skip)]
     authorization: Option<HeaderValue>,
 }
@@ -49,7 +49,7 @@ pub(crate) enum OptionsError {
 }
 
 impl ClientOptions {
-    /// With a token that this process has generated, and nothing from the environment.
+    /// Options that use `token` and ignore the environment.
     pub(crate) fn with_token(token: &str) -> Self {
         Self {
             authorization: bearer(token),

@@ -77,7 +77,7 @@ fn demo(cluster: &LocalCluster, port: Option<u16>) -> Result<(), DemoError> {
     }
     let [first, _, last] = &nodes;
     let mut traffic = Traffic::seed(&first.url)?;
-    // A user's program may have the module's names already.
+    // A custom binary may already define the same names as the module.
     if let Err(error) = traffic::deploy(&first.url) {
         say(&format!("The demo runs without its module: {error}"));
     }
@@ -90,7 +90,7 @@ fn demo(cluster: &LocalCluster, port: Option<u16>) -> Result<(), DemoError> {
     }
 }
 
-/// The time between two commands. It swings between 60 and 180 ms, so that the charts have a shape.
+/// The time between commands. It varies from 60 to 180 ms, so that the charts are not flat.
 fn pause(elapsed: Duration) -> Duration {
     Duration::from_secs_f64(0.12 + 0.06 * (elapsed.as_secs_f64() / 8.0).sin())
 }

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Why the cluster does not run.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LocalError {
-    #[error("failed to make a directory in {}, which TMPDIR changes: {source}", parent.display())]
+    #[error("failed to make a directory in {} (set TMPDIR to change it): {source}", parent.display())]
     Directory { parent: PathBuf, source: io::Error },
     #[error("failed to prepare the cluster: {0}")]
     Prepare(#[source] io::Error),
@@ -55,7 +55,7 @@ struct Node {
     child: Child,
 }
 
-/// The nodes that run. Dropping them kills what is left.
+/// The running nodes, which are killed on drop.
 #[derive(Debug, Default)]
 struct Nodes {
     running: Vec<Node>,
@@ -64,7 +64,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// Starts one more. This runs under the lock, so an interruption cannot miss the new process.
+    /// Starts a node. This runs under the lock, so cleanup after a signal cannot miss the new process.
     fn add(&mut self, start: impl FnOnce() -> Result<Node, LocalError>) -> Result<u32, LocalError> {
         if self.closed {
             return Err(LocalError::Interrupted);
@@ -243,7 +243,7 @@ impl LocalCluster {
         }
     }
 
-    /// The number and the status of a node that has ended. Each end is reported once.
+    /// Returns an exited node's number and exit status, once per exit.
     pub(super) fn take_ended(&self) -> Option<(usize, ExitStatus)> {
         let (node, status) = self.nodes.lock().take_ended()?;
         Some((node.number, status))
@@ -275,7 +275,7 @@ impl LocalCluster {
     }
 }
 
-/// Inherited variables could send the sample data to a real database or backup store.
+/// Removes inherited settings variables, which could send sample data to a real database or backup.
 pub(super) fn ignore_overrides(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         let is_own = command.get_envs().any(|(own, _)| own == name);
@@ -327,7 +327,7 @@ mod tests {
         let mut nodes = Nodes::default();
         nodes.add(asleep).unwrap();
         nodes.kill();
-        // The step that was under way goes on in another thread.
+        // After an interruption, the worker thread may still try to start a node.
         let refused = nodes.add(asleep).unwrap_err();
         assert!(matches!(refused, LocalError::Interrupted));
         assert!(nodes.running.is_empty());

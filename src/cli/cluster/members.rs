@@ -101,14 +101,15 @@ impl Join {
         code
     }
 
-    /// The cluster's advice with the new member. The join stands even if this fails.
+    /// Fetches the cluster's advice after the join. A failure here does not affect the join.
     fn advice(&self) -> Result<Vec<String>, WaitError> {
         let answer = get(&self.connection.url, "/v1/cluster", REQUEST_TIMEOUT)?;
         Ok(self.connection.read::<ClusterStatus>(&answer)?.advice)
     }
 
-    /// The join's progress; `None` when complete. `reached` is when the node was last connected both ways or gained a
-    /// replica, and its replica count then. Fails if the contacted member does not list it yet.
+    /// Returns the join's progress, or `None` when complete. Fails if the contacted member does not list the node
+    /// yet. `reached` holds when the node was last connected both ways or gained a replica, and its replica count
+    /// then.
     fn has_joined(&self, reached: &Cell<(Instant, u32)>) -> Result<Option<String>, WaitError> {
         let id = self.id;
         let (cluster, member) = self

@@ -72,7 +72,7 @@ impl Arguments {
         Ok(format!("{plan:#}\n"))
     }
 
-    /// Also returns the names of the deployed transactions.
+    /// Returns a summary of the cluster's events and transactions, and the deployed transactions' names.
     fn survey(&self) -> Result<(TypeSummary, BTreeSet<String>), ExitCode> {
         let mut deployed = BTreeSet::new();
         let (mut summary, mut next) = (TypeSummary::default(), Some(String::new()));
@@ -105,7 +105,7 @@ fn choose(shards: u32, current: &Layout, summary: &TypeSummary) -> Layout {
         return Layout::new(1);
     }
     let (needed, present) = (summary.boundaries(), current.boundaries());
-    // The names decide the shards, so a standby needs the same ones.
+    // Keep the current names: a boundary's name determines its shard, so a standby needs the same names.
     if needed.values().collect::<BTreeSet<_>>() == present.values().collect::<BTreeSet<_>>() {
         return Layout::with_boundaries(shards, present.clone());
     }
@@ -129,7 +129,7 @@ fn warnings(planned: &Layout, current: &Layout, summary: &TypeSummary) -> Vec<St
     }
     if !planned.refines(current) {
         warnings.push(format!(
-            "this layout takes `phalanx restore --shards {}`; a standby needs a multiple of {} shards and \
+            "this layout requires `phalanx restore --shards {}`; a standby needs a multiple of {} shards and \
              the present boundaries, {}",
             planned.shards(),
             current.shards(),

@@ -92,7 +92,8 @@ pub(crate) fn diff(answer: &Value) -> Option<String> {
     let named = rows
         .last()
         .and_then(|row| row.first()?.parse::<u64>().ok())?;
-    // A short list that ends early is complete: its last events may have been dropped.
+    // Only a full list can be truncated. A shorter one ends early if upcasters dropped its last
+    // events.
     let is_cut = rows.len() >= MAX_EVENTS_BETWEEN && named < last;
     table(&mut text, &["SEQUENCE", "EVENT"], rows);
     if is_cut {
@@ -108,7 +109,7 @@ pub(crate) fn what_if(answer: &Value) -> Option<String> {
     changes(&columns, actual, hypothetical, &answer["difference"])
 }
 
-/// The places that a patch touches, with the values on both sides.
+/// A table of the paths that a JSON patch changes, with old and new values.
 fn changes(columns: &[String; 2], before: &Value, after: &Value, patch: &Value) -> Option<String> {
     let patch = patch.as_array()?;
     if patch.is_empty() {

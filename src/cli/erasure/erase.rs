@@ -13,7 +13,8 @@ use super::{Connection, EXIT_CODES, EXIT_NOT_PURGED, obstacles};
 use crate::cli::entity::{self, aggregate_path, encoded};
 use crate::cli::output::printable;
 
-/// For the erasure's effects: a purge that starts before a cascade has arrived does not cover it.
+/// How long to wait for an erasure's effects. A purge misses cascaded erasures that arrive after it
+/// starts.
 const EFFECTS_WAIT: &str = "5s";
 
 #[derive(Debug, Args)]

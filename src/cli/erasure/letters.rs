@@ -1,4 +1,4 @@
-//! Finds the dead letters that a purge has made. Its rebuild fails where a handler expects a row of a purged aggregate.
+//! Finds dead letters caused by a purge: rebuilding a view fails if a handler expects a purged aggregate's row.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -23,7 +23,7 @@ struct Projections {
 
 #[derive(Deserialize)]
 struct Projection {
-    /// Differs from the listing node if that node lacks the view's store.
+    /// The node that holds the view, which may not be the node that answered.
     node: Option<u64>,
     name: String,
     dead_letters: u64,

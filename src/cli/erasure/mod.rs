@@ -79,7 +79,7 @@ impl Connection {
     }
 }
 
-/// The entries of `waiting_for`, with what the operator can do about those that may not end by themselves.
+/// Formats `waiting_for`, adding advice for entries that may need an operator.
 fn obstacles(waiting_for: &[String]) -> String {
     let explain = |name: &String| match name.as_str() {
         "effects" => "effects (parked or paused? See `phalanx effects list`)".to_owned(),

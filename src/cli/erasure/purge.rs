@@ -89,7 +89,7 @@ impl Purge {
         })
     }
 
-    /// Polls until an answer shows no purge that is running, and returns that answer.
+    /// Polls until no purge is running, and returns the last response.
     fn follow(&self) -> Result<Vec<u8>, RequestError> {
         let mut line = ProgressLine::new(WithoutTerminal::EachChange);
         let mut failures = 0;
@@ -115,7 +115,7 @@ impl Purge {
     }
 }
 
-/// The node's answer, with the member `new_dead_letters` if there are any.
+/// Adds a `new_dead_letters` field to the JSON response, unless `letters` is empty.
 fn with_letters(body: Vec<u8>, letters: &[Letter]) -> Vec<u8> {
     match serde_json::from_slice(&body) {
         Ok(serde_json::Value::Object(mut answer)) if !letters.is_empty() => {
@@ -153,7 +153,8 @@ impl Progress {
         }
     }
 
-    /// A member or a backup that does not answer is listed like one that is still purging.
+    /// Whether the purge waits for a member or the backup, which may be unreachable rather than
+    /// still purging.
     fn may_lack_answers(&self) -> bool {
         let mut names = self.waiting_for.iter();
         names.any(|name| name == "backup" || name.starts_with("node-"))
@@ -164,7 +165,7 @@ impl Progress {
         let purge = match self.waiting_for.is_empty() {
             true => idle.to_owned(),
             false if self.may_lack_answers() => format!(
-                "{}\nmore may be purged: a member or a backup that does not answer confirms no shard",
+                "{}\nmore may be purged: shards stay unconfirmed while a member or the backup is unreachable",
                 self.running()
             ),
             false => self.running(),
@@ -222,7 +223,7 @@ mod tests {
             "3 of 8 shards are purged and confirmed; waiting for effects (parked or paused? See \
              `phalanx effects list`), node-2, \
              timeline-0 (another cluster's backup: delete that folder only if that cluster is gone for good)\n\
-             more may be purged: a member or a backup that does not answer confirms no shard\n\
+             more may be purged: shards stay unconfirmed while a member or the backup is unreachable\n\
              left for the next purge: 1 aggregate"
         );
     }

@@ -166,7 +166,7 @@ fn repeat(
 mod tests {
     use super::*;
 
-    /// Gets these statuses in turn, and then the last one for ever.
+    /// Simulates responses with these statuses, repeating the last one.
     fn answered(period: Duration, statuses: &[u16]) -> (Result<Vec<u8>, Failure>, usize) {
         let mut attempts = 0;
         let outcome = repeat(period, true, || {

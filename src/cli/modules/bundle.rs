@@ -16,7 +16,7 @@ use super::{esbuild, imports};
 
 const TYPESCRIPT_EXTENSIONS: [&str; 4] = ["ts", "mts", "cts", "tsx"];
 
-/// For reading a bundle's `api`. They exceed a node's defaults.
+/// Limits for running a bundle to read its `api` version. They exceed a node's defaults.
 const PROBE_LIMITS: Limits = Limits {
     cpu: Duration::from_millis(500),
     heap_bytes: 1 << 30,
@@ -40,7 +40,7 @@ pub(super) struct Bundle {
     pub(super) warnings: String,
 }
 
-/// Why a file gives no module.
+/// Why a file could not be bundled into a module.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BundleError {
     #[error("`{}` cannot be used: {source}", name.escape_debug())]
@@ -133,11 +133,12 @@ pub(super) fn build(file: &Path) -> Result<Bundle, BundleError> {
     }
     let replacement = (decoded.as_bytes() != bytes).then_some(decoded.as_str());
     let mut bundle = esbuild::bundle(file, replacement, false)?;
-    // Under `api: 1`, stored events may hold the names that esbuild gives.
+    // Use `--keep-names` only from `api: 2`: events stored under `api: 1` may contain esbuild's
+    // renamed identifiers.
     if api_of(&bundle.text)? > 1 {
         bundle = esbuild::bundle(file, replacement, true)?;
     }
-    // esbuild would silently replace the bytes of another encoding in a string.
+    // Check the imports' encoding: esbuild silently replaces invalid UTF-8 in strings.
     for input in &bundle.inputs {
         decode(input, &read(input)?)?;
     }
@@ -175,7 +176,7 @@ fn decode(file: &Path, bytes: &[u8]) -> Result<String, BundleError> {
     let unit_of = match bytes {
         [0xFF, 0xFE, ..] => u16::from_le_bytes,
         [0xFE, 0xFF, ..] => u16::from_be_bytes,
-        // UTF-16 without a mark is valid UTF-8 as far as it is ASCII.
+        // Reject UTF-16 without a byte order mark, which could pass as valid UTF-8.
         [0, ..] | [_, 0, ..] => return Err(invalid_after("")),
         _ => {
             return match bytes.utf8_chunks().next() {

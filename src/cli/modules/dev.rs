@@ -1,6 +1,7 @@
 //! `phalanx dev`: runs a development node in this process, and deploys a module to it on every save.
 //!
-//! Invariant: nothing is deployed before this node listens, so never to another one on the same port.
+//! Invariant: deployment waits until this node is listening, so it cannot reach another node on that
+//! port.
 
 mod client_types;
 mod data;
@@ -35,7 +36,7 @@ const OVERRIDABLE: [&str; 5] = [
     "HTTP__ALLOWED_ORIGINS",
     "HTTP__PRINCIPAL_HEADER",
 ];
-/// The sections that `--config` may have, for the same reason.
+/// The sections allowed in `--config`. Others could point at a real database or backup store.
 const SECTIONS: [&str; 3] = ["endpoints", "inboxes", "calls"];
 /// The usual ports of front-end development servers. `http.allowed_origins` takes no wildcard.
 const FRONT_END_PORTS: [u16; 11] = [
@@ -239,7 +240,7 @@ fn variables(listen: SocketAddr) -> Vec<(OsString, OsString)> {
         ("CLUSTER__NAME", "dev"),
         ("CLUSTER__LISTEN", "127.0.0.1:0"),
         ("CLUSTER__SHARDS", "1"),
-        // The journal reserves disk space by these sizes, here inside a project.
+        // Small sizes, since the journal reserves this disk space inside the user's project.
         ("JOURNAL__RESERVE_FREE_BYTES", "16777216"),
         ("JOURNAL__WRITE_BUFFER_BYTES", "4194304"),
         ("JOURNAL__INDEX_WRITE_BUFFER_BYTES", "4194304"),

@@ -110,8 +110,8 @@ fn add_entry(
     Ok(())
 }
 
-/// The binary behind npm's launcher. Unless an install script has replaced it, the launcher is a
-/// Node.js program, which adds 100 ms to each save.
+/// Finds the native esbuild binary. npm's launcher can be a Node.js script, which adds 100 ms to
+/// each save.
 fn native_binary(launcher: &Path) -> Option<PathBuf> {
     let os = if OS == "macos" { "darwin" } else { OS };
     let arch = match ARCH {
@@ -155,7 +155,7 @@ fn code_with_map(scratch: &Path, directory: &Path) -> io::Result<String> {
     ))
 }
 
-/// Makes a path that is relative to one directory relative to another. Both are canonical.
+/// Converts a path relative to `from` into one relative to `to`. Both directories are canonical.
 fn rebase(path: &Path, from: &Path, to: &Path) -> PathBuf {
     let mut absolute = from.to_owned();
     for component in path.components() {
@@ -179,7 +179,7 @@ fn own_inputs(scratch: &Path, directory: &Path) -> io::Result<Vec<PathBuf>> {
     let metafile: Metafile = serde_json::from_slice(&fs::read(scratch.join(METAFILE))?)?;
     let is_own = |input: &PathBuf| input.iter().all(|part| part != "node_modules");
     let inputs = metafile.inputs.into_keys().filter(is_own);
-    // Some inputs are no files, such as a `data:` URL.
+    // Skip inputs that are not files, such as `data:` URLs.
     let files = inputs.flat_map(|input| directory.join(input).canonicalize());
     Ok(files.collect())
 }

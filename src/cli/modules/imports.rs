@@ -27,7 +27,7 @@ pub(super) fn has_any(text: &str) -> bool {
 }
 
 fn tokens(text: &str) -> Vec<Token<'_>> {
-    // The padding lets a window end at the first tokens.
+    // Padding, so that the four-token windows of `has_any` can match at the start.
     let mut tokens = vec![Token::Sign(';'); 2];
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {

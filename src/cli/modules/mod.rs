@@ -185,7 +185,9 @@ impl Connection {
             None => refusal::show(&failure.last, refusal::Subject::Node(url), self.json),
         };
         if failure.may_have_applied {
-            settings::warn("the version may be active all the same; repeating the command is safe");
+            settings::warn(
+                "the version may be active despite the error; repeating the command is safe",
+            );
         }
         code
     }

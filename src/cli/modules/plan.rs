@@ -42,7 +42,7 @@ pub(super) fn lines(plan: &DeploymentPlan) -> Vec<String> {
     lines.iter().map(|it| printable(it)).collect()
 }
 
-/// The caller makes them printable.
+/// Describes the state changes. The caller must escape control characters.
 pub(super) fn state_lines(states: &StateChanges) -> Vec<String> {
     let kind = &states.aggregate_type;
     let mut lines = vec![format!(

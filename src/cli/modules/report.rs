@@ -24,7 +24,7 @@ pub(super) struct Deployment {
     #[serde(default)]
     rebuilds: Vec<String>,
     warnings: Vec<String>,
-    /// Release 0.4.0 sends none.
+    /// Absent in responses from release 0.4.0.
     plan: Option<DeploymentPlan>,
 }
 
@@ -282,7 +282,7 @@ pub(super) fn problem(problem: &Value) -> String {
     )];
     let reasons = problem["reasons"].as_array().into_iter().flatten();
     lines.extend(reasons.map(|it| format!("{}: {}", text(&it["code"]), text(&it["detail"]))));
-    // With reasons, the detail only sums them up.
+    // `detail` only summarizes the reasons, so print it only if there are none.
     if lines.len() == 1 {
         lines.push(text(&problem["detail"]));
     }

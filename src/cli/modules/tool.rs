@@ -46,7 +46,6 @@ pub(super) fn find(
     })
 }
 
-/// Runs a program to its end.
 pub(super) fn run(command: &mut Command) -> Result<Output, ToolError> {
     command.output().map_err(|source| ToolError::Start {
         program: command.get_program().into(),

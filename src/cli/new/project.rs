@@ -43,7 +43,7 @@ const TEMPLATE: [(&str, &str); 17] = [
 
 const MAX_NAME_BYTES: usize = 64;
 
-/// Crate names with which the project would not build, and what already has them.
+/// Names that would break the project's build, grouped by what they clash with.
 const RESERVED: [(&str, &str); 4] = [
     (
         "a Rust keyword",
@@ -82,7 +82,7 @@ impl Name {
         self.0.replace('-', "_")
     }
 
-    /// What has this name in Rust already.
+    /// What this name would clash with in a Rust project, if anything.
     pub(super) fn owner_in_rust(&self) -> Option<&'static str> {
         let crate_name = self.snake_case();
         RESERVED
@@ -122,7 +122,7 @@ pub(super) enum Source {
 }
 
 impl Source {
-    /// The keys of the dependency on the crate that is at `subdirectory` of a checkout.
+    /// The Cargo.toml dependency keys for the crate in `subdirectory`.
     fn keys(&self, subdirectory: &str) -> String {
         let key = |key: &str, value: &str| format!("{key} = {}", toml_edit::Value::from(value));
         match self {

@@ -79,7 +79,7 @@ pub(super) fn next_steps(name: &Name) -> String {
     )
 }
 
-/// npm adds each ancestor's `node_modules/.bin` to the `PATH`.
+/// Whether npm scripts can find `phalanx`, on the `PATH` or in an ancestor's `node_modules/.bin`.
 fn scripts_find_phalanx() -> bool {
     let here = env::current_dir().unwrap_or_default();
     let path = env::var_os("PATH").unwrap_or_default();

@@ -18,7 +18,7 @@ const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 const WRITER_INTERVAL: Duration = Duration::from_secs(5);
 /// Consecutive polls that may fail: a rebuild resumes after a node restart.
 const MAX_FAILURES: u32 = 60;
-/// Cells of the bar.
+/// The progress bar's width in characters.
 const BAR_WIDTH: usize = 30;
 
 #[derive(Debug, Args)]
@@ -58,7 +58,8 @@ impl Arguments {
         read(&node.get(&self.named.path(""))?)
     }
 
-    /// Only the list names a store's writer, which can change during a rebuild. A failure must not end the wait.
+    /// Looks up the store's current writer, which only `/v1/projections` reports. Ignores errors, so waiting
+    /// continues.
     fn other_writer(&self, projection: &Projection) -> Option<u64> {
         let answer = self.named.node.get("/v1/projections").ok()?;
         read::<Projections>(&answer).ok()?.other_writer(projection)
@@ -131,7 +132,8 @@ pub(crate) fn words(rebuild: &Rebuild) -> String {
     format!("{percent:.1} %, {events_per_second:.0} events/s{left}")
 }
 
-/// The progress of a rebuild that another node writes. Only that node knows how much a bulk load holds in memory.
+/// Progress of a rebuild on another node: a lower bound, since rows buffered in that node's memory are not
+/// visible.
 pub(super) fn lower_bound(rebuild: &Rebuild, writer: u64) -> String {
     format!("at least {:.1} %, see --node {writer}", rebuild.percent)
 }

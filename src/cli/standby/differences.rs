@@ -6,7 +6,7 @@ use phalanx_backup::switch::NodeFacts;
 
 const MAX_CLOCK_SKEW_S: f64 = 5.0;
 
-/// Each line says what to change. The standby answered first, and the source at most `elapsed` later.
+/// Returns one line of advice per difference. `source` was fetched at most `elapsed` after `standby`.
 pub(super) fn find(standby: &NodeFacts, source: &NodeFacts, elapsed: Duration) -> Vec<String> {
     let mut found = Vec::new();
     let ahead_s = standby.time.duration_since(source.time).as_secs_f64();

@@ -33,7 +33,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show a standby's state and lag; at a source, those of its standbys
+    /// Show a standby's state and lag; on a source cluster, list its standbys
     Status(Target),
     /// Make the standby at --url serve in place of its source; safe to repeat
     Promote(promote::Promotion),

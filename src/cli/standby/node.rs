@@ -1,4 +1,4 @@
-//! The requests of a switch to one node, of the source or of the standby.
+//! An HTTP client for one node in a switch, in either the source or the standby cluster.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cli::client::{self, RequestError};
 
-/// Above twice a node's default timeout: it makes a change, and then reads the status.
+/// Over twice a node's default timeout, since the node makes a change and then reads the status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Short, because no cluster serves while a step of the switch is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -1,7 +1,7 @@
 //! `phalanx standby promote`: the steps of a planned switch, and the promotion after a lost source.
 //!
-//! The clusters hold all state, so a second run continues the first. Invariant: the source is sealed only after a dry
-//! run has passed at both ends, and is never unsealed from here.
+//! All state is in the clusters, so a rerun resumes the switch. Invariant: the source is sealed only after a dry run
+//! has passed on both clusters, and this command never unseals it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -54,7 +54,7 @@ impl Promotion {
         }
     }
 
-    /// Also returns whether the standby was already promoted.
+    /// Returns the final status, and whether the standby was already promoted.
     fn promote(&self) -> Result<(SwitchStatus, bool), ExitCode> {
         let token = self.source_token_file.as_deref();
         let token = token.map_or(Ok(None), authorization_from);
@@ -86,7 +86,7 @@ impl Promotion {
         started: Instant,
     ) -> Result<SwitchStatus, ExitCode> {
         if found.source_timeline.is_none() {
-            // Its refusal says why it has no source.
+            // If the standby still has no source, the dry run's error explains why.
             found = self.dry_run(standby, Vec::new())?;
         }
         let of_source = self.checked(source, source.status())?;

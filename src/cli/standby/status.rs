@@ -8,7 +8,7 @@ use crate::cli::table::table;
 /// A standby that has not reported for longer counts as failing, as in the source's metrics.
 const MAX_SILENCE_S: f64 = 300.0;
 
-/// Whether this standby is failing, or one that follows this cluster.
+/// Whether this cluster is a failing standby, or has a failing standby.
 pub(super) fn is_failing(status: &SwitchStatus) -> bool {
     let fails = |standby: &Registered| {
         Some(standby.timeline) != status.successor

@@ -1,4 +1,5 @@
-//! `phalanx export --data-dir --allow-loss`: exports what a damaged directory still holds, and names the rest.
+//! `phalanx export --data-dir --allow-loss`: exports a damaged directory's readable events, and lists the
+//! losses.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -65,7 +66,7 @@ pub(super) fn export(
     })
 }
 
-/// As in `1-3, 7`.
+/// Formats numbers as ranges: `1-3, 7`.
 fn ranges(numbers: &BTreeSet<u64>) -> String {
     let numbers = Vec::from_iter(numbers.iter().copied());
     let runs = numbers.chunk_by(|a, b| a + 1 == *b).map(|run| match run {

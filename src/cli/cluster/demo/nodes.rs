@@ -17,7 +17,7 @@ const PREFERRED_PORT: u16 = 8080;
 pub(super) struct DemoNode {
     pub(super) number: usize,
     pub(super) url: String,
-    /// The id of its latest process.
+    /// The pid of the node's latest process.
     pub(super) process: u32,
     command: Command,
     ended_at: Option<Instant>,
@@ -34,7 +34,7 @@ impl DemoNode {
     }
 }
 
-/// Chooses free ports and writes the settings files. `port` is that of the first node's HTTP API.
+/// Chooses free ports and writes the settings files. `port` is the first node's HTTP port.
 pub(super) fn prepare(
     cluster: &LocalCluster,
     port: Option<u16>,

@@ -84,7 +84,7 @@ fn amount(cents: i64) -> Value {
     json!({"amount_cents": cents})
 }
 
-/// What exists before the console's address is printed. None of it is rejected.
+/// The seed data, sent before the console's address is printed. None of it is rejected.
 pub(super) fn initial() -> Story {
     let mut all = late_payment();
     for id in CUSTOMERS {
@@ -124,7 +124,7 @@ fn transaction() -> Story {
     steps
 }
 
-/// The erasure is refused, and so retried, until the customer's address is claimed.
+/// Registers and erases a customer. The erasure is retried until the email address has been claimed.
 fn erasure() -> Story {
     let body = json!({"name": "Otto", "email": "otto@example.com"});
     let mut steps = story("customer/otto", "branch", [("RegisterCustomer", body)]);
@@ -167,7 +167,7 @@ fn customer(id: &'static str) -> Story {
     steps
 }
 
-/// A story of the running traffic. `number` makes its ids unique.
+/// A random command sequence for background traffic. `number` makes its ids unique.
 pub(super) fn random(number: u64) -> Story {
     let at = random_range(0..CUSTOMERS.len());
     let id = CUSTOMERS[at];

@@ -42,7 +42,7 @@ struct Message {
 
 #[derive(Debug)]
 pub(super) struct Traffic {
-    /// The stories under way, with the commands that they have left.
+    /// The unsent commands of each story in progress.
     stories: Vec<Story>,
     stories_begun: u64,
     pulled_at: Instant,

@@ -16,7 +16,7 @@ const NODE: usize = 4;
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// `source` is the URL of a node, and `backup` that of its cluster's backup.
+/// `source` is a node's URL, and `backup` is its cluster's backup URL.
 pub(super) fn grow(cluster: &LocalCluster, source: &str, backup: &str) -> Result<(), TourError> {
     let shards = parse(&get(source, "/v1/cluster", REQUEST_TIMEOUT)?)?["shards"].as_u64();
     let shards = 2 * shards.ok_or(TourError::Answer("the number of shards"))?;
@@ -115,10 +115,11 @@ fn switch(
     Ok(())
 }
 
-/// Repeats a refused command at the other cluster with the same key, as the client libraries do.
+/// Retries a failed command at the other cluster with the same idempotency key, like the client
+/// libraries.
 #[derive(Debug)]
 struct Client<'a> {
-    /// The one in use comes first.
+    /// Both clusters' URLs, the current one first.
     urls: [&'a str; 2],
     deposits: u64,
     longest: Duration,

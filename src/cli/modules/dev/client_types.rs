@@ -50,14 +50,16 @@ impl ClientTypes {
             return Err(ClientTypesError::Foreign { file });
         }
         Ok(Self {
-            // It needs TypeScript 5, so npm refuses it in a project that has a later one.
+            // Suggest a global install: the generator needs TypeScript 5, and conflicts with later
+            // versions.
             generator: tool::find(GENERATOR, "--global", "--types", &[target, module])?,
             target: target.into(),
             document: Vec::new(),
         })
     }
 
-    /// Updates the file after each message. That takes about a second, so it has a thread of its own.
+    /// Spawns a thread that regenerates the file whenever the returned sender signals. Each run takes
+    /// about a second.
     pub(super) fn follow(mut self, url: &str) -> SyncSender<()> {
         let (sender, deployments) = mpsc::sync_channel(1);
         let url = url.to_owned();

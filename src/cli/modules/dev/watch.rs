@@ -1,6 +1,6 @@
 //! Notices saves by polling the metadata of a few paths.
 //!
-//! Unlike the system's notifications, that also works for saves by rename and on shared folders.
+//! Unlike OS file notifications, polling also works for saves by rename and on shared folders.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -37,8 +37,8 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Watches exactly these files. One that is new counts as changed, because it may have been saved
-    /// since it was read.
+    /// Replaces the watched files. A newly added file counts as changed, since it may have been saved
+    /// after bundling.
     pub(super) fn set(&mut self, files: impl IntoIterator<Item = PathBuf>) {
         let known = |file: PathBuf| {
             let stamp = self.stamps.get(&file).copied().flatten();

@@ -40,7 +40,8 @@ fn read_step(socket: &TcpStream) -> &'static str {
     }
 }
 
-/// Whether the switch succeeds, and its steps. Each of `faults` answers its step once with that status, or for 0 not at all.
+/// Runs a switch, and returns whether it succeeded and its steps. Each entry of `faults` fails its step once with that
+/// HTTP status; 0 means no response.
 fn play(source: Value, mut faults: Vec<(&'static str, u16)>) -> (bool, Vec<&'static str>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
