@@ -1,8 +1,8 @@
 //! A typed client in the node's own process, for an application's routes, tasks and tests.
 //!
-//! It works on every node: requests take the routing, forwarding and limits of the HTTP API, and
-//! fail with its problems. It is trusted code, so no permission or row filter applies to it, and it
-//! may send the commands that `#[schemars(skip)]` hides from HTTP. It reaches no hidden type.
+//! It works on every node, with the same routing, limits and errors as the HTTP API. Callers are trusted: no
+//! permissions or row filters apply, and they may send commands that `#[schemars(skip)]` hides from HTTP. Hidden
+//! aggregate types are not accessible.
 
 mod draft;
 mod erase;
@@ -41,8 +41,7 @@ use phalanx_http::{App, LocalApi};
 
 /// Sends commands and transactions, and reads states and views, wherever in the cluster they are. Cheap to clone.
 ///
-/// Nothing happens until a request is awaited, which any executor may do. Each ends within
-/// `http.request_timeout_ms`.
+/// Requests run only when awaited, on any executor, and finish within `http.request_timeout_ms`.
 #[derive(Clone)]
 pub struct Client(Arc<Inner>);
 
@@ -93,7 +92,7 @@ impl Client {
     /// Whether the data of the erased aggregate `id` is gone from every member and the backup. It asks all of them.
     ///
     /// # Errors
-    /// `not-erased` when the aggregate has not been erased; another when its shard has no leader that answers.
+    /// `not-erased` if the aggregate has not been erased. Also fails if its shard's leader is unavailable.
     pub async fn is_purged<A: Aggregate>(&self, id: &str) -> Result<bool, Error> {
         let stream = self.api().stream(A::TYPE, id).map_err(Error::new)?;
         let asked = Box::pin(self.api().is_purged(&stream));
@@ -111,14 +110,14 @@ impl Client {
         ViewQuery::new(self, P::NAME)
     }
 
-    /// Prepares one `SELECT` over any views, which it reads at one moment. `T` is a struct with the
-    /// names of the columns, a tuple, or the type of the only column.
+    /// Prepares a `SELECT` over a consistent snapshot of any views. `T` is a struct with fields named after the
+    /// columns, a tuple, or the type of the only column.
     pub fn sql<T: DeserializeOwned>(&self, statement: &str) -> Sql<'_, T> {
         Sql::new(self, statement)
     }
 
-    /// The positions of all that the cluster has committed so far, for a read that must reflect writes
-    /// whose replies it does not have. It asks the leader of every shard, so prefer `after(&sent)`.
+    /// Every shard's committed position, for a read that must reflect writes made elsewhere. This asks every shard's
+    /// leader, so prefer `after(&sent)`.
     ///
     /// # Errors
     /// When any shard has no leader that answers.
@@ -131,8 +130,8 @@ impl Client {
         Ok(positions)
     }
 
-    /// An id for a new aggregate, in the form of a UUID. The same principal and key give the same id on
-    /// every node, so that a retry finds the aggregate of the first attempt. Without a key it is random.
+    /// A UUID for a new aggregate. The same principal and idempotency key give the same id on every node, so a retry
+    /// finds the first attempt's aggregate. Without a key, the id is random.
     #[must_use]
     pub fn new_id(&self, principal: impl Principal, key: impl Into<IdempotencyKey>) -> String {
         key.into().new_id(principal.principal())
@@ -150,8 +149,8 @@ impl Client {
         &self.0.api
     }
 
-    /// Polls `work` in the context of the node's runtime. Otherwise an actor that it starts would run on the
-    /// caller's, which may be a test's and block or end.
+    /// Polls `work` in the node's runtime context. Otherwise new actors would spawn on the caller's runtime, which may
+    /// block or shut down, as in tests.
     async fn run<T>(&self, mut work: BoxFuture<'_, T>) -> T {
         poll_fn(|context| {
             let _entered = self.0.runtime.enter();

@@ -14,7 +14,7 @@ use super::draft::{Draft, amend};
 use super::send::{positions_of, submit};
 use super::{Client, Error, Positions, Principal};
 
-/// An erasure that is sent when it is awaited. It needs no key: a repeat gets the same reply.
+/// An erasure that is sent when awaited. It needs no idempotency key: a repeat gets the same reply.
 ///
 /// Its errors include `aggregate-not-found`, `erasure-refused` and `sequence-mismatch`.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl<'a> IntoFuture for Erase<'a> {
     }
 }
 
-/// The reply to an erasure. A read takes it as `after(&erased)`.
+/// The reply to an erasure. Pass it to a read with `after(&erased)`.
 #[derive(Debug)]
 pub struct Erased {
     replayed: bool,
@@ -93,7 +93,7 @@ impl Erased {
         self.replayed
     }
 
-    /// Whether all effects finished within [`wait`](Erase::wait). Without it, `false`.
+    /// Whether all effects finished within [`wait`](Erase::wait). `false` if `wait` was not called.
     #[must_use]
     pub fn settled(&self) -> bool {
         self.settled

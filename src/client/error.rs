@@ -1,4 +1,4 @@
-//! The client's errors. As responses, they are the problems of the HTTP API.
+//! The client's errors, which convert into the HTTP API's problem responses.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ use phalanx_actors::unique::VALUE_TAKEN;
 use phalanx_http::{Code, Problem, refusal, sequence_mismatch};
 use serde::Serialize;
 
-/// Why a request of the [`Client`](super::Client) failed. A handler that returns it answers with the
-/// problem that the HTTP API has for the case.
+/// Why a [`Client`](super::Client) request failed. Returned from a handler, it becomes the HTTP API's
+/// problem response.
 #[derive(Debug, Clone)]
 pub struct Error {
     problem: Box<Problem>,
@@ -36,7 +36,7 @@ impl Error {
         }
     }
 
-    /// The problem that the HTTP API has for a rejection.
+    /// Converts a domain rejection into its HTTP problem.
     pub(super) fn rejected<R: Serialize + fmt::Display>(rejection: &R) -> Self {
         match code_and_fields(rejection) {
             Ok((code, fields)) => Self::new(refusal(Answer::Rejected {
@@ -83,7 +83,8 @@ impl Error {
         self.problem.is_retryable()
     }
 
-    /// Whether a command may have been stored all the same. Retry it only with its idempotency key.
+    /// Whether the command may have been stored despite the error. If so, retry with the same
+    /// idempotency key.
     #[must_use]
     pub fn may_be_applied(&self) -> bool {
         self.problem.may_be_applied()
@@ -115,16 +116,16 @@ impl IntoResponse for Error {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError<A: Aggregate> {
-    /// The domain rejected it.
+    /// The domain rejected the command.
     #[error("{0}")]
     Rejected(A::Rejection),
-    /// Its condition does not hold. The aggregate is at this sequence number; 0 if it does not exist.
+    /// The precondition failed. Holds the aggregate's sequence number, or 0 if it does not exist.
     #[error("the aggregate is at sequence number {0}")]
     Conflict(u64),
-    /// It failed, and nothing was stored.
+    /// The command failed, and nothing was stored.
     #[error(transparent)]
     NotApplied(Error),
-    /// It may or may not be stored. A retry with the same idempotency key finds out.
+    /// The command may have been stored. Retry with the same idempotency key to find out.
     #[error(transparent)]
     Unknown(Error),
 }

@@ -1,4 +1,4 @@
-//! Who sends a command, the key that identifies its retries, and what is derived from the two.
+//! Principals, idempotency keys, and the ids and digests derived from them.
 //!
 //! Invariant: the derivations never change. A retry may reach a node of a later release.
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::Error;
 
-/// Whom a command is sent for: a [`Caller`], a name, or an application's own type of user.
+/// The sender of a command: a [`Caller`], a name, or an application's own user type.
 pub trait Principal {
     /// The name that `decide` sees and that is stored with the events; `None` for nobody.
     fn principal(&self) -> Option<&str>;
@@ -19,7 +19,7 @@ pub trait Principal {
 
 impl Principal for Caller {
     fn principal(&self) -> Option<&str> {
-        // The inherent method.
+        // Calls the inherent method, so this does not recurse.
         Self::principal(self)
     }
 }
@@ -80,8 +80,8 @@ impl IdempotencyKey {
         id.to_string()
     }
 
-    /// The key to store in place of this one, and the digest of `request`. The digest is keyed with the
-    /// original, which is stored nowhere, so that the journal does not help to guess a password in the request.
+    /// Returns a hash of this key and an HMAC of `request`, for storage. The HMAC's secret is the original key,
+    /// which is never stored, so the journal cannot be used to guess a password in the request.
     pub(super) fn for_request(&self, mut request: Value) -> Option<(String, [u8; 16])> {
         request.sort_all_objects();
         let stored = u128::from_be_bytes(self.derive("key", "")?);

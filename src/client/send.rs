@@ -56,12 +56,12 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
         self.change(|draft| draft.set_key(key.into()))
     }
 
-    /// Like [`key`](Self::key), but a retry is recognised by the caller's `request` and the command's name.
-    /// The command's fields may then differ between attempts, as a price or a salted hash does. The
-    /// principals must be the same, also without `[auth]`.
+    /// Like [`key`](Self::key), but a retry is recognised by the caller's `request` and the command's name. Fields
+    /// such as a price or a salted hash may then differ between attempts. The principal must stay the same, even
+    /// without `[auth]`.
     ///
-    /// Only a hash of the key and a digest keyed with it are stored, so with a random key `request` may hold a
-    /// password.
+    /// `request` may contain a password if the key is random: only the key's hash and an HMAC of `request` are
+    /// stored.
     pub fn key_for<R: Serialize + ?Sized>(
         self,
         key: impl Into<IdempotencyKey>,
@@ -88,7 +88,7 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
         })
     }
 
-    /// Waits up to this long for the command's effects, and theirs, but not beyond
+    /// Waits up to `timeout` for the command's effects, including transitive ones, but not beyond
     /// `http.request_timeout_ms`. [`Sent::settled`] says whether they have finished.
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.wait = Some(timeout);
@@ -152,7 +152,7 @@ pub(super) async fn submit(
     client.run(sent).await.map_err(Error::new)
 }
 
-/// The position of a command and, if it has an outcome, those of all its steps.
+/// The command's position, plus its effects' positions if their outcome is known.
 pub(super) fn positions_of(accepted: &Accepted, settlement: &Settlement) -> Positions {
     let mut positions = Positions::from(accepted.position);
     if let Settlement::Settled(Some(saga)) = settlement {
@@ -163,7 +163,7 @@ pub(super) fn positions_of(accepted: &Accepted, settlement: &Settlement) -> Posi
     positions
 }
 
-/// A rejection that this build cannot read, as from a newer leader, stays a problem with its code.
+/// Decodes a typed error. An unknown rejection, say from a newer leader, becomes an untyped error with its code.
 fn decode_refusal<A: Aggregate>(answer: Answer) -> SendError<A>
 where
     A::Rejection: DeserializeOwned,
@@ -189,7 +189,7 @@ pub(super) fn rejection_forms(code: &str, fields: &Map<String, Value>) -> Vec<Va
     forms
 }
 
-/// The rejection of the first form that fits.
+/// Decodes the first of `forms` that deserializes as `R`.
 pub(super) fn decode_rejection<R: DeserializeOwned>(forms: &[Value]) -> Option<R> {
     forms.iter().find_map(|form| R::deserialize(form).ok())
 }
@@ -202,7 +202,7 @@ pub(super) fn decode_event<A: Aggregate>(event: &EventView) -> Result<A::Event, 
         .map_err(|mismatch| Error::internal(UNREADABLE, &mismatch.detail))
 }
 
-/// The reply to a command that was accepted. A read takes it as `after(&sent)`.
+/// The reply to an accepted command. Pass it to a read with `after(&sent)`.
 #[derive(Debug)]
 pub struct Sent<A> {
     accepted: Accepted,
@@ -220,7 +220,7 @@ pub struct Outcome {
     pub sequence_number: u64,
     /// The types of the events that the effects have stored in this aggregate.
     pub events: Vec<String>,
-    /// The codes with which any step was rejected, each once.
+    /// The distinct rejection codes of the effects.
     pub rejections: Vec<String>,
 }
 
@@ -272,25 +272,25 @@ impl<A: Aggregate> Sent<A> {
     /// The events that the command stored, in order.
     ///
     /// # Errors
-    /// When this build cannot decode another build's events, or the reply was stored for an HTTP request that did not
-    /// ask for event data. The events are still stored.
+    /// When this binary cannot decode another binary's events, or the reply was stored for an HTTP request that did
+    /// not ask for event data. The events are still stored.
     pub fn events(&self) -> Result<Vec<A::Event>, Error> {
         self.accepted.events.iter().map(decode_event::<A>).collect()
     }
 
-    /// Whether all effects finished within [`wait`](SendCommand::wait). Without it, `false`.
+    /// Whether all effects finished within [`wait`](SendCommand::wait). `false` if `wait` was not called.
     #[must_use]
     pub fn settled(&self) -> bool {
         self.settled
     }
 
-    /// How the effects ended. `None` if they are not settled, or a step's shard is led by an older build.
+    /// How the effects ended. `None` if they are unfinished, or one ran on a leader with an older release.
     #[must_use]
     pub fn outcome(&self) -> Option<&Outcome> {
         self.outcome.as_ref()
     }
 
-    /// The position of the command and, with an outcome, those of all its steps.
+    /// The command's position, plus its effects' positions if `outcome` is `Some`.
     #[must_use]
     pub fn positions(&self) -> Positions {
         self.positions.clone()

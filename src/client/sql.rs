@@ -135,7 +135,7 @@ parameters!(i64 => Integer, i32 => Integer, u32 => Integer, u16 => Integer);
 
 impl From<u64> for Parameter {
     fn from(value: u64) -> Self {
-        // Above `i64::MAX`, a float still compares as greater.
+        // Values above `i64::MAX` become floats, which still compare greater than any SQL integer.
         Self(i64::try_from(value).map_or(SqlValue::Float(value as f64), SqlValue::Integer))
     }
 }

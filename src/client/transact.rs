@@ -106,7 +106,7 @@ async fn submit(client: &Client, draft: Result<Draft, Error>) -> Result<Transact
     client.run(sent).await.map_err(Error::new)
 }
 
-/// A transaction's rejection that this build cannot decode, as from a newer leader, stays a problem with its code.
+/// Decodes a typed error. An unknown rejection, say from a newer leader, becomes an untyped error with its code.
 fn decode_refusal<T: Transaction>(answer: TransactionAnswer) -> TransactError<T>
 where
     T::Rejection: DeserializeOwned,
@@ -134,7 +134,7 @@ where
     }
 }
 
-/// The reply to a transaction that was accepted. A read takes it as `after(&transacted)`.
+/// The reply to an accepted transaction. Pass it to a read with `after(&transacted)`.
 #[derive(Debug)]
 pub struct Transacted {
     position: Position,
@@ -160,8 +160,8 @@ impl Transacted {
     /// The events that the transaction stored in a participant, in order.
     ///
     /// # Errors
-    /// When this build cannot decode another build's events, or they were too large to forward. The events are still
-    /// stored.
+    /// When this binary cannot decode another binary's events, or they were too large to forward. The events are
+    /// still stored.
     pub fn events<A: Aggregate>(&self, id: &str) -> Result<Vec<A::Event>, Error> {
         let mut events = Vec::new();
         for result in self.results_of(A::TYPE, id) {
@@ -172,7 +172,7 @@ impl Transacted {
         Ok(events)
     }
 
-    /// The position that covers all of its events.
+    /// The position that covers all the transaction's events.
     #[must_use]
     pub fn positions(&self) -> Positions {
         self.position.into()
@@ -189,16 +189,16 @@ impl Transacted {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactError<T: Transaction> {
-    /// Its own rules rejected it.
+    /// The transaction's own rules rejected it.
     #[error("{0}")]
     Rejected(T::Rejection),
     /// A participant rejected one of its commands.
     #[error(transparent)]
     Participant(ParticipantRejection),
-    /// It failed, and nothing was stored.
+    /// The transaction failed, and nothing was stored.
     #[error(transparent)]
     NotApplied(Error),
-    /// All of it is stored or none. A retry with the same idempotency key finds out.
+    /// The transaction may have been stored, atomically. Retry with the same idempotency key to find out.
     #[error(transparent)]
     Unknown(Error),
 }
@@ -240,7 +240,7 @@ pub struct ParticipantRejection {
 }
 
 impl ParticipantRejection {
-    /// Which of the transaction's commands it was, from 0.
+    /// The rejected command's zero-based index in the transaction.
     #[must_use]
     pub fn index(&self) -> usize {
         self.index
@@ -258,7 +258,7 @@ impl ParticipantRejection {
         self.stream.id()
     }
 
-    /// The rejection; `None` if the participant is no `A`, or this build's `A` has no such rejection.
+    /// The typed rejection. `None` if the participant is not an `A`, or the rejection cannot be decoded.
     #[must_use]
     pub fn rejection<A: Aggregate>(&self) -> Option<A::Rejection>
     where

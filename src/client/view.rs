@@ -1,4 +1,4 @@
-//! Queries of one view. They are the queries of the HTTP API, whose read side checks them.
+//! Queries of one view, built and validated as HTTP API queries.
 
 pub(super) mod report;
 
@@ -14,8 +14,8 @@ use serde_json::{Map, Value};
 
 use super::{Client, Error, Positions};
 
-/// A query of one view, which [`page`](Self::page) or [`row`](Self::row) runs. All of its conditions
-/// must hold. Values are always data, whatever characters they have.
+/// A query of one view, run by [`page`](Self::page) or [`row`](Self::row). All of its conditions must hold. Values
+/// need no escaping.
 #[derive(Debug, Clone)]
 #[must_use = "a query runs only when `page` or `row` is awaited"]
 pub struct ViewQuery<'a> {
@@ -96,7 +96,7 @@ impl<'a> ViewQuery<'a> {
             self.matches_nothing = true;
             return self.is_null(column).is_not_null(column);
         }
-        // Members of every release know `[in]`.
+        // Prefer `[in]`, which older members also support. It cannot carry values with commas.
         if !values.iter().any(|value| value.contains(',')) {
             return self.filter(column, "in", &values.join(","));
         }
@@ -177,7 +177,7 @@ impl<'a> ViewQuery<'a> {
         self.append("page[with]", &link)
     }
 
-    /// Waits until the view reflects these writes, usually `&sent`. It may be called for several.
+    /// Waits until the view reflects these writes, usually `&sent`. Repeated calls accumulate.
     pub fn after(mut self, writes: impl Into<Positions>) -> Self {
         self.after.include(writes);
         self
@@ -197,11 +197,11 @@ impl<'a> ViewQuery<'a> {
         self
     }
 
-    /// Reads all matching rows as CSV with a header line, or one page of them with a `limit`. A text gains a `'`
-    /// wherever a spreadsheet could see a formula.
+    /// Reads all matching rows, or one page with a `limit`, as CSV with a header line. Text that a spreadsheet could
+    /// read as a formula is escaped with `'`.
     ///
     /// # Errors
-    /// As [`page`](Self::page), and beyond 32 MiB.
+    /// As [`page`](Self::page), or when the result exceeds 32 MiB.
     pub async fn csv(self) -> Result<String, Error> {
         self.fetch_as("text/csv").await
     }
@@ -214,7 +214,7 @@ impl<'a> ViewQuery<'a> {
         self.fetch_as("text/csv; form=spreadsheet").await
     }
 
-    /// Like [`csv`](Self::csv), with every value unchanged. It is for programs: a spreadsheet would run its formulas.
+    /// Like [`csv`](Self::csv), but formulas are not escaped, so the output is unsafe in a spreadsheet.
     ///
     /// # Errors
     /// As [`csv`](Self::csv).

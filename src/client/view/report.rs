@@ -1,4 +1,4 @@
-//! Groupings and walks of a view.
+//! Group-by queries and graph traversals (walks) over a view.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -15,7 +15,7 @@ use super::{Error, ViewQuery, unfit};
 pub enum Bucket {
     /// A minute.
     Minute,
-    /// An hour. One that the clock repeats gives two buckets.
+    /// An hour. When clocks go back, the repeated hour gets its own bucket.
     Hour,
     /// A calendar day.
     Day,
@@ -33,7 +33,7 @@ pub enum Bucket {
 pub struct Grouping(Vec<(&'static str, String)>);
 
 impl Grouping {
-    /// Groups by a column, or by the items of a list. Up to three columns go together.
+    /// Groups by a column, or by a list column's items. Up to three columns can be combined.
     pub fn by(self, column: &str) -> Self {
         self.with("group[by]", column.to_owned())
     }
@@ -113,7 +113,7 @@ pub struct Group<B> {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[non_exhaustive]
 pub struct Walk<T> {
-    /// By depth, and then by key.
+    /// The edges reached, sorted by depth and then key.
     #[serde(rename = "rows")]
     pub edges: Vec<Edge<T>>,
     /// Whether the limit, or the greatest depth of 32, has left edges out.
@@ -129,7 +129,7 @@ pub struct Edge<T> {
     /// 1 for edges leaving the start node.
     #[serde(rename = "_depth")]
     pub depth: u32,
-    /// Its columns.
+    /// The row's columns.
     #[serde(flatten)]
     pub row: T,
 }
@@ -140,7 +140,7 @@ pub struct Edge<T> {
 pub struct ViewLag {
     /// Committed events that are not in the rows yet.
     pub events: u64,
-    /// The age of the oldest of them.
+    /// The age of the oldest unapplied event.
     pub seconds: f64,
     /// Aggregates whose newest events the rows lack, because a handler has failed.
     pub dead_letters: u64,
@@ -163,8 +163,8 @@ impl ViewQuery<'_> {
         serde_json::from_slice(&query.fetch(None).await?).map_err(unfit)
     }
 
-    /// Follows the matching rows as edges from the first column to the second, for 1 to 32 hops. The first column is
-    /// the key, or begins an index.
+    /// Traverses matching rows as edges from column `edge[0]` to `edge[1]`, for 1 to 32 hops. `edge[0]` must be the
+    /// key or an index's first column.
     ///
     /// # Errors
     /// As [`page`](Self::page).
