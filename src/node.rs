@@ -58,7 +58,7 @@ use self::read_side::runner::ReadSide;
 use self::shapes::{Held, ShapeCheck};
 use crate::client::Client;
 
-/// The end of the grace period, at most a quarter, is reserved for the last responses, closing and flushing.
+/// Time reserved for final responses and flushing, capped at a quarter of the grace period.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for the raft groups to end.
 const GROUP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -85,7 +85,7 @@ pub struct Node {
     journal: Journal,
     grace: Duration,
     linger: Duration,
-    /// Keeps the event translations installed.
+    /// Keeps the translations of stored event shapes installed while the node runs.
     _shapes: Arc<ShapeCheck>,
     /// Failures of the checks that continue after startup.
     refusals: mpsc::UnboundedReceiver<NodeFailure>,
@@ -122,8 +122,8 @@ impl Node {
         &self.manager
     }
 
-    /// The views in this node's default store; `None` when it has none. A deployment of a module may add the first.
-    /// [`Self::client`] reads those of any store.
+    /// The views in this node's default store, or `None` until it has any. Deploying a module may add some.
+    /// [`Self::client`] can query every store.
     #[must_use]
     pub fn views(&self) -> Option<&Views> {
         self.read_side.views()
@@ -163,8 +163,8 @@ impl Node {
     /// before the grace period ends; a command then has an unknown outcome, as after a crash.
     ///
     /// # Errors
-    /// [`NodeError::Unfinished`] when requests were still in flight at the end of the period.
-    /// [`NodeError::Runtime`] around a [`TaskPanic`] when a background task has panicked.
+    /// [`NodeError::Unfinished`] when requests were still in flight after the grace period. [`NodeError::Runtime`]
+    /// wrapping a [`TaskPanic`] when a background task has panicked.
     pub async fn shutdown(self) -> Result<(), NodeError> {
         Ok(self.stop().await?)
     }
@@ -178,8 +178,8 @@ impl Node {
         let stopped = self.outbox.stop_delivery();
         let _late = tokio::time::timeout(CLOSE_TIMEOUT.min(self.grace / 4), stopped).await;
         if self.router.has_peers() {
-            // Keep admitting requests: no other node can serve them until it leads. Reserve some time for those in
-            // flight.
+            // Keep admitting requests until leadership has moved, since no other node can serve them yet. Reserve
+            // time for in-flight requests.
             let until = deadline - self.linger.min(self.grace / 4);
             let drained = tokio::time::timeout_at(until, self.manager.drain_to_stop()).await;
             match drained {
@@ -237,7 +237,7 @@ impl Node {
             .await
             .is_err()
         {
-            // For example, saving a vote on a full disk. Closing the journal stops the group too.
+            // A group may be stuck saving its vote on a full disk. Closing the journal stops it.
             tracing::warn!("abandoning a raft group that is blocked on the disk");
         }
         for shard in &self.shards {

@@ -59,9 +59,9 @@ pub struct NodeBuilder {
     /// Boxed to keep the future of [`Self::start`] small.
     pub(crate) extra: Box<ExtraSettings>,
     settings_file: Option<Box<SettingsFile>>,
-    /// The warnings of `check-config`, for the doctor.
+    /// The `check-config` warnings, reported by `phalanx doctor`.
     pub(crate) settings_warnings: Vec<String>,
-    /// The hash of the token with which `phalanx dev` deploys under any policy.
+    /// Hash of the `phalanx dev` token, which may deploy regardless of the policy.
     deployer: Option<[u8; 32]>,
 }
 
@@ -69,8 +69,7 @@ impl NodeBuilder {
     /// Adds an aggregate type.
     #[must_use]
     pub fn aggregate<A: Aggregate>(mut self) -> Self {
-        // The type's counters bind to whatever recorder there is now. A failure is reported when the
-        // node starts.
+        // Install the metrics recorder before the type's counters bind to it. Failures are reported at startup.
         let _reported_later = metrics::install();
         if let Err(error) = self.types.register::<A>() {
             self.refused.get_or_insert(error);
@@ -102,8 +101,8 @@ impl NodeBuilder {
 
     /// Adds the handler that runs for each [`Effects::call`] with a `C`, on the leader of the caller's shard.
     ///
-    /// It runs at least once, so pass [`Attempt::key`] to the provider. An error other than
-    /// [`CallError::rejected`], a timeout and a panic are retried. `[calls.NAME]` sets its limits.
+    /// The handler runs at least once, so pass [`Attempt::key`] to the provider. Timeouts, panics and errors
+    /// other than [`CallError::rejected`] are retried. `[calls.NAME]` sets its limits.
     #[must_use]
     pub fn call<C, F>(mut self, handler: impl Fn(C, Attempt) -> F + Send + Sync + 'static) -> Self
     where
@@ -116,7 +115,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Checks the handlers of calls, and that each section of `extra.calls` has one.
+    /// Checks that call handlers registered successfully, and that each `[calls.NAME]` section has a handler.
     pub(crate) fn check_calls(&self, extra: &ExtraSettings) -> Result<(), CallSetupError> {
         match &self.refused_call {
             Some(error) => Err(error.clone()),
@@ -124,9 +123,9 @@ impl NodeBuilder {
         }
     }
 
-    /// Refuses a client's command that violates its JSON Schema, such as `#[schemars(range(max = 99))]`, with
-    /// 400 and a pointer. It holds for all types and transactions, added before or after. Effects are not
-    /// checked, and a retry still gets its stored reply.
+    /// Validates client commands against their JSON Schema, such as `#[schemars(range(max = 99))]`. Violations
+    /// get 400 with a JSON pointer. Applies to all types and transactions, whenever they are added. Effects are
+    /// not checked, and a retry still gets its stored reply.
     #[must_use]
     pub fn validate_commands(mut self) -> Self {
         self.validates_commands = true;
@@ -169,15 +168,15 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the keys that [`Settings`](crate::settings::Settings) has no field for; the node does not start with
-    /// invalid ones. [`cli::run`](crate::cli::run) replaces them with those of the file and the environment.
+    /// Supplies the settings that [`Settings`](crate::settings::Settings) has no field for. They are validated
+    /// at startup. [`cli::run`](crate::cli::run) overwrites them from the settings file and the environment.
     #[must_use]
     pub fn extra_settings(mut self, extra: ExtraSettings) -> Self {
         *self.extra = extra;
         self
     }
 
-    /// Takes the extra settings of a file, which [`Self::run`] reloads on SIGHUP.
+    /// Uses the file's extra settings, and remembers the file for [`Self::run`] to reload on SIGHUP.
     pub(crate) fn settings_file(mut self, file: SettingsFile) -> Self {
         *self.extra = file.loaded.extra.clone();
         self.settings_file = Some(Box::new(file));
@@ -201,7 +200,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Leaves the samples out if modules have taken one of their types' names.
+    /// Disables the samples if a module's type has the same name as a sample type.
     pub(crate) fn yielding_samples_to<'a>(
         mut self,
         mut types: impl Iterator<Item = &'a str>,
@@ -262,7 +261,7 @@ impl NodeBuilder {
     /// Adds the samples and validates all registrations.
     fn checked(mut self) -> Result<Self, NodeFailure> {
         self = self.with_samples();
-        // Earlier releases left this name to applications.
+        // Earlier releases had no such sample, so an application may already use its name.
         if self.has_samples && self.publications.get(Erasures::NAME).is_none() {
             self = self.publication::<Erasures>();
         }

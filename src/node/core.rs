@@ -127,8 +127,8 @@ impl Core {
         Ok(core)
     }
 
-    /// As [`Self::start`], but the caller starts the purges, which need its views and backup. `guard` can veto
-    /// bootstrapping a cluster.
+    /// Like [`Self::start`], but leaves the purge tasks to the caller, which has the views and backup they need.
+    /// `guard` can veto bootstrapping a cluster.
     pub(super) async fn start_guarded(
         settings: &Settings,
         extra: &ExtraSettings,
@@ -158,8 +158,8 @@ impl Core {
         let (consent, consented) = watch::channel(alone && guard.is_none());
         if !alone {
             deps.journal.gate_formats();
-            // Starting a group reads old entries before its voters are known. Damage there should refuse the shard,
-            // not fail the node's start.
+            // A starting Raft group reads old entries before it knows its voters. Assume other replicas exist, so
+            // that damage disables only that shard instead of failing startup.
             for shard in 0..settings.cluster.shards {
                 deps.journal.set_replaceable(shard, true);
             }
@@ -346,7 +346,7 @@ fn spawn_cluster_tasks(
         extra.cluster.leader_zones.clone(),
     );
     vec![
-        // Both persist the membership. As separate tasks, they could block two threads on the disk.
+        // One task for both: each persists the membership, so a slow disk could otherwise block two threads.
         tasks.spawn(
             "membership",
             join(manager().ping(lease, key_lifetime), follow).map(drop),
@@ -362,7 +362,7 @@ fn spawn_cluster_tasks(
 
 fn query_limits(settings: &Settings) -> QueryLimits {
     QueryLimits {
-        // Leave half for other calls on the same lane.
+        // Leave half for other RPCs on the same connection.
         at_once: settings.transport.max_calls_in_flight / 2,
         // Leave room for the message envelope.
         answer_bytes: settings.transport.max_message_bytes.saturating_sub(1024),
@@ -439,7 +439,7 @@ fn check_no_replicas(settings: &Settings, deps: &CoreDeps) -> Result<(), NodeErr
         return refused("this node bootstrapped the cluster".to_owned());
     }
     for shard in 0..settings.cluster.shards {
-        // An unreadable log may be a replica.
+        // Treat an unreadable log as a replica, to be safe.
         if !matches!(deps.journal.log_bounds(shard), Ok(None)) {
             return refused(format!("its data directory holds entries of shard {shard}"));
         }
@@ -452,9 +452,8 @@ const DAMAGED_REPLICAS: &str = "phalanx_damaged_replicas";
 /// How often to poll for damage that reads have found.
 const HEALTH_CHECK_INTERVAL: Duration = GRANULARITY;
 
-/// Refuses shards whose storage is found damaged at run time, so that they serve nothing and `/readyz` reports it. A
-/// group keeps running while it is one of several voters, since the quorum may need it. Also updates the in-flight
-/// gauge.
+/// Takes shards with damaged storage out of service, which `/readyz` reports. Their Raft group keeps running if this
+/// node is one of several voters, since the quorum may need it. Also updates the in-flight gauge.
 async fn watch_health(
     journal: Journal,
     services: Arc<Services>,
@@ -479,7 +478,7 @@ async fn watch_health(
                 tracing::error!(shard = handle.shard(), %error, "the shard is refused");
                 handle.refuse(error.to_string());
             }
-            // Shut down before removing: an unlisted group must have stopped.
+            // Shut down first: other code assumes that a group missing from `groups` has stopped.
             if let Some(group) = groups.get(handle.shard())
                 && !group.is_one_of_several_voters()
             {

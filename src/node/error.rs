@@ -48,7 +48,7 @@ pub enum NodeError {
         #[source]
         source: std::io::Error,
     },
-    /// The incarnations of other members, noted in the data directory, cannot be read.
+    /// The stored ids of other members' data directories cannot be read.
     #[error("failed to read the known members: {0}")]
     KnownMembers(#[source] std::io::Error),
     /// A joining node knows no member, and would wait for ever because it refuses unknown peers.
@@ -57,7 +57,8 @@ pub enum NodeError {
          at least one in [[cluster.peers]]"
     )]
     NobodyToJoin,
-    /// A joining node holds its own cluster. It would pass for a member while writing a separate history.
+    /// A joining node's data belongs to its own cluster. It would appear to be a member while writing a
+    /// separate history.
     #[error(
         "cluster.bootstrap = false makes this node wait to be added to a cluster, but it was started alone \
          before and its data directory holds a cluster of its own. To join its peers, name an empty directory in \
@@ -90,7 +91,7 @@ pub enum NodeError {
     Shard {
         /// The shard.
         shard: u32,
-        /// Why.
+        /// The cause.
         reason: String,
     },
     /// Two processes run on copies of one data directory.
@@ -109,13 +110,13 @@ pub enum NodeError {
          cluster leave) and start a new one under a new node.id, or give it the role back"
     )]
     HoldsCopies {
-        /// What was found.
+        /// The evidence that it holds replicas.
         what: String,
     },
     /// The grace period was too short.
     #[error("{count} requests were still in flight after node.shutdown_grace_ms")]
     Unfinished {
-        /// How many.
+        /// The number of unfinished requests.
         count: usize,
     },
 }
@@ -152,7 +153,7 @@ pub(crate) enum NodeFailure {
     Backup(#[from] BackupError),
     #[error(transparent)]
     Standby(#[from] StandbyError),
-    /// `address` is the port that the policy was to protect.
+    /// Authentication could not be set up for the listener at `address`.
     #[error("{source}")]
     Auth {
         address: SocketAddr,

@@ -1,8 +1,7 @@
-//! Moves a member to a newer data format once every other member has been seen on a release that reads it.
+//! Upgrades this node's data format once every other member is known to support the new one.
 //!
-//! Each member decides for itself, so nothing is written that an older member would have to read. A member
-//! that misses the moment follows when it receives the first record in the new format. From then on it
-//! refuses older peers.
+//! Each member decides locally, so older members never have to read a record of the decision. A member
+//! also upgrades when it receives a record in the new format. After upgrading, it refuses older peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +32,7 @@ pub(super) async fn watch(
         let Some(heard) = member_cache.heard() else {
             continue;
         };
-        // A node that was added and never started holds no data, and is refused if it is older.
+        // Skip members that were added but never started: they hold no data, and are refused if too old.
         let others = heard.members.nodes.keys();
         let others =
             others.filter(|id| **id != member_cache.me() && !heard.members.is_silent(**id));

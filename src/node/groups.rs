@@ -31,7 +31,7 @@ const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(2);
 const SLOW_SYNC_WARNING: &str = "a disk sync is hanging: this node acknowledges no writes meanwhile, so the cluster \
     may not tolerate another node failure; check the device and the kernel log";
 
-/// Every shard of this node. A shard may lack a group while its storage is refused.
+/// This node's shards. A shard with unusable storage may have no Raft group.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeGroups {
     shards: Arc<[ShardHandle]>,
@@ -64,7 +64,7 @@ impl NodeGroups {
         let shard = handle.shard();
         let group = self.groups.get(shard);
         let known = self.leaders.known(shard);
-        // A group without a replica has stale state.
+        // If this node holds no replica, its Raft group's state is stale.
         match group.filter(|group| group.has_replica()) {
             Some(group) => {
                 let mut view = group.view(handle);
@@ -97,8 +97,8 @@ impl NodeGroups {
     /// Tracks leaders without a quorum, replicas that have caught up or stalled, and disk stalls, and updates the
     /// gauges, until aborted.
     ///
-    /// A leader that no quorum has answered for `quorum_timeout` is cut off, since new requests would wait for ever.
-    /// Its pending requests are later abandoned, to free their in-flight slots.
+    /// A leader without a quorum's response for `quorum_timeout` is marked as cut off, since new requests would wait
+    /// for ever. Its pending requests are later abandoned, to free their in-flight slots.
     pub(super) async fn watch(self, quorum_timeout: Duration) {
         let mut rounds = AlignedInterval::every(MONITOR_INTERVAL);
         let mut lags = Lags::default();
@@ -122,7 +122,7 @@ impl NodeGroups {
                     *disk_stall = DiskStall::default();
                     continue;
                 };
-                // The flag only covers the catch-up after startup.
+                // `is_behind` only tracks the catch-up after startup.
                 if self.leaders.is_behind(handle.shard()) && group.has_caught_up() {
                     self.leaders.set_behind(handle.shard(), false);
                 }
@@ -154,8 +154,8 @@ impl NodeGroups {
     }
 }
 
-/// Counts the rounds for which an entry committed by this leader stays unsynced locally. If all disks stall, nothing
-/// commits, and no other leader would do better.
+/// Counts the rounds for which an entry committed by this leader stays unsynced locally. Uncommitted entries are
+/// ignored: if all disks stall, another leader would not help.
 #[derive(Debug, Clone, Default)]
 struct DiskStall {
     index: Option<u64>,

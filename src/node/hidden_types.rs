@@ -38,7 +38,8 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
 mod tests {
     use super::*;
 
-    /// A standby fails at a type that is neither in `MOVED_TYPES` nor local by the backup's `rewrite::place`.
+    /// The backup's `rewrite::place` must copy each hidden type (`MOVED_TYPES`) or treat it as local.
+    /// Otherwise standbys fail.
     #[test]
     fn a_standby_has_a_rule_for_every_hidden_type() {
         let mut types = TypeRegistry::default();

@@ -6,7 +6,7 @@
 use phalanx_base::settings::Settings;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// One socket per lane and direction.
+/// Three sockets in each direction.
 const FILES_PER_MEMBER: u64 = 6;
 const FILES_FOR_UNAUTHENTICATED: u64 = 384;
 /// Reserve for at least this many members, since more may join.

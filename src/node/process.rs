@@ -1,5 +1,5 @@
-//! What a node does when it owns its process, as under [`super::NodeBuilder::run`]: it waits for the machine,
-//! reports to systemd, and follows signals.
+//! Process-level concerns of [`super::NodeBuilder::run`]: waiting for mounts and addresses, notifying
+//! systemd, and handling signals.
 
 pub(super) mod clock;
 pub(super) mod notify;

@@ -35,7 +35,7 @@ const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct ReadSideDeps {
     pub(crate) config: StoreConfig,
     pub(crate) journal: Journal,
-    /// What all stores have in common.
+    /// Options shared by all view stores.
     pub(crate) node: NodeOptions,
     pub(crate) router: Router,
     pub(crate) cluster_feed: ClusterFeed,

@@ -82,7 +82,7 @@ pub(crate) struct Choice {
     /// The node whose data directory holds the replica.
     pub(crate) node: NodeId,
     pub(crate) replica: ReplicaSummary,
-    /// No surviving directory voted in the shard, so its log may be far behind.
+    /// No survivor was a voter of this shard, so the log may be far behind.
     pub(crate) is_stale: bool,
     /// The replica opens, but a full read failed.
     pub(crate) is_damaged: bool,
@@ -94,9 +94,9 @@ pub(crate) struct Choice {
 #[derive(Debug)]
 pub(crate) struct Recovery {
     pub(crate) node: NodeId,
-    /// By shard.
+    /// The chosen replica of each shard.
     pub(crate) choices: Vec<Choice>,
-    /// The members that are given up.
+    /// The members to remove permanently.
     pub(crate) lost: BTreeSet<NodeId>,
     data_dir: PathBuf,
     journal: Journal,
@@ -129,7 +129,7 @@ impl Recovery {
         }
         ballast::release_if_needed(data_dir);
         let options = JournalOptions {
-            // No peer is left to replace a database that is set aside.
+            // Never set a damaged database aside: no peer is left to rebuild it from.
             is_replicated: false,
             ..journal_options(settings)
         };
@@ -159,8 +159,8 @@ impl Recovery {
         }
     }
 
-    /// Seals and registrations belong to the old timeline. A replica that has its promotion also has the whole copy
-    /// before it, so its predecessors stay valid.
+    /// Rejects sealed and standby replicas: seals and standby registrations are tied to the old timeline. A
+    /// promoted replica holds all the data copied before its promotion, so its predecessor timelines stay valid.
     fn require_serving(&self) -> Result<(), RecoveryError> {
         let may_be_standby = self.timeline()? >= Some(STANDBY_GAP);
         for (shard, Choice { replica, .. }) in (0..).zip(&self.choices) {
@@ -196,8 +196,8 @@ impl Recovery {
         }
     }
 
-    /// The readable replicas of a shard, the local one last. If there is a choice, each is read through, so
-    /// that no good one is discarded for a damaged one.
+    /// A shard's readable replicas, the local one last. If there are several, each is read in full, so a damaged
+    /// replica cannot displace an intact one.
     fn candidates(&self, shard: ShardId, progress: &mut dyn FnMut(f64)) -> Vec<Choice> {
         let mut inspect = |node: NodeId, journal: &Journal, reads_all: bool| {
             let found = recovery::inspect(journal, shard, reads_all, progress);
@@ -225,8 +225,8 @@ impl Recovery {
         all
     }
 
-    /// The replicas' timeline; `None` if an interrupted recovery has already left it, or for a drill, which has no
-    /// backup to compare with.
+    /// The replicas' timeline. `None` if an interrupted recovery already started a new one, or after
+    /// `restore --drill`, which writes no backup.
     pub(crate) fn timeline(&self) -> Result<Option<u64>, RecoveryError> {
         if MembershipCache::is_isolated(&self.data_dir) {
             return Ok(None);
@@ -287,7 +287,7 @@ impl Recovery {
     }
 }
 
-/// The longest intact log that is at least as long as some voter's. The last wins a tie.
+/// Picks the longest intact log among those at least as long as some voter's. Ties go to the last candidate.
 fn best(mut candidates: Vec<Choice>) -> Option<Choice> {
     let voters = candidates.iter().filter(|choice| !choice.is_stale);
     if let Some(shortest) = voters.map(|choice| choice.replica.end).min() {

@@ -46,11 +46,11 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(3600);
 /// The progress of a replica's repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Waiting for removal from its group, and for the backoff.
+    /// Waiting to be removed from the Raft group, and for the backoff.
     Waiting,
-    /// Discarded, with no group yet.
+    /// Discarded; no new Raft group has started yet.
     Empty,
-    /// Its new group has received no entries.
+    /// The new Raft group has received no entries.
     Blank,
     /// Catching up as a learner.
     Learning,
@@ -157,7 +157,7 @@ impl Repair {
         self.tasks.spawn(Tasks::current().supervise(name, task));
     }
 
-    /// Finds replicas that are damaged, refused, and without a group.
+    /// Finds damaged replicas that are out of service and whose Raft group has stopped.
     fn find_damaged(&mut self) {
         let now = Instant::now();
         for handle in &self.shards {
@@ -216,7 +216,7 @@ impl Repair {
                         shard,
                         leader = node,
                         term,
-                        "discarded the damaged replica; its group no longer counted it"
+                        "discarded the damaged replica; it had been removed from its Raft group"
                     );
                     self.set_stage(shard, Stage::Empty);
                 }
@@ -254,7 +254,7 @@ impl Repair {
         }
     }
 
-    /// Starts the group of a shard that has none. Returns whether it runs.
+    /// Starts a shard's missing Raft group. Returns whether that succeeded.
     async fn start_group(&mut self, shard: ShardId) -> bool {
         let Some(handle) = handle_of(&self.shards, shard).cloned() else {
             return false;
@@ -269,7 +269,7 @@ impl Repair {
                 true
             }
             Err(reason) => {
-                tracing::error!(shard, %reason, "failed to start a new group");
+                tracing::error!(shard, %reason, "failed to start a new Raft group");
                 false
             }
         }

@@ -53,7 +53,8 @@ impl Routing {
             .into_iter()
             .map(|group| tasks.spawn("leader-report", group.report(Arc::clone(&leaders))))
             .collect();
-        // Followers answer every heartbeat. A leader waits for them as long as they wait for it.
+        // Followers answer every heartbeat, so the leader can use their election timeout to detect
+        // a lost quorum.
         let quorum_timeout = Duration::from_millis(settings.raft.election_timeout_max_ms);
         let router = if members::is_alone(settings, &member_cache) {
             // There are no peer clocks to wait for.

@@ -1,9 +1,9 @@
-//! Keeps a node from reading events in other shapes than they were stored in.
+//! Prevents a node from decoding events with a different shape (fields and types) than they were stored with.
 //!
-//! The shape catalog is in the cluster's `log`, and each node caches it in a `file`. A build whose shapes are cached
-//! serves at once. Any other waits until the catalog admits it.
+//! The shape catalog is replicated (`log`) and cached on each node (`file`). A node serves at once if its binary's
+//! shapes are cached. Otherwise it first checks them against the replicated catalog.
 //!
-//! Invariant: once a catalog exists, a build's shapes are in it before that build stores an event.
+//! Invariant: once a catalog exists, a binary's shapes are recorded in it before that binary stores an event.
 
 mod file;
 mod held;
@@ -33,11 +33,11 @@ use phalanx_net::rpc::peers::Peers;
 
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
-/// The data format in which the catalog may be in the log.
+/// The first data format that can store the catalog in the log.
 const FORMAT_WITH_LOG: u32 = 3;
 const WAITING: &str = "this build's event shapes have yet to be compared with the cluster's";
 
-/// Why a build must not read the stored events.
+/// Why this binary must not read the stored events.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ShapeFailure {
     #[error(transparent)]
@@ -54,11 +54,11 @@ pub(crate) enum ShapeFailure {
     Overtaken,
 }
 
-/// One node's comparison of its build with the catalog.
+/// Checks this binary's event shapes against the catalog.
 #[derive(Debug)]
 pub(super) struct ShapeCheck {
     data_dir: PathBuf,
-    /// What the file held at the start.
+    /// The catalog read from the cache file at startup.
     cached: Catalog,
     /// Whether the replicated catalog must be checked.
     is_shared: bool,
@@ -67,10 +67,10 @@ pub(super) struct ShapeCheck {
 }
 
 impl ShapeCheck {
-    /// Compares the build with the cached catalog, and holds its types back if that is inconclusive.
+    /// Checks this binary's shapes against the cached catalog. If that is inconclusive, blocks its aggregate types.
     ///
-    /// A node without peers or a backup needs nothing but its file, as long as its events need no translation.
-    /// That leaves its positions and its data format as they are.
+    /// A node without peers or a backup uses only the file, unless its events need translation. This avoids a log
+    /// write, which would change its positions and data format.
     pub(super) fn begin(
         settings: &Settings,
         shapes: &Shapes,
@@ -102,8 +102,8 @@ impl ShapeCheck {
         Ok(Arc::new(check))
     }
 
-    /// Records the build's shapes in the cluster's catalog; a standby waits until it has copied them. After a failure
-    /// the types stay held back.
+    /// Records this binary's shapes in the cluster's catalog; a standby waits to copy them from its source. On
+    /// failure, the aggregate types stay blocked.
     pub(super) async fn run(
         self: Arc<Self>,
         router: Router,
@@ -117,7 +117,7 @@ impl ShapeCheck {
             return Ok(());
         }
         loop {
-            // Read before the catalog, which is then at least as new.
+            // Read the role first, so the catalog is at least as recent.
             let role = timeline.role();
             match self.attempt(&router, &journal, &*peers, &role).await {
                 Ok(Ok(())) => return Ok(()),
@@ -144,7 +144,7 @@ impl ShapeCheck {
     ) -> Result<Result<(), LogError>, ShapeFailure> {
         let is_older =
             |peer| peers.is_connected(peer) && peers.protocol(peer) < PROTOCOL_WITH_FORMAT_3;
-        // No catalog is recorded while an older member exists, and as leader it would not know the stream.
+        // Skip the read if a member is too old: no catalog exists yet, and an old leader would not know its stream.
         let has_older = !journal.accepts_format_3() && peers.peers().into_iter().any(is_older);
         let (sequence, recorded) = match has_older {
             true => (0, Catalog::default()),
@@ -158,7 +158,7 @@ impl ShapeCheck {
         known.extend(&self.cached);
         let is_standby = role.mode == Mode::Standby;
         let admitted = match shapes.admit(&known) {
-            // The copy may have reached only an early catalog of the source.
+            // The standby may not have copied its source's latest catalog yet.
             Err(_) if is_standby && !role.has_caught_up => return Ok(Err(LogError::NotCopied)),
             admitted => admitted?,
         };
@@ -169,7 +169,7 @@ impl ShapeCheck {
             false => (log::write(router, sequence, admitted.catalog()).await)
                 .inspect(|()| tracing::info!("recorded this build's event shapes")),
         };
-        // Without a catalog, events are stored as they always were, so nothing has to wait for one.
+        // If no catalog exists and events need no translation, the node can serve before recording one.
         let needs_none = sequence == 0 && admitted.is_native() && self.serving.lock().is_none();
         let may_serve = match &written {
             Ok(()) => true,
@@ -202,7 +202,7 @@ impl ShapeCheck {
     }
 }
 
-/// A stopped node's catalog: the one in its log, if it has that replica, extended by its file.
+/// Reads a stopped node's catalog, merging its log's version, if any, with its cache file.
 pub(crate) fn in_directory(
     data_dir: &Path,
     journal: &Journal,
@@ -230,7 +230,7 @@ pub(crate) fn in_damaged_directory(
     in_directory(data_dir, journal, shards).or_else(|_| Ok(file::read(data_dir)?))
 }
 
-/// Makes this process read events by a catalog, for a command that runs no node.
+/// Makes this process decode events using `catalog`, for offline commands.
 pub(crate) fn install(shapes: &Shapes, catalog: &Catalog) -> Result<Installed, ShapeFailure> {
     Ok(shapes.admit(catalog)?.install()?)
 }

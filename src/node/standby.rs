@@ -1,4 +1,5 @@
-//! Prepares the data directory of a standby, and tells the switch about the node's views, code and purges.
+//! Prepares a standby's data directory, and reports whether the node's views, code and purges allow a
+//! switchover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,8 @@ pub(super) struct Prepared {
     pub(super) may_be_standby: bool,
 }
 
-/// Opens the timeline and loads the role. The founder of a standby first registers it.
+/// Opens the timeline and loads the cluster's role. A node that bootstraps a standby first registers it in
+/// the source's backup.
 pub(super) async fn prepare(
     settings: &Settings,
     standby: &StandbySettings,
@@ -48,7 +50,8 @@ pub(super) async fn prepare(
             timeline::store(data_dir, start.into()).map_err(StandbyError::Directory)?;
             timeline = members::timeline(settings, journal)?;
         }
-        // The format gate needs the membership, which a shard stores only after its first record of format 5.
+        // Raise the format now. `format_gate` needs the membership, which a standby stores only after a
+        // format 5 record.
         journal.raise_format(5).map_err(StandbyError::Directory)?;
     }
     let may_be_standby = standby.is_on() && (is_blank || timeline.start() >= STANDBY_GAP);

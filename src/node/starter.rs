@@ -69,7 +69,7 @@ impl GroupStarter {
     /// bootstrap.
     ///
     /// # Errors
-    /// Why the shard is refused.
+    /// When the storage is damaged or the group fails to start.
     pub(super) async fn start(
         &self,
         shard: ShardId,

@@ -23,7 +23,7 @@ use crate::client::Client;
 
 pub(super) type AnyError = Box<dyn Error + Send + Sync>;
 type Factory = Box<dyn FnOnce(Client) -> Result<axum::Router, AnyError> + Send>;
-/// Hands `[app]` to the handler of a call.
+/// Passes the `[app]` settings to a call handler.
 type Configure = Box<dyn Fn(&AppSettings) -> Result<(), ApplicationError> + Send + Sync>;
 
 /// What the factory of [`NodeBuilder::routes`] may return: an [`axum::Router`], or a `Result` with one.
@@ -52,8 +52,8 @@ impl NodeBuilder {
     /// traces and shutdown. Under `[auth]`, a request needs a token with the permission `route:/shop`; the
     /// extractor [`Caller`](crate::Caller) says whose it is.
     ///
-    /// `build` runs once, when the node starts. The router's paths are relative to the prefix. The node does not
-    /// start if the prefix is malformed, taken or one of its own, such as `/v1`.
+    /// `build` runs once, at startup. The router's paths are relative to the prefix. Startup fails if the prefix is
+    /// malformed, duplicated or reserved, like `/v1`.
     #[must_use]
     pub fn routes<R: IntoRoutes>(
         self,
@@ -67,8 +67,8 @@ impl NodeBuilder {
         )
     }
 
-    /// Like [`Self::routes`], for routes that need no token. The application authenticates its callers, and
-    /// `Authorization` is its own to read.
+    /// Like [`Self::routes`], but needs no token. The node leaves authentication and the `Authorization` header to
+    /// the application.
     ///
     /// Without `[auth]`, the node then starts only on loopback: `/v1` would be as public as these routes.
     #[must_use]
@@ -83,8 +83,9 @@ impl NodeBuilder {
     /// Runs a task on every node, from when the node is first ready. After an error or a panic it is started
     /// again, with a pause that doubles from a second to a minute; `Ok(())` ends it.
     ///
-    /// When [`Stop`] is requested, it has half of `node.shutdown_grace_ms` to return. During a shutdown it may still
-    /// send commands. A task that a seal has stopped starts again after an unseal, whatever it returned.
+    /// When [`Stop`] is requested, the task has half of `node.shutdown_grace_ms` to return. It may still send
+    /// commands during shutdown. If sealing the cluster stopped the task, unsealing restarts it, whatever it
+    /// returned.
     #[must_use]
     pub fn task<F>(
         mut self,
@@ -101,8 +102,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Like [`Self::call`], for a handler that also gets the section `[app]` as an `S`, as
-    /// [`Client::settings`] reads it. The node does not start if the section does not fit `S`.
+    /// Like [`Self::call`], but the handler also gets the `[app]` settings as an `S` (see [`Client::settings`]).
+    /// Startup fails if they do not deserialize as `S`.
     #[must_use]
     pub fn call_with<C, S, F>(
         mut self,
@@ -113,7 +114,7 @@ impl NodeBuilder {
         S: DeserializeOwned + Clone + Send + Sync + 'static,
         F: Future<Output = Result<C::Output, CallError>> + Send + 'static,
     {
-        // The call is registered now, for the commands that check stored calls without starting a node.
+        // Register the call before the settings are known: offline CLI commands need it to check stored calls.
         let settings = Arc::new(OnceLock::<S>::new());
         let unset = Arc::clone(&settings);
         let configure = move |app: &AppSettings| match app.get::<S>() {
@@ -228,7 +229,7 @@ impl Application {
         protected.map(|it| it.prefix.clone()).collect()
     }
 
-    /// Checks the names. It runs none of the application's code.
+    /// Validates route prefixes and task names, without running application code.
     pub(super) fn check(&self) -> Result<(), ApplicationError> {
         let mut prefixes = BTreeSet::new();
         for Declared { prefix, .. } in &self.routes {

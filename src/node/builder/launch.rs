@@ -195,7 +195,7 @@ impl NodeBuilder {
     }
 }
 
-/// A node whose core runs, while the other parts are started on it.
+/// A partly started node: `core` is running, and the other components are being added.
 struct Launch<'a> {
     settings: &'a Settings,
     extra: &'a ExtraSettings,
@@ -209,7 +209,7 @@ struct Launch<'a> {
 }
 
 impl<'a> Launch<'a> {
-    /// Connects to the other members, checks that the data belongs with theirs, and starts the core.
+    /// Connects to the other members, checks that they are in the same cluster, and starts the core.
     async fn join(
         settings: &'a Settings,
         extra: &'a ExtraSettings,
@@ -234,7 +234,7 @@ impl<'a> Launch<'a> {
         let outsiders = Outsiders::ask(settings, &journal, &member_cache, members.transport());
         let outsiders = outsiders.await?;
         read_side::check_copy(settings, &journal).await?;
-        // A standby's `backup.url` may hold its source's history.
+        // Skip the check for an existing backup on a standby: its `backup.url` may hold its source's history.
         let backup_store = backup_store.filter(|_| !may_be_standby);
         let guard = founding::guard(settings, &journal, &member_cache, backup_store);
         let guard = guard.map_err(NodeError::Journal)?;
@@ -399,7 +399,7 @@ impl<'a> Launch<'a> {
             let (refused, model) = (refused.clone(), self.core.model.clone());
             self.spawn("other-clusters", async move {
                 let other = outsiders.watch().await;
-                tracing::error!(%other, "this node serves no aggregate");
+                tracing::error!(%other, "this node cannot serve aggregates");
                 model.stop_admitting();
                 let _unheard = refused.send(other.into());
             });
@@ -412,7 +412,7 @@ impl<'a> Launch<'a> {
         );
         self.spawn("event-shapes", async move {
             if let Err(failure) = check.await {
-                tracing::error!(%failure, "this node serves no aggregate");
+                tracing::error!(%failure, "this node cannot serve aggregates");
                 let _unheard = refused.send(failure.into());
             }
         });
@@ -478,7 +478,7 @@ fn start_clock(settings: &Settings) -> Arc<ClusterClock> {
     clock
 }
 
-/// The program's views, with those of the active modules.
+/// The compiled-in views plus the active modules' views.
 fn current_views(model: &CommandModel, own: &ProjectionRegistry) -> ProjectionRegistry {
     let deployed = model.revisions().current();
     deployed.as_ref().map_or(own, |it| &it.projections).clone()
@@ -511,7 +511,7 @@ async fn stopped(mut stopping: watch::Receiver<bool>) {
     let _stopped = stopping.wait_for(|stop| *stop).await;
 }
 
-/// With a shorter accept queue, a burst loses SYNs, which are retransmitted a second later. The kernel caps it at
+/// Large, because a full accept queue drops SYNs, delaying clients by a second. The kernel caps it at
 /// `net.core.somaxconn`.
 const LISTEN_BACKLOG: u32 = 4096;
 
@@ -572,7 +572,7 @@ async fn open_journal(
         tracing::info!(
             "this node stored nothing while it ran alone, so it starts over with its peers"
         );
-        // The views' offsets may be past the event-shapes record.
+        // Delete the views too: their offsets may count the event-shapes record that is being discarded.
         read_side::remove_files(&options.data_dir).map_err(|source| OpenError::Io {
             path: options.data_dir.clone(),
             source: Arc::new(source),

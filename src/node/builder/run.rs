@@ -15,7 +15,7 @@ use crate::node::process::prerequisites;
 use crate::node::process::signals::Signals;
 use crate::node::{NodeError, NodeFailure};
 
-/// The exit code after a background task has panicked: the one that Rust gives a panic of the main thread.
+/// The exit code after a background task panics, matching Rust's for a main-thread panic.
 const EXIT_PANICKED: u8 = 101;
 /// Extra shutdown time after a panic, beyond the grace period. Shutdown may hang on the dead task.
 const PANIC_STOP_MARGIN: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ enum Stopped {
     Gracefully,
     /// After a second signal, or when shutdown timed out after a panic.
     Immediately,
-    /// Gracefully and without a signal, to rebuild the index.
+    /// The node stopped itself gracefully, to restart and rebuild the index.
     ToRestart,
 }
 
@@ -35,8 +35,8 @@ impl NodeBuilder {
     /// Runs the node until SIGTERM or SIGINT. Call it last in `main`: it starts the runtime, logs errors and
     /// returns the exit code. To rebuild a damaged index, it re-executes the program with the same arguments.
     ///
-    /// It first waits for a listen address that the machine lacks, and for a volume of `/etc/fstab` that would
-    /// hold the data directory. SIGHUP does not end it. Under systemd it sends what `Type=notify` expects.
+    /// Startup waits until the listen addresses exist and the data directory's `/etc/fstab` volume is mounted.
+    /// SIGHUP does not stop the node. systemd's `Type=notify` is supported.
     #[must_use]
     pub fn run(self, settings: Settings) -> ExitCode {
         restart::allow();
@@ -76,7 +76,8 @@ impl NodeBuilder {
         }
     }
 
-    /// A task's panic overrides the result and bounds the remaining time, even during startup or shutdown.
+    /// Runs the node. If a task panics, even during startup or shutdown, returns that panic within a time
+    /// limit.
     async fn run_supervised(self, settings: Settings) -> Result<Stopped, NodeFailure> {
         let tasks = Tasks::default();
         let limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;

@@ -1,4 +1,4 @@
-//! Runs an application's tasks. Unlike the node's own, one that fails is started again, and the node goes on.
+//! Runs an application's tasks. Unlike the node's internal tasks, they are restarted on failure.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ const CANCELLED: &str = "it did not return after `Stop`, and was cancelled";
 #[derive(Debug, Clone)]
 pub struct Stop {
     shutdown: watch::Receiver<bool>,
-    /// Last seen as serving, so any change is a seal, and an unseal does not withdraw the request.
+    /// The task started in `Mode::Serving`, so any change means the cluster was sealed, even if since
+    /// unsealed.
     mode: watch::Receiver<Mode>,
 }
 
@@ -72,7 +73,7 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// Runs the task whenever the cluster serves. After a seal, it has `grace` to return.
+    /// Runs the task while the cluster is serving. If the cluster is sealed, the task has `grace` to return.
     async fn supervise(
         self,
         monitor: Arc<Monitor>,
@@ -101,12 +102,12 @@ impl Task {
         }
     }
 
-    /// Returns when an attempt succeeds, or none is running and a stop is requested.
+    /// Retries the task until it succeeds. A stop request takes effect between attempts.
     async fn run_with_retries(&self, monitor: &Monitor, client: &Client, stop: &Stop) {
         let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
         loop {
             let started = Instant::now();
-            // In a block, because the closure may panic before it has made its future.
+            // Call the closure inside the async block, so that its panics are caught too.
             let attempt = pin!(async { (self.run)(client.clone(), stop.clone()).await });
             match monitor.run(self.name, attempt).await {
                 Some(Ok(())) => return,

@@ -1,8 +1,8 @@
 //! Holds disk space in the file `ballast`, so that a node can start after something else has filled the disk.
 //!
-//! A start writes a manifest and turns the write-ahead log into tables. The ballast grows with that log, up
-//! to `journal.reserve_free_bytes`. Its blocks are allocated beyond a length of zero, so copies of the data
-//! directory do not carry them.
+//! Startup needs space to write a RocksDB manifest and flush the write-ahead log, so the ballast grows with
+//! that log, up to `journal.reserve_free_bytes`. The file has allocated blocks but zero length, so copies of
+//! the data directory omit them.
 //!
 //! Invariant: growing the ballast never takes the free space below the reserve.
 
@@ -18,7 +18,7 @@ use phalanx_base::util::files::free_bytes;
 use rustix::fs::FallocateFlags;
 
 const FILE: &str = "ballast";
-/// What a start needs besides the tables: manifest, options, diagnostics and the read models' files.
+/// Startup space besides the flushed log: manifest, options, diagnostics and read model files.
 const BASE_BYTES: u64 = 16 << 20;
 const GROW_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -36,7 +36,7 @@ pub(crate) fn release_if_needed(data_dir: &Path) {
         Ok(()) => tracing::warn!(
             free,
             held,
-            "the disk is full; released the ballast to start"
+            "the disk is full; released the ballast file to make room for startup"
         ),
         Err(error) => tracing::warn!(%error, "failed to release the ballast"),
     }
@@ -67,7 +67,7 @@ fn grow(data_dir: &Path, reserve_bytes: u64) -> io::Result<()> {
     // Doubled, because the log keeps growing until the next check.
     let wanted = (BASE_BYTES + 2 * log_bytes).min(reserve_bytes);
     let missing = wanted.saturating_sub(held_bytes(data_dir));
-    // Commands resume a little above the reserve.
+    // Leave a margin: after a full disk, commands resume only somewhat above the reserve.
     if missing == 0 || free_bytes(data_dir)? < missing + reserve_bytes + reserve_bytes / 2 {
         return Ok(());
     }

@@ -16,7 +16,7 @@ use phalanx_cluster::clock::ClusterClock;
 use tokio::time::Instant;
 
 const FILE: &str = "clock";
-/// A change of the skew is written at once.
+/// How often the file is written, unless the skew changes sooner.
 const WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) fn read(data_dir: &Path) -> Option<(Timestamp, SignedDuration)> {

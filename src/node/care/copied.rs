@@ -1,6 +1,6 @@
 //! Brings the replicas of a copied data directory back into their quorums.
 //!
-//! Invariant: the directory counts as a copy, across restarts, until every replica has caught up.
+//! Invariant: the directory stays marked as copied, across restarts, until every replica has caught up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use phalanx_net::rpc::peers::Peers;
 use phalanx_replication::group::service::RaftCalls;
 use tokio::time::Instant;
 
-/// How often the log names the shards that still wait.
+/// How often to log the shards that are still catching up.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Waits until the directory is known to be current, and records that.
+/// Waits for a copied data directory to catch up, then records the directory's fingerprint.
 pub(crate) async fn catch_up(
     journal: Journal,
     groups: Arc<RaftCalls>,
@@ -48,8 +48,8 @@ async fn lift_vote_floors(
             steps.push(async move {
                 let is_done = match groups.get(shard) {
                     Some(group) => group.lift_vote_floor(voters, peers).await,
-                    // A damaged replica is not done: a restart might miss the damage and start its group. Nor is a
-                    // discarded one, whose new group will have a vote floor.
+                    // Keep waiting for a damaged replica: a restart might miss the damage and start its Raft
+                    // group. Also wait for a discarded replica, whose new group starts with restricted voting.
                     None => {
                         let note = journal.read(move |j| j.read_note(shard)).await;
                         !journal.is_damaged(shard) && matches!(note, Ok(None))

@@ -1,4 +1,4 @@
-//! Sweeps the index for expired idempotency keys, with at most a hundredth of a thread in the long run.
+//! Removes expired idempotency keys from the index, using at most 1% of a thread on average.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use phalanx_actors::replay::ports::JournalError;
 use phalanx_journal::Journal;
 use tokio::time::{Instant, sleep};
 
-/// Expired idempotency keys that the sweep has removed from the index. Other compactions remove them uncounted.
+/// Counts expired idempotency keys removed by the sweep, but not by other compactions.
 const SWEPT: &str = "phalanx_expired_keys_swept_total";
 
-/// The pause after each step and pass, as a multiple of its duration.
+/// After each step and each full sweep, pause for this multiple of its duration.
 const PAUSE_FACTOR: u32 = 9;
 /// Shorter than the usual interval, for nodes that restart often.
 const FIRST_PASS_AFTER: Duration = Duration::from_mins(15);

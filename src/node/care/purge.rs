@@ -29,7 +29,7 @@ const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A sample of the node's other work.
 struct Load {
-    /// The sum of the replicas' commit positions. It shows a follower's work too.
+    /// The sum of the replicas' commit positions, which also advances on followers.
     committed: u64,
     has_requests: bool,
 }
@@ -50,7 +50,7 @@ impl Pacer {
         }
     }
 
-    /// Requests count only while they are in flight, or polling the purge's status would throttle it.
+    /// Requests do not extend `busy_until`; otherwise polling the purge's status would throttle the purge.
     fn is_busy(&mut self, load: &Load) -> bool {
         let now = Instant::now();
         if std::mem::replace(&mut self.committed, load.committed) != load.committed {
@@ -142,7 +142,7 @@ pub(crate) async fn run(
 mod tests {
     use super::*;
 
-    /// The whole seconds of the pause after a step that is worth a minute. `load` gets the seconds so far.
+    /// Seconds actually paused when the rate limit asks for 60. `load` receives the elapsed seconds.
     async fn pause_s(load: fn(u64) -> (u64, bool)) -> u64 {
         let began = Instant::now();
         let sample = || {

@@ -9,7 +9,7 @@ use phalanx_journal::{Journal, ReclaimStep};
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Estimating a step's space may read a whole file.
+/// Retry delay when space is short. Long, because each attempt may read a whole file.
 const NO_ROOM_BACKOFF: Duration = Duration::from_secs(15);
 
 /// Runs until cancelled.

@@ -1,10 +1,9 @@
 //! Restarts the process to rebuild a damaged index.
 //!
-//! All shards share the index table, and actors, readers and Raft groups hold state that refers to it. A
-//! start is the one moment at which it can be dropped safely. The process replaces itself and keeps its
-//! process id, so a supervisor notices nothing.
+//! All shards share the index, and actors, readers and Raft groups refer to it, so it can be dropped safely
+//! only at startup. The restart uses `exec`, which keeps the process id, so a supervisor notices nothing.
 //!
-//! Invariant: only a process that [`crate::node::NodeBuilder::run`] owns restarts, and at most once in
+//! Invariant: a process restarts only under [`crate::node::NodeBuilder::run`], and at most once per
 //! [`MIN_UPTIME`].
 
 use std::os::unix::process::CommandExt as _;
@@ -17,9 +16,9 @@ use std::{env, io};
 use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_journal::FatalHook;
 
-/// Set for a process that replaced its predecessor.
+/// Environment variable that marks a re-executed process.
 const RESTARTED: &str = "PHALANX_RESTARTED";
-/// Damage that returns sooner points to bad hardware, which restarting in a loop does not help.
+/// Minimum time between restarts. Damage that recurs sooner suggests bad hardware, which restarts cannot fix.
 const MIN_UPTIME: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -63,7 +62,7 @@ pub(crate) fn fatal_hook(data_dir: PathBuf) -> FatalHook {
 /// Runs this program again with the same arguments. Returns only if that fails.
 pub(crate) fn replace_process() -> io::Error {
     tracing::warn!("restarting to rebuild a damaged table from the log");
-    // The file may have been replaced by another release since the start.
+    // An upgrade may have replaced the executable since startup.
     let program = env::current_exe().ok().filter(|path| path.exists());
     let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut arguments = env::args_os();

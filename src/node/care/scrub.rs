@@ -1,7 +1,7 @@
 //! Verifies every local replica at a bounded rate, so that damage is repaired while other replicas are intact.
 //!
-//! A pass begins shortly after each start, and then after every `journal.scrub_interval_s`. The file `scrub`
-//! holds the position of an unfinished pass, so frequent restarts do not keep it from the later shards.
+//! A scrub begins shortly after startup, and then every `journal.scrub_interval_s`. Its position is saved in the
+//! file `scrub`, so it reaches every shard despite frequent restarts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,8 +24,7 @@ const PASSES: &str = "phalanx_scrub_passes_total";
 
 const FILE: &str = "scrub";
 const CHUNK_BYTES: usize = 256 << 10;
-/// The wait for the first pass, and the time between saves of the position and between retries of damage
-/// that could not be repaired yet.
+/// The delay before the first scrub. Also the interval for saving progress and retrying deferred repairs.
 const TICK: Duration = Duration::from_secs(10);
 
 /// The background scrub of one node.
@@ -36,8 +35,7 @@ pub(crate) struct Scrubber {
     shards: u32,
     bytes_per_second: u64,
     interval: Duration,
-    /// The log index at which reads fail, for damaged replicas that stay in service because no others could replace
-    /// them.
+    /// Damaged replicas that cannot be replaced yet and stay in service, with the log index where reads fail.
     deferred: BTreeMap<ShardId, u64>,
 }
 
@@ -85,7 +83,7 @@ impl Scrubber {
             while self.scrub_log(shard, &mut next).await {
                 if saved.elapsed() >= TICK {
                     saved = Instant::now();
-                    // A position that is lost only repeats work.
+                    // Ignore errors: losing the position only repeats work.
                     drop(fs::write(&self.file, format!("{shard} {next}\n")));
                     self.retry_deferred().await;
                 }
@@ -143,8 +141,7 @@ impl Scrubber {
         }
     }
 
-    /// Reads one chunk off the runtime's workers, then waits as long as the rate demands. Returns whether
-    /// there was a chunk.
+    /// Reads one chunk on a blocking thread, then sleeps for the rate limit. Returns `false` at the end.
     async fn read<C: Clone + Send + 'static>(
         &self,
         shard: ShardId,

@@ -1,12 +1,12 @@
 //! Keeps the snapshots of long streams fresh on every local replica, so that new leaders and reads of past states
 //! replay little.
 //!
-//! The indexer lists the streams that pass a multiple of the snapshot interval. After a start, and when
-//! that list overflows, a sweep of the index finds the rest: streams of an older release, a restore or
-//! another state version, and those whose snapshots a crash took.
+//! The indexer queues streams as they cross a multiple of the snapshot interval. At startup, and when that queue
+//! overflows, an index sweep finds other streams without current snapshots, as after an upgrade, a restore, a state
+//! version change or a crash.
 //!
-//! New code replays each long stream once, to replace the snapshots of earlier code. Those in use come first, and a
-//! sweep after each start and deployment finds the others.
+//! After a code change, each long stream is replayed once to replace its snapshots. Streams in use come first; a
+//! sweep after each startup and deployment finds the others.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,11 +29,11 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// A busy stream is refreshed once per round, not per event.
 const ROUND_INTERVAL: Duration = GRANULARITY;
-/// How long a sweep runs before yielding to the listed streams.
+/// How long a sweep runs before yielding to streams queued for a snapshot.
 const SWEEP_SLICE: Duration = Duration::from_secs(2);
 /// Capacity of `Snapshotter::failed`.
 const MAX_FAILED: usize = 16_384;
-/// Streams of each type and shard whose first events a build compares with the states that earlier builds recorded.
+/// Streams sampled per type and shard, to compare this binary's replay with states recorded by earlier binaries.
 const SAMPLED_STREAMS: usize = 32;
 const SAMPLED_RECORDS: u64 = 256;
 
@@ -52,7 +52,7 @@ pub(crate) struct Snapshotter {
     /// Events between two snapshots.
     interval: u64,
     owed_pause: Duration,
-    /// Streams on which this code has failed, and would fail again.
+    /// Streams to skip because replaying them failed under the current code.
     failed: BTreeSet<StreamName>,
 }
 
@@ -106,7 +106,7 @@ impl Snapshotter {
         }
     }
 
-    /// Notices a build that folds short streams differently under the same state version.
+    /// Warns if this binary replays sampled streams to different states without a new state version.
     async fn compare_sample(&mut self) {
         let types = self.model.revisions().program_types();
         let Some(types) = types else { return };
@@ -158,7 +158,7 @@ impl Snapshotter {
     async fn refresh(&mut self, shard: ShardId, stream: StreamName, sequence: u64) {
         let revision = self.model.revisions().number();
         match self.fold(shard, &stream, sequence).await {
-            // The replay under the new code is still to come.
+            // A deployment intervened, so the stream still needs a replay with the new code.
             Ok(()) if revision != self.model.revisions().number() => return,
             Ok(()) => {}
             Err(RefreshError::Diverged { sequence }) => report_difference(&stream, sequence),
@@ -206,18 +206,19 @@ impl Snapshotter {
         Ok(())
     }
 
-    /// Runs a step off the runtime's workers, then pauses in proportion to its duration.
+    /// Runs a step on a blocking thread, then pauses in proportion to its duration.
     async fn paced<T: Send + 'static>(
         &mut self,
         step: impl FnOnce(&Journal) -> T + Send + 'static,
     ) -> T {
-        // A full journal drops snapshots.
+        // The journal drops snapshot writes while the disk is full.
         while self.journal.is_full() {
             sleep(ROUND_INTERVAL).await;
         }
         let began = Instant::now();
         let outcome = self.journal.read_blocking(step).await;
-        // An unverified state may be wrong, so its replay yields only to requests.
+        // States from older code's snapshots may be wrong. While any await replay, pause only if requests are in
+        // flight.
         if self.model.in_flight() > 0 || self.model.unverified().is_empty() {
             self.owed_pause += began.elapsed() * PAUSE_FACTOR;
         }

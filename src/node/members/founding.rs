@@ -15,18 +15,20 @@ use phalanx_cluster::membership::refusal::FoundingRefusal;
 use phalanx_journal::{Journal, OpenError};
 use phalanx_net::NodeId;
 
-/// The node's backup, and the refusal in its data directory.
+/// Vetoes bootstrapping, based on the backup's contents and any refusal saved in the data
+/// directory.
 #[derive(Debug)]
 struct Guard {
     me: NodeId,
     data_dir: PathBuf,
     store: Option<Store>,
     refusal: Mutex<FoundingRefusal>,
-    /// Found by the last survey of the backup.
+    /// An unused cluster's objects, found by the last check of the backup.
     leftovers: Mutex<Leftovers>,
 }
 
-/// `None` if the node has been part of a cluster, or has no peers, backup or recorded refusal.
+/// The bootstrap guard. `None` if the node has been in a cluster, or has no peers, backup or saved
+/// refusal.
 pub(in crate::node) fn guard(
     settings: &Settings,
     journal: &Journal,
@@ -36,7 +38,7 @@ pub(in crate::node) fn guard(
     let data_dir = settings.node.data_dir.clone();
     let path = FoundingRefusal::path(&data_dir);
     if members.heard().is_some() || !journal.blank_check(settings.cluster.shards)() {
-        // A refusal from before the restore or join is obsolete.
+        // The node has been restored or has joined, so any saved refusal to bootstrap is obsolete.
         remove_if_present(&path).ok();
         return Ok(None);
     }
@@ -44,7 +46,8 @@ pub(in crate::node) fn guard(
         path,
         source: Arc::new(source),
     })?;
-    // A changed URL clears the refusal. A missing URL does not: a variable may just be unset.
+    // A different `backup.url` clears the refusal. A missing URL does not: its variable may be
+    // unset by mistake.
     (refusal.backup).take_if(|refused| store.is_some_and(|store| store.url() != refused));
     if store.is_none()
         && refusal == FoundingRefusal::default()
@@ -69,7 +72,7 @@ impl Guard {
         if *refusal != before
             && let Err(error) = refusal.write(&self.data_dir)
         {
-            tracing::warn!(%error, file = %self.file().display(), "failed to write the file");
+            tracing::warn!(%error, file = %self.file().display(), "failed to save the refusal to bootstrap");
         }
     }
 
@@ -129,7 +132,7 @@ impl FoundingGuard for Guard {
     fn clear_backup(&self) -> BoxFuture<'_, ()> {
         let leftovers = std::mem::take(&mut *self.leftovers.lock());
         Box::pin(async move {
-            // The backup reports any leftovers that block it.
+            // Only warn: the backup itself reports any remaining objects that block it.
             if let Some(store) = &self.store
                 && let Err(error) = leftovers.delete(store).await
             {
@@ -140,7 +143,7 @@ impl FoundingGuard for Guard {
 
     fn forget(&self) {
         if let Err(error) = remove_if_present(&self.file()) {
-            tracing::warn!(%error, file = %self.file().display(), "failed to delete the file");
+            tracing::warn!(%error, file = %self.file().display(), "failed to delete the saved refusal to bootstrap");
         }
     }
 }

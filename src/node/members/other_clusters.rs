@@ -1,8 +1,8 @@
 //! Handles configured peers that are not members of the data directory's cluster.
 //!
-//! They appear when a cluster grows, but also when machines first start without their peer list. An empty single-node
-//! cluster starts over with its peers. Any other probes them for a separate cluster; a single-node cluster that finds
-//! one stops serving.
+//! Such peers appear when a cluster grows, or when machines first started without their peer list. An empty
+//! single-node cluster starts over with its peers. Other clusters probe whether the peers form a separate cluster; if
+//! so, a single-node cluster stops serving.
 //!
 //! Invariant: a node probes before it listens and again afterwards. So if two start at once, one detects the other,
 //! and a starting single-node cluster never stops a running one.
@@ -54,7 +54,7 @@ pub(in crate::node) struct Outsiders {
 }
 
 impl Outsiders {
-    /// Probes once. Afterwards this node reports its own history, if any, to peers' probes.
+    /// Probes the peers once. From then on, this node tells probing peers whether it holds data.
     pub(in crate::node) async fn ask(
         settings: &Settings,
         journal: &Journal,

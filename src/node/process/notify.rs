@@ -19,7 +19,7 @@ use phalanx_net::rpc::transport::PeerState;
 
 use crate::node::Node;
 
-/// Rounds that a new node gives its peers to answer, since one of them may know it with another data directory.
+/// Rounds a new node waits before reporting ready early. A peer may yet reveal that this node has lost its data.
 const PEER_ANSWER_ROUNDS: u32 = 10;
 /// How often the status is renewed once the node has started.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,14 +29,14 @@ const MAX_STATUS_CHARS: usize = 900;
 /// What a node without a cached membership may have to wait for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Newcomer {
-    /// The start of the other initial members.
+    /// An initial member, waiting for the others to start.
     Founder,
-    /// `phalanx cluster join`.
+    /// A node waiting for `phalanx cluster join`.
     Joiner,
 }
 
 impl Newcomer {
-    /// Call it before the node starts.
+    /// `None` for an existing member. Call it before the node starts.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         match MembershipCache::cached_in(&settings.node.data_dir) {
             Some(_) => None,
@@ -79,7 +79,7 @@ impl Notifier {
         self.send(&status_line(text));
     }
 
-    /// Announces a stop that takes up to `limit`, which may be more than the unit allows.
+    /// Announces shutdown, and extends systemd's stop timeout to `limit`.
     pub(crate) fn stopping(&self, limit: Duration) {
         let limit_us = limit.as_micros();
         self.send(&format!(
@@ -125,7 +125,7 @@ impl Notifier {
     }
 }
 
-/// A path, or after `@` a name in Linux's abstract namespace.
+/// Parses a socket path, or `@name` in Linux's abstract namespace.
 fn address(name: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = name.as_encoded_bytes().strip_prefix(b"@") {
@@ -139,7 +139,7 @@ fn status_line(text: &str) -> String {
     format!("STATUS={}\n", text.replace('\n', " "))
 }
 
-/// Why `/readyz` fails. The membership comes first, because it explains the shards.
+/// Why `/readyz` fails. Membership problems take priority, since they also cause shard failures.
 fn failed_check(node: &Node) -> Option<String> {
     let checks = readiness_checks(&node.router, &node.manager).into_iter();
     let mut failed = checks.filter_map(|(name, result)| Some(format!("{name}: {}", result.err()?)));

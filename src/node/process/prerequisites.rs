@@ -13,7 +13,8 @@ use super::notify::Notifier;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns when nothing is missing. It has no time limit, because a supervisor does not restart a refused start.
+/// Waits for the volume and addresses without a timeout, because the supervisor would not retry a failed
+/// startup.
 pub(crate) async fn wait(settings: &Settings, notifier: &Notifier) {
     let throttle = LogThrottle::default();
     while let Some(reason) = missing_volume(settings).or_else(|| missing_address(settings)) {
@@ -32,7 +33,7 @@ pub(crate) async fn wait(settings: &Settings, notifier: &Notifier) {
     }
 }
 
-/// A directory that a node has used is not waited for: the line in fstab may be obsolete.
+/// Does not wait if the directory already holds node data: the fstab entry may be obsolete.
 fn missing_volume(settings: &Settings) -> Option<String> {
     let data_dir = &settings.node.data_dir;
     let point =

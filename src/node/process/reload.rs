@@ -1,7 +1,7 @@
 //! Reads the settings again on SIGHUP.
 //!
-//! Only `log.level` changes in a running node. Certificates, the policy and key files need no signal: their users
-//! watch them.
+//! Only `log.level` changes in a running node. Certificates, the policy and key files are watched and need no
+//! signal.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

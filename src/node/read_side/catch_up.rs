@@ -1,5 +1,5 @@
-//! Holds views back until they reach each shard's head, which is fetched after startup and after a partition. Local
-//! replicas may lag too far to supply it.
+//! After startup or a network partition, keeps views unavailable until they reach each shard's latest position.
+//! That position comes from the leader, since local replicas may lag.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use phalanx_cluster::routing::Router;
 use phalanx_projection::Views;
 use tokio::time::Instant;
 
-/// Timeout of one head request to a leader.
+/// Timeout for asking a leader for its latest position.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least time for which a shard must lack a leader before its replicas are asked instead.
 const MIN_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
-/// A longer process pause, as in a suspended virtual machine, counts as a partition.
+/// A longer process pause, as in a suspended VM, counts as a network partition.
 const MAX_PROCESS_PAUSE: Duration = Duration::from_secs(10);
 
-/// Holds the views back now, and returns the task that releases them.
+/// Makes views unavailable until they catch up, and returns the task that tracks their progress.
 pub(crate) fn begin(
     views: Views,
     router: Router,
@@ -45,14 +45,14 @@ pub(crate) fn begin(
     }
 }
 
-/// The last position of a shard. A leaderless shard must not block all views, so this falls back to its replicas,
-/// unless this node is in a minority and may be arbitrarily stale. Restarted replicas do not know the commit
-/// position, so an election gets its full time first.
+/// Fetches a shard's last position from its leader. A leaderless shard must not block all views, so this falls back
+/// to the replicas, unless this node is in a minority and may be arbitrarily stale. It first allows time for an
+/// election, because restarted replicas do not know the commit position.
 async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
     let logged = feed.logged_position(shard);
     let (mut applied, mut since) = (0, Instant::now());
     let mut backoff = BACKOFF;
-    // Six leases. The first election after a restart can take three.
+    // Six lease durations; the first election after a restart can take three.
     let leader_timeout = MIN_LEADER_TIMEOUT.max(router.isolation_delay() * 3);
     loop {
         if router.has_peers() {
@@ -62,7 +62,7 @@ async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
         } else if feed.committed_position(shard) >= logged {
             return logged;
         }
-        // After a crash, a shard has no leader while its log is applied again.
+        // Progress resets the timeout: after a crash, a shard has no leader until its log is reapplied.
         let applied_now = feed.committed_position(shard).min(logged);
         if applied_now > applied || router.is_cut_off() {
             (applied, since) = (applied_now, Instant::now());

@@ -36,7 +36,7 @@ impl StoreConfig {
         self.url(store) == SQLITE
     }
 
-    /// Whether this node keeps a store.
+    /// Whether this node hosts the view store.
     pub(super) fn keeps(&self, store: &str) -> bool {
         let Settings {
             node, projections, ..
@@ -57,8 +57,8 @@ impl StoreConfig {
         Some(files::marker(store, address.database()?))
     }
 
-    /// Records that a database has rows, so that purges cover it even after the settings change. Returns `false` on
-    /// failure.
+    /// Writes a marker file for a PostgreSQL store, so purges cover it even after the settings change. Returns
+    /// `false` on failure.
     pub(super) async fn mark(&self, store: &str) -> bool {
         let Some(marker) = self.marker(store) else {
             return true;
@@ -85,7 +85,8 @@ impl StoreConfig {
         Ok(ProjectionOptions {
             // Fails only for settings built in code: loading validates the URL.
             address: address.map_err(|reason| StartError::Address { reason })?,
-            // A database has one owner, so it refuses a second store under any URL.
+            // The database records this name as its owner, so two stores cannot share it, even through different
+            // URLs.
             cluster: match store {
                 DEFAULT_STORE => cluster.name.clone(),
                 store => format!("{}/stores.{store}", cluster.name),

@@ -21,7 +21,7 @@ pub(super) fn sqlite_path(data_dir: &Path, store: &str) -> PathBuf {
     })
 }
 
-/// The stores of which there is an SQLite file, or a part of one.
+/// The view stores that have an SQLite file, including auxiliary files.
 pub(super) fn sqlite_stores(data_dir: &Path) -> io::Result<BTreeSet<String>> {
     let store_of = |name: &String| {
         let store = match name.split_once(".sqlite")?.0 {
@@ -33,7 +33,7 @@ pub(super) fn sqlite_stores(data_dir: &Path) -> io::Result<BTreeSet<String>> {
     Ok(names(data_dir)?.iter().filter_map(store_of).collect())
 }
 
-/// Deletes the SQLite files of all stores but these.
+/// Deletes the SQLite files of stores not in `kept`.
 pub(super) fn remove_sqlite(data_dir: &Path, kept: &BTreeSet<String>) -> io::Result<()> {
     for store in sqlite_stores(data_dir)?.difference(kept) {
         phalanx_projection::remove_sqlite_file(&sqlite_path(data_dir, store))?;
@@ -41,7 +41,7 @@ pub(super) fn remove_sqlite(data_dir: &Path, kept: &BTreeSet<String>) -> io::Res
     Ok(())
 }
 
-/// The name of a database's marker file. It leaves the host out, which a failover or a pooler changes.
+/// The name of a database's marker file. It omits the host, which can change with a failover or pooler.
 pub(super) fn marker(store: &str, database: &str) -> String {
     let database = database.replace('/', "%2F");
     format!("{PREFIX}{store}.{database}{MARKER_SUFFIX}")

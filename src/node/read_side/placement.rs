@@ -1,7 +1,8 @@
 //! Which store answers for each view.
 //!
-//! A view's *home* is the store that has answered so far. While the view declares another one, it is *moving*: both
-//! are filled, and the home answers. Homes are saved, because a view in Rust changes its store across a restart.
+//! A view's *home* is the store that serves its queries. If the view declares a different store, it is *moving*:
+//! both stores are updated until the new one catches up. Homes are persisted, because changing a Rust view's store
+//! takes a restart.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,17 +16,17 @@ use tokio::time::Instant;
 
 use super::config::StoreConfig;
 
-/// A JSON object of views and their homes. Without it, each view starts in the store that it declares.
+/// Maps each view to the store that serves it. Without this file, views start in their declared stores.
 const FILE: &str = "views-homes.json";
 
-/// How long a former home is still filled, for running queries and for members that switch a moment later.
+/// How long a moved view's old store is still updated, for running queries and members that switch later.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Placement {
     path: PathBuf,
     homes: BTreeMap<String, String>,
-    /// By view: its former home, and when it left.
+    /// Each moved view's previous store, and when it moved.
     left: BTreeMap<&'static str, (String, Instant)>,
 }
 
@@ -50,7 +51,7 @@ impl Placement {
         self.home(view) != view.store()
     }
 
-    /// The stores that fill a view; some may be the same.
+    /// The view's declared, serving and recently left stores, which may coincide.
     pub(super) fn stores(&self, view: &ProjectionDefinition) -> [&str; 3] {
         let left = self.left.get(view.name);
         let left = left.filter(|(_, since)| since.elapsed() < GRACE_PERIOD);
@@ -58,8 +59,8 @@ impl Placement {
         [view.store(), self.home(view), former]
     }
 
-    /// Adds new views, forgets removed ones, and finishes complete moves. `members` is `None` if no reports were
-    /// fetched.
+    /// Adds new views, forgets removed ones, and switches moving views whose new store is ready. `members` holds
+    /// the peers' reports, if fetched.
     pub(super) async fn update(
         &mut self,
         registry: &ProjectionRegistry,
@@ -69,13 +70,13 @@ impl Placement {
     ) {
         let can_switch = |view: &ProjectionDefinition| {
             if config.keeps(self.home(view)) {
-                // Other members may still read the rows that this node fills.
+                // Wait for the other members too: they may still query this node's old store.
                 members.is_some_and(|members| has_arrived(view, members.iter().chain([own])))
             } else {
                 !config.keeps(view.store()) || has_arrived(view, [own])
             }
         };
-        // The views that move to one store switch together, for the sake of links and joins.
+        // Views moving to the same store switch together, so links and joins keep working.
         let waiting = registry
             .iter()
             .filter(|it| self.is_moving(it) && !can_switch(it));
@@ -101,7 +102,7 @@ impl Placement {
         }
     }
 
-    /// A full disk must not hold up a deployment.
+    /// Only logs errors: a full disk must not block a deployment.
     async fn save(&self) {
         let (path, homes) = (self.path.clone(), self.homes.clone());
         let saved = blocking::run(move || replace_synced(&path, &serde_json::to_vec(&homes)?));
@@ -111,8 +112,7 @@ impl Placement {
     }
 }
 
-/// Whether all reports agree on a view's store, some node keeps that store, and the view is complete on every such
-/// node.
+/// Whether all reports agree on the view's store, some node hosts it, and the view has caught up on every host.
 fn has_arrived<'r>(
     view: &ProjectionDefinition,
     reports: impl IntoIterator<Item = &'r StoreReport>,

@@ -9,7 +9,7 @@ use phalanx_cluster::routing::Router;
 use phalanx_cluster::routing::calls::internal;
 use phalanx_projection::RetryRecorder;
 
-/// The dead letter's projector is blocked meanwhile.
+/// Timeout for recording a retry, which blocks the projector.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]

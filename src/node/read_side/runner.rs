@@ -27,17 +27,17 @@ use super::store::Store;
 use super::stores::Stores;
 use super::{ReadSideDeps, files};
 
-/// How often to advance moves and retry slow or failed stores.
+/// How often to check moving views and retry slow or failed stores.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct State {
-    /// Whether the views are those of the installed revision.
+    /// Whether the running views match the installed module revision.
     is_current: bool,
     stores: Stores,
     tasks: Vec<JoinHandle<()>>,
-    /// Follows other members' shards. The flag says whether it follows all of them.
+    /// The task that tracks remote shards' positions, and whether it tracks all shards.
     following: Option<(bool, JoinHandle<()>)>,
     is_closed: bool,
 }
@@ -204,13 +204,14 @@ impl ReadSide {
         blocking::run(move || files::remove_sqlite(&data_dir, &kept)).await?;
         for (store, _) in stores.iter().filter(|(_, it)| !it.is_up()) {
             if self.log.is_news(&format!("down {store}")) {
-                tracing::warn!(store, "the purge waits for a store of views that is down");
+                tracing::warn!(store, "the purge waits for a view store that is down");
             }
         }
         Ok(stores.values().map(|it| it.views().cloned()).collect())
     }
 
-    /// The marker of a database that is in the settings or has been given rows, and that no member purges.
+    /// Finds a configured or previously used PostgreSQL database that no member purges. Returns its marker
+    /// file's name.
     async fn abandoned_database(&self) -> io::Result<Option<String>> {
         let data_dir = self.deps.config.settings.node.data_dir.clone();
         let mut markers = blocking::run(move || files::markers(&data_dir)).await?;

@@ -23,12 +23,12 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Store {
     name: String,
     deps: Arc<ReadSideDeps>,
-    /// The name of its marker file, if it is in PostgreSQL.
+    /// The marker file's name, for a PostgreSQL store.
     pub(super) marker: Option<String>,
     is_marked: bool,
     projections: Option<Projections>,
     catch_up: Option<JoinHandle<()>>,
-    /// The views that it serves.
+    /// The views that this store serves.
     served: ProjectionRegistry,
     /// Whether the store is open and projects every view in `served`.
     is_settled: bool,
@@ -37,15 +37,15 @@ pub(super) struct Store {
     log: LogThrottle,
 }
 
-/// The store, if the change has opened it.
+/// A change's result; `Some` if it opened the store.
 type Changed = Result<Option<Projections>, StartError>;
 
 #[derive(Debug)]
 struct Change {
     task: JoinHandle<Changed>,
-    /// What the store serves afterwards; `None` for a withdrawal.
+    /// The views to serve after the change; `None` for `withdraw`.
     next: Option<ProjectionRegistry>,
-    /// `None` if the node cannot go on without the change.
+    /// When to stop waiting. `None` if the node requires this change.
     deadline: Option<Instant>,
 }
 
@@ -71,7 +71,7 @@ impl Store {
         self.projections.as_ref().map(Projections::views)
     }
 
-    /// Whether it has failed to open, and is not trying again at the moment.
+    /// Whether the store is neither open nor being opened.
     pub(super) fn is_closed(&self) -> bool {
         self.projections.is_none() && self.change.is_none()
     }
@@ -97,7 +97,7 @@ impl Store {
         self.is_settled && self.is_up() && coverage == Some(Coverage::Whole)
     }
 
-    /// Stops filling the views that `next` changes or lacks.
+    /// Stops updating the views that `next` changes or removes.
     pub(super) async fn withdraw(&mut self, next: ProjectionRegistry) {
         if let Some(views) = self.views().filter(|_| self.change.is_none()).cloned() {
             self.begin(None, async move {
@@ -130,7 +130,7 @@ impl Store {
         work: impl Future<Output = Changed> + Send + 'static,
     ) {
         let is_required = match self.marker {
-            // Opening makes no connection, so only a wrong definition fails it.
+            // Opening a PostgreSQL store does not connect, so only an invalid definition can fail.
             Some(_) => self.projections.is_none(),
             None => self.name == DEFAULT_STORE,
         };
@@ -142,7 +142,8 @@ impl Store {
         });
     }
 
-    /// Waits for the change until its deadline. Only one without a deadline returns its error.
+    /// Waits for the pending change until its deadline. Errors are only logged, unless it has no
+    /// deadline.
     async fn finish(&mut self) -> Result<(), StartError> {
         let Some(change) = &mut self.change else {
             return Ok(());
@@ -208,7 +209,7 @@ impl Store {
     }
 }
 
-/// Gives an open store these views, or opens it with them.
+/// Switches the store to the views in `next`, opening it if necessary.
 async fn change(
     deps: Arc<ReadSideDeps>,
     store: String,

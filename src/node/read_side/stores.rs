@@ -1,4 +1,4 @@
-//! The stores that a node keeps, and which views each of them has.
+//! A node's view stores, and the views assigned to each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use super::store::Store;
 #[derive(Debug)]
 pub(super) struct Stores {
     deps: Arc<ReadSideDeps>,
-    /// All views, whichever member keeps them.
+    /// All views, including those hosted by other members.
     pub(super) registry: ProjectionRegistry,
     placement: Placement,
     /// A store that has lost its last view stays open, so that purges reach its old rows.
     pub(super) by_name: BTreeMap<String, Store>,
-    /// The stores of other members for which this node has written a marker.
+    /// Other members' stores for which this node has written a marker file.
     marked: BTreeSet<String>,
 }
 
@@ -44,7 +44,7 @@ impl Stores {
         join_all(changes).await;
     }
 
-    /// Gives every store its views, and finishes the moves that the reports show complete. The returned
+    /// Assigns views to their stores, and switches moving views whose new store is ready. The returned
     /// `StoreDirectory` is valid even after an error.
     pub(super) async fn reconcile(
         &mut self,
@@ -77,8 +77,8 @@ impl Stores {
         (directory, served)
     }
 
-    /// A database is opened even without a view, since it may hold the rows of former ones. Returns the stores
-    /// that are left to other members, with their `nodes`.
+    /// Adds this node's stores, including PostgreSQL stores without views, which may hold old rows. Returns
+    /// the stores hosted elsewhere, with their `nodes`.
     fn add_stores(&mut self) -> BTreeMap<String, Vec<u64>> {
         let config = &self.deps.config;
         let of_views = self
@@ -101,7 +101,7 @@ impl Stores {
         elsewhere
     }
 
-    /// Writes markers for other members' stores, since those members may leave with theirs.
+    /// Writes marker files for other members' stores, so purges still know of them if those members leave.
     async fn mark_others(&mut self) {
         let config = &self.deps.config;
         for store in config.named.keys() {

@@ -1,8 +1,8 @@
 //! Discards intact replicas that have moved to other nodes.
 //!
-//! Such a replica is kept for `journal.keep_moved_replicas_s`, because a move back would reuse it. Then it
-//! takes the path of a damaged one: its group stops, the other members confirm that nobody counts it, it is
-//! discarded, and a blank group starts.
+//! Such a replica is kept for `journal.keep_moved_replicas_s`, in case it moves back. Then, as for a damaged
+//! replica, its Raft group stops, the other nodes confirm that it is no longer a member, it is discarded, and a
+//! blank group starts.
 //!
 //! Invariant: the confirmation that allows the discard is requested after the group has stopped, so the
 //! replica has acknowledged nothing since.
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::Repair;
 
-/// The replicas that no membership seems to count.
+/// Local replicas that appear to have left their Raft groups.
 #[derive(Debug)]
 pub(super) struct MovedReplicas {
     keep_for: Duration,
@@ -35,8 +35,8 @@ impl MovedReplicas {
         }
     }
 
-    /// Notes the last index of a shard's unused replica, if there is one. Returns whether to ask the other
-    /// members now; if they disagree, the wait begins again.
+    /// Records an unused replica's last index. Returns `true` once it has been unchanged for `keep_for`, and then
+    /// restarts the wait.
     fn is_due(&mut self, shard: ShardId, last_index: Option<u64>) -> bool {
         let (before, now) = (self.unused.remove(&shard), Instant::now());
         let Some(last_index) = last_index else {
@@ -85,7 +85,7 @@ impl Repair {
         }
         stopped.extend(std::mem::take(&mut self.moved.stopped));
         for shard in stopped {
-            // The repair starts the group of a damaged shard.
+            // `start_new_groups` handles damaged shards.
             if !self.journal.is_damaged(shard) && !self.start_group(shard).await {
                 self.moved.stopped.insert(shard);
             }
@@ -94,7 +94,7 @@ impl Repair {
 
     fn last_index_if_unused(&self, shard: ShardId) -> Option<u64> {
         let is_unused = !self.groups.get(shard)?.has_replica();
-        // A copied directory is still establishing whom its groups may vote for.
+        // Discard nothing from a copied data directory while its voting is still restricted.
         if !is_unused || self.journal.is_damaged(shard) || self.journal.is_copy() {
             return None;
         }

@@ -11,7 +11,7 @@ const FILE: &str = "shapes";
 /// Distinguishes this file from the format file, which has the same envelope type.
 const SCHEMA: u16 = 0x100;
 
-/// Empty if there is no file. Changes nothing.
+/// Reads the cached catalog without writing anything. Empty if the file is missing.
 pub(super) fn read(data_dir: &Path) -> io::Result<Catalog> {
     let path = data_dir.join(FILE);
     let named =

@@ -1,8 +1,7 @@
-//! Withholds records from projections and event streams while a node lacks the code for them: its types are held
-//! back, or a record is of a revision of the modules that it has not installed.
+//! Withholds records from projections and event streams until this node can decode them: its event shapes must be
+//! checked, and the records' module revision installed.
 //!
-//! Readers already wait for records that are on their way from another member, and wait for these in the
-//! same way.
+//! To readers, withheld records look like records that have not yet arrived from another member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError, S
 use phalanx_actors::runtime::shapes::Shapes;
 use tokio::time::timeout;
 
-/// How long a read waits for the end of the hold. Its caller may have a deadline of its own.
+/// How long a read waits for the event shape check. Bounded, since callers may have deadlines.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 /// How long a read waits for a module revision.
 const REVISION_WAIT: Duration = Duration::from_millis(100);
@@ -75,7 +74,7 @@ impl Held<dyn Feed> {
             None => self.source.fetch_committed(cursor, max_bytes).await?,
         };
         if self.withhold(&mut records, cursor, before) && records.is_empty() {
-            // The feed has records, so the caller's own wait would end at once.
+            // Wait here, or the caller would spin: the feed does have records.
             let _late = timeout(REVISION_WAIT, self.model.revisions().passed(revision)).await;
         }
         Ok(records)

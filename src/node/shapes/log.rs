@@ -1,7 +1,7 @@
 //! The cluster's catalog of event shapes: a hidden aggregate whose every event holds the whole catalog.
 //!
-//! Nodes compare and extend it themselves, and write it back on the condition that it has not changed. So a
-//! leader needs to know none of their types.
+//! Each node checks and extends the catalog locally, and writes it back with compare-and-set. So the leader
+//! need not know that node's types.
 
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ pub(crate) fn stream() -> StreamName {
     StreamName::new(SHAPES_TYPE, "cluster").expect("a valid id")
 }
 
-/// The catalog as of a record of that stream.
+/// Decodes the catalog in a `ShapeLog` record.
 pub(crate) fn catalog_of(record: &Record) -> Result<Catalog, CodecError> {
     let events = fold::decode_events::<ShapeLog>(&RecordView::open(&record.bytes)?)?;
     let last = events.iter().flat_map(|upcast| upcast.events()).next_back();

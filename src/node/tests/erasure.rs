@@ -109,7 +109,7 @@ fn the_interval_counts_from_the_erasure_across_a_restart() {
     assert_eq!(waiting_for(&node, &in_shard("account", "other", 0)), None);
     drop(node);
 
-    // No rebuild reaches the rows that a node has kept from a start with views.
+    // This file is left from a run with views. No rebuild covers it, so the purge must delete it.
     let views = directory.path().join("node/views.sqlite");
     std::fs::write(&views, "Ada").unwrap();
     let node = start(directory.path(), 2);
