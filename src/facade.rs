@@ -1,4 +1,4 @@
-//! The modules of `phalanx` whose code is in the crates of the layers.
+//! Re-exports of the internal crates as modules of `phalanx`.
 //!
 //! A layer makes public whatever the layers above it need. Users get only what is listed here.
 

@@ -102,7 +102,7 @@ impl TestNode {
         node
     }
 
-    /// `http://127.0.0.1:PORT`, for other HTTP clients. Event streams need one.
+    /// `http://127.0.0.1:PORT`, for an external HTTP client, which event streams require.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
@@ -114,7 +114,7 @@ impl TestNode {
         self.running().1.client()
     }
 
-    /// Runs a request of the client, or an `async` block, to its end.
+    /// Runs a client request or an `async` block to completion.
     pub fn block_on<F>(&self, work: F) -> F::Output
     where
         F: IntoFuture + Send,

@@ -1,9 +1,7 @@
-//! The replay gate: checks that this build can read every event of a journal and reaches the same
-//! states as the build that wrote it.
+//! Checks that this binary can read every event in a journal, and replays them to the recorded states.
 //!
-//! Scans a data directory read-only on all cores and totals the results.
-//! `phalanx_actors::replay::verify` checks each stream, and `pending` the commands that it has yet to send.
-//! `groups` checks that each transaction is whole.
+//! Scans a data directory read-only on all cores and totals the results. `phalanx_actors::replay::verify` checks
+//! each stream, `pending` checks its unsent commands, and `groups` checks that transactions are complete.
 
 mod groups;
 mod pending;
@@ -57,17 +55,17 @@ pub enum VerifyError {
     Journal(#[from] JournalError),
 }
 
-/// An aggregate that diverges or fails under this build.
+/// An aggregate that diverges or fails with this binary.
 #[derive(Debug, Clone, Serialize)]
 pub struct Finding {
-    /// Its type.
+    /// The aggregate's type.
     pub aggregate_type: String,
-    /// Its id; `*` if this build would misread the type's events, and nothing was replayed.
+    /// The aggregate's id, or `*` if the type's event shapes conflict and nothing was replayed.
     pub aggregate_id: String,
-    /// Where it departs from what was recorded.
+    /// Where the replay differs from the recorded states.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub divergence: Option<Divergence>,
-    /// Why it cannot be folded, or which of its pending commands no longer parse.
+    /// Why the replay fails, or which pending commands no longer parse.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
@@ -81,7 +79,7 @@ pub struct TypeCount {
     pub event_type: String,
     /// The stored event version.
     pub version: u16,
-    /// The version that this build stores.
+    /// The version that this binary writes.
     pub current_version: u16,
     /// The counts by outcome.
     #[serde(flatten)]
@@ -91,7 +89,7 @@ pub struct TypeCount {
 /// The result of a run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// Whether this build may be deployed on this journal.
+    /// Whether this binary may be deployed on this journal.
     pub ok: bool,
     /// The journal's cluster name.
     pub cluster_name: String,
@@ -113,7 +111,7 @@ pub struct Report {
     pub diverging: u64,
     /// Aggregates that cannot be folded, or have a pending command that no longer parses.
     pub failing: u64,
-    /// Aggregates of types that this build does not know, by type.
+    /// Aggregate counts for each type unknown to this binary.
     pub unknown_types: BTreeMap<String, u64>,
     /// Every event type and version that occurs.
     pub event_types: Vec<TypeCount>,
@@ -121,7 +119,7 @@ pub struct Report {
     pub findings: Vec<Finding>,
     /// How long it took.
     pub seconds: f64,
-    /// Events that were replayed in a second.
+    /// The replay rate.
     pub events_per_second: f64,
 }
 
@@ -185,7 +183,7 @@ pub fn verify(
     };
     let total = Mutex::new(Total::default());
     let source = Mutex::new(source);
-    // A sample must not read the whole log.
+    // When sampling, skip the transaction check, which reads the whole log.
     let unchecked = Mutex::new(0..options.sample.map_or(identity.shards, |_| 0));
     std::thread::scope(|scope| {
         let work = || {
@@ -242,7 +240,7 @@ fn work(
 /// Where the streams come from.
 struct Source<'a> {
     journal: &'a Journal,
-    /// The shard to list, and how many there are.
+    /// The shard being listed.
     shard: ShardId,
     shards: u32,
     after: Option<StreamName>,
@@ -287,8 +285,8 @@ impl<'a> Source<'a> {
                 self.shard += 1;
                 self.after = None;
             }
-            // Receipts, settlements and phases are not aggregates: they have no state.
-            // The catalog of shapes and the modules were read before.
+            // Skip bookkeeping and phase streams, which have no state, and shapes and modules, which were already
+            // read.
             found.retain(|stream| {
                 ![BOOKKEEPING_TYPE, PHASE_TYPE, SHAPES_TYPE, MODULES_TYPE]
                     .contains(&stream.aggregate_type())
@@ -406,7 +404,7 @@ impl Total {
         took: Duration,
     ) -> Report {
         let seconds = took.as_secs_f64();
-        #[expect(clippy::cast_precision_loss, reason = "a rate for the eye")]
+        #[expect(clippy::cast_precision_loss, reason = "the rate is only displayed")]
         let events = self.sum.events as f64;
         let mut event_types = Vec::new();
         for ((aggregate_type, event_type, version), count) in self.types {

@@ -50,8 +50,8 @@ impl TestRequest {
     /// Sends the request and returns the response, whatever its status.
     ///
     /// # Panics
-    /// When the request is not valid HTTP, or the response is not complete within a minute, which
-    /// an event stream never is.
+    /// When the request is invalid HTTP, or the response takes over a minute. Event streams always
+    /// time out.
     #[must_use]
     #[track_caller]
     pub fn send(self) -> TestResponse {
@@ -103,7 +103,7 @@ pub struct TestResponse {
 }
 
 impl TestResponse {
-    /// The first header of this name, in any case.
+    /// The first header with this name, ignoring case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()

@@ -1,4 +1,4 @@
-//! Checks that every transaction is whole: its header is followed by all of its members, in one log entry.
+//! Checks that every transaction is complete: its header and all its records are in one log entry.
 
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;

@@ -76,7 +76,7 @@ pub(super) fn check(
             );
         }
     })?;
-    // Until its time, a scheduled command is in its schedule's first event, not in an effect.
+    // Until it is due, a scheduled command is stored in its schedule's first event, not in an effect.
     if has_timer
         && stream.aggregate_type() == Schedule::TYPE
         && let Some((target, command)) = schedule::command_of(journal, shard, stream)?

@@ -29,7 +29,7 @@ async fn a_group_that_lacks_a_member_fails_verification() {
     settings.node.data_dir = temporary.path().join("node");
     (settings.cluster.bootstrap, settings.cluster.shards) = (true, 1);
     let [a, b] = ["p!a", "p!b"].map(|id| StreamName::new("account", id).unwrap());
-    // A later command stands in the place of the second member.
+    // An unrelated command takes the place of the transaction's second record.
     let drafts = [group::test_header(&a, 2, 1), command(&a, 1), command(&b, 2)];
     let mut directory = NewDirectory::create(&settings, &Layout::new(1)).unwrap();
     for (position, draft) in (1..).zip(drafts) {
