@@ -1,4 +1,4 @@
-"""Compares a claim from a view with a JWT's own, against a node's binary: see docs/security/teams.md.
+"""Compares the cost of claims read from a view and claims carried in a JWT: see docs/security/teams.md.
 
 Both kinds of callers take turns on one node. It needs Linux and `openssl`.
 """
@@ -22,7 +22,7 @@ from queries import Node, running
 MANUAL = Path(__file__).parent.parent / "docs/security/teams.md"
 ISSUER = "https://id.example.com"
 CONNECTIONS = 64
-# One kind's tokens sit idle while the other kind is measured.
+# Each kind of token needs a warm-up after idling while the other was measured.
 WARMUP_SECONDS = 1
 WORKLOADS = {
     "commands": ("POST /v1/aggregates/document/{team}!a/commands/Write", '{"text":"a"}'),
@@ -118,7 +118,7 @@ def main() -> None:
     parser.add_argument("binary")
     parser.add_argument("--principals", type=int, default=100, help="each has a team with one document")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=3, help="of each half of a round")
+    parser.add_argument("--seconds", type=float, default=3, help="duration of each measurement")
     options = parser.parse_args()
     names = [f"p{number}" for number in range(options.principals)]
     with tempfile.TemporaryDirectory() as temporary:

@@ -238,7 +238,7 @@ fn activating(criterion: &mut Criterion) {
         format!("{TOGETHER} reads of passive aggregates"),
         |bencher| {
             bencher.iter(|| {
-                // Far apart, so that none is still in memory from an earlier round.
+                // Use a large stride, so no aggregate is still in memory from an earlier round.
                 let reads = (0..TOGETHER).map(|_| {
                     next = (next + 7919) % AGGREGATES;
                     model.read(account(next))

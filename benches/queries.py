@@ -155,8 +155,8 @@ def main() -> None:
     parser.add_argument("binary")
     parser.add_argument("--store", default="sqlite", help="or the URL of an empty PostgreSQL database; needs psql")
     parser.add_argument("--rows", type=int, default=1_000_000)
-    parser.add_argument("--rounds", type=int, default=15, help="of each grouping; 0 for none")
-    parser.add_argument("--requests", type=int, default=20_000, help="of each kind of page; 0 for none")
+    parser.add_argument("--rounds", type=int, default=15, help="runs per grouping; 0 for none")
+    parser.add_argument("--requests", type=int, default=20_000, help="requests per kind of page; 0 for none")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, running(options.binary, options.store, Path(name)) as node:
         fill(node, options.rows)

@@ -70,7 +70,7 @@ def main() -> None:
         with running(options.binary, options.store, directory) as node:
             node.ask("/readyz")
             if name != "fill":
-                # The check at start, or the rebuild for another release, is not part of the step.
+                # Exclude startup checks and upgrade rebuilds from the timing.
                 settle(node)
             began, before_us = time.monotonic(), node.processor_us()
             steps[name](node)

@@ -86,7 +86,7 @@ def wait_until(is_done: Callable[[], bool]) -> None:
     deadline = time.monotonic() + STEP_SECONDS
     while not is_done():
         if time.monotonic() > deadline:
-            raise SystemExit("the step has not ended")
+            raise SystemExit("the step timed out")
         time.sleep(1)
 
 
@@ -146,7 +146,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
     parser.add_argument("directory", type=Path, help="keeps the data, so that a later run can take the next steps")
-    parser.add_argument("--millions", type=int, default=100, help="of events")
+    parser.add_argument("--millions", type=int, default=100, help="millions of events")
     parser.add_argument("--steps", nargs="+", choices=steps, default=list(steps))
     options = parser.parse_args()
     directory: Path = options.directory.resolve()

@@ -13,7 +13,7 @@ import org.apache.pekko.persistence.typed.javadsl.RetentionCriteria;
 final class Account extends EventSourcedBehavior<Account.Command, Account.Event, Account.State> {
   static final EntityTypeKey<Command> TYPE = EntityTypeKey.create(Command.class, "account");
 
-  /** As Phalanx's default. */
+  /** Matches Phalanx's default. */
   private static final int SNAPSHOT_EVERY_EVENTS = 256;
 
   /** Marks what crosses nodes or goes into a snapshot. */

@@ -15,7 +15,7 @@ public final class Main {
 
   /** Takes its settings from system properties, and listens once every node has joined. */
   public static void main(String[] arguments) {
-    // Pekko's threads would keep a node that failed to start alive.
+    // Exit on a startup failure; otherwise Pekko's threads keep the JVM alive.
     Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> exit(error));
     ActorSystem<Void> system = ActorSystem.create(Behaviors.empty(), "peer");
     Config peer = system.settings().config().getConfig("peer");

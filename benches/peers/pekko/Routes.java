@@ -89,7 +89,7 @@ final class Routes {
   private static HttpResponse response(String id, String eventType, Account.Reply reply) {
     if (reply instanceof Account.Stored stored) {
       long number = stored.sequenceNumber();
-      // An entity does not learn its event's place in the journal, so its own number stands in.
+      // Pekko does not expose the journal position, so use the sequence number.
       String position = "0:" + number;
       String rest = "\"position\":\"" + position + "\",\"events\":[{\"type\":\"" + eventType
           + "\",\"sequence_number\":" + number + "}]";

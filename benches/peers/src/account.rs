@@ -1,4 +1,4 @@
-//! The account: the rule that every peer checks, and the record that every peer stores.
+//! The account's business rules and stored record, shared by all compared systems.
 //!
 //! No I/O. An amount that overflows is rejected as insufficient funds.
 
@@ -73,7 +73,6 @@ pub(crate) enum Refusal {
 }
 
 impl Command {
-    /// Reads a command.
     pub(crate) fn parse(name: &str, body: &[u8]) -> Result<Self, Refusal> {
         let amount = || match serde_json::from_slice(body) {
             Ok(Amount { amount_cents: 0 }) => Err(Refusal::Rejected("amount-not-positive")),
@@ -139,7 +138,7 @@ pub(crate) fn apply(slot: &mut Option<Account>, command: Command) -> Result<i64,
     }
 }
 
-/// How long an event's record is, as in the figures this is compared with.
+/// The stored event size, equal across the compared systems.
 pub(crate) const EVENT_BYTES: usize = 100;
 
 /// The stored form of an event, padded with spaces to the common length.

@@ -1,4 +1,4 @@
-//! The comparison: every peer and Phalanx in turns, in one run.
+//! Benchmarks Phalanx and the other systems (contestants) in interleaved rounds.
 //!
 //! Each round starts with a different contestant, so that none always runs first. A peer that is
 //! not installed is reported as skipped; one that fails makes the run fail.
@@ -115,7 +115,7 @@ pub(crate) enum CompareError {
 }
 
 impl CompareError {
-    /// For `map_err`: what was tried.
+    /// Returns a `map_err` closure that names the failed action.
     pub(crate) fn system(action: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
         move |source| Self::System {
             action: action.into(),
@@ -129,7 +129,8 @@ type Samples = BTreeMap<&'static str, BTreeMap<&'static str, Vec<Sample>>>;
 
 /// Runs the comparison and prints the table.
 pub(crate) fn run(args: &Args) -> ExitCode {
-    // The generator inherits this. With 512 clients and three leaders it has 1,536 connections.
+    // Raise the open-file limit, which the load generator inherits: 512 clients of three leaders need 1,536
+    // connections.
     let limit = getrlimit(Resource::Nofile);
     let current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {

@@ -50,7 +50,6 @@ pub(crate) struct Choices {
 }
 
 impl Choices {
-    /// The choices of the client with this number.
     pub(crate) fn new(aggregates: u64, reads: f64, client: u64) -> Self {
         Self {
             aggregates,
@@ -59,7 +58,6 @@ impl Choices {
         }
     }
 
-    /// What to do next.
     pub(crate) fn next(&mut self) -> Next {
         let account = self.bits() % self.aggregates;
         let is_read = self.share() < self.reads;

@@ -1,8 +1,8 @@
 //! The etcd peer, driven through `etcd-client`: state and event in one transaction per command.
 //!
-//! There is no HTTP between this driver and etcd, and requests go to the leader, so the comparison
-//! favours etcd by the cost of a web server and of a hop. Its own gateway for JSON would cost etcd
-//! more than it costs us. Reads are linearizable, which is etcd's default.
+//! The driver talks gRPC directly to the leader, which favours etcd: it saves a web server and a
+//! hop. etcd's JSON gateway would cost it more than HTTP costs Phalanx. Reads are linearizable,
+//! which is etcd's default.
 
 mod client;
 

@@ -15,7 +15,7 @@ use crate::map::Map;
 /// The largest group; far more than the concurrent clients.
 const MAX_GROUP: usize = 4_096;
 
-/// A disk.
+/// Durable storage for batches of records.
 pub(crate) trait Disk: Send + 'static {
     /// Makes all records durable, in this order.
     fn commit(&mut self, records: &[Vec<u8>]) -> io::Result<()>;

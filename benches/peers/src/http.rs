@@ -16,7 +16,7 @@ use axum::serve::ListenerExt;
 
 use crate::account::{Account, Command, MoveMoney, Outcome, Refusal};
 
-/// What a peer has to do.
+/// The storage backend of a compared system.
 pub(crate) trait Store: Send + Sync + 'static {
     /// Carries out a command; returns when its event is as durable as the peer makes it.
     fn execute(
@@ -38,7 +38,7 @@ pub(crate) trait Ledger: Store {
     ) -> impl Future<Output = Result<[Outcome; 2], Refusal>> + Send;
 }
 
-/// The URL that a [`Ledger`] has besides those of every store.
+/// The extra route that a [`Ledger`] serves.
 pub(crate) fn ledger_routes<S: Ledger>() -> Router<Arc<S>> {
     Router::new().route("/v1/transactions/MoveMoney", post(transfer::<S>))
 }

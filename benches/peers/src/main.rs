@@ -26,7 +26,7 @@ use clap::{Parser, Subcommand};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The references that Phalanx is measured beside.
+/// Reference systems for benchmarking Phalanx.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {

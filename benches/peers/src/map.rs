@@ -1,4 +1,4 @@
-//! The peer that only answers: accounts in a concurrent map, nothing on disk.
+//! The in-memory baseline: accounts in a concurrent map, nothing on disk.
 //!
 //! It shows what HTTP alone costs. Ids come from the URL and go into JSON unescaped, which is fine
 //! for a load generator's ids and for nothing else.

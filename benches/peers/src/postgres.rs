@@ -1,9 +1,9 @@
-//! The peer that a team would write instead: axum, a pool, prepared statements, one transaction a
+//! A conventional PostgreSQL service: axum, a pool, prepared statements, one transaction per
 //! command.
 //!
-//! A command is one statement that changes the row under the rule and inserts the event, so it
-//! costs one round trip and one commit. That is kinder to PostgreSQL than a transaction of several
-//! statements. A transfer is one call of a function, at the same cost.
+//! Each command is one statement that checks and updates the balance and inserts the event: one
+//! round trip and one commit, cheaper than a multi-statement transaction. A transfer is one
+//! function call, at the same cost.
 
 use std::net::SocketAddr;
 
@@ -81,7 +81,6 @@ const TRANSFER_REJECTIONS: [&str; 3] = [
 
 const TRANSFER: &str = "SELECT sequence_number, position FROM move_money($1, $2, $3, $4, $5)";
 
-/// A pool of connections.
 struct Postgres {
     pool: Pool,
 }

@@ -39,8 +39,8 @@ pub(crate) struct Args {
     skip_setup: bool,
 }
 
-/// Changes an account under the rule and appends its event. Keys: account, events. Arguments:
-/// amount (signed), record.
+/// Checks and updates a balance, and appends the event. Keys: account, events. Arguments: amount (signed),
+/// record.
 const CHANGE: &str = "
 local balance = redis.call('HGET', KEYS[1], 'balance')
 if not balance then return redis.error_reply('account-not-open') end

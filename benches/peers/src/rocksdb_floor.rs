@@ -1,7 +1,7 @@
-//! The RocksDB floor: one writer thread, one synced batch for all pending records, nothing else.
+//! The RocksDB baseline: one writer thread, one synced batch for all pending records, nothing else.
 //!
-//! Phalanx cannot beat this while it stores events in RocksDB: it has no consensus log, index rows
-//! or idempotency keys.
+//! This baseline has no consensus log, index or idempotency keys, so Phalanx on RocksDB cannot beat
+//! it.
 
 use std::io;
 use std::path::Path;

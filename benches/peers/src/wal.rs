@@ -1,7 +1,7 @@
-//! The peer that only appends: one log file, one fdatasync a group.
+//! The append-only baseline: one log file, one fdatasync per batch.
 //!
-//! The file is filled with zeros ahead of the appends. Blocks that were never written cost a
-//! journal entry of the file system at their first fdatasync, which a floor should not pay.
+//! The file is zero-filled in advance. Otherwise syncing new blocks also writes the file system's
+//! journal, which would slow this baseline.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -10,11 +10,10 @@ use std::path::Path;
 
 use crate::group_commit::{Disk, GroupCommit};
 
-/// The file grows by this much at a time: more than a measurement writes, so that none pays for it.
+/// The preallocation size: more than a measurement writes, so the file does not grow during one.
 const STEP_BYTES: u64 = 256 * 1024 * 1024;
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 
-/// A log file.
 #[derive(Debug)]
 struct Wal {
     file: File,
@@ -39,7 +38,7 @@ pub(crate) fn open(data_dir: &Path) -> Result<GroupCommit, Box<dyn std::error::E
 }
 
 impl Wal {
-    /// Fills the next step with zeros.
+    /// Extends the file by `STEP_BYTES` of zeros.
     fn grow(&mut self) -> io::Result<()> {
         let target = self.allocated + STEP_BYTES;
         while self.allocated < target {

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 pub(super) struct Client {
     address: SocketAddr,
-    /// The whole header line, or empty.
+    /// The `Authorization` header line, or empty.
     authorization: String,
     connection: Option<BufReader<TcpStream>>,
 }
@@ -110,7 +110,7 @@ impl Client {
         })
     }
 
-    /// Reads counters of `/metrics`, each named with all its labels. One that does not exist yet is 0.
+    /// Reads counters from `/metrics` by name and labels. Missing counters are 0.
     pub(super) async fn counters<const COUNT: usize>(
         &mut self,
         series: [&str; COUNT],

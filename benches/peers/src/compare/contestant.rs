@@ -47,7 +47,6 @@ pub(super) enum Group {
 impl Group {
     pub(super) const ALL: [Self; 2] = [Self::One, Self::Three];
 
-    /// For headings.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::One => "one node",
@@ -83,7 +82,7 @@ impl Contestant {
         Self::Etcd3,
     ];
 
-    /// Those whose nodes forward requests to a leader.
+    /// Contestants whose nodes forward requests to a leader.
     pub(super) const FORWARDING: [Self; 2] = [Self::Phalanx3, Self::Phalanx3OneShard];
 
     pub(super) fn group(self) -> Group {
@@ -114,7 +113,7 @@ impl Contestant {
         )
     }
 
-    /// As in the table and in `--only`.
+    /// The name used in the table and in `--only`.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Phalanx => "phalanx",
@@ -135,10 +134,9 @@ impl Contestant {
         }
     }
 
-    /// What it is, for the table.
     pub(super) fn description(self) -> &'static str {
         match self {
-            Self::Phalanx => "this node, one voter; orders with 100-byte events",
+            Self::Phalanx => "Phalanx, one voter; orders with 100-byte events",
             Self::PhalanxAccount => "the same with accounts, whose events are shorter",
             Self::RocksdbFloor => "axum + RocksDB, one writer, group commit, nothing else",
             Self::Wal => "axum + one log file, group commit",
@@ -148,7 +146,7 @@ impl Contestant {
             Self::Restate => "Restate, with a virtual object of its TypeScript SDK in Node.js",
             Self::Redis => "Redis, appendfsync always, rule in Lua, driven without HTTP",
             Self::Map => "axum answering from a map, nothing stored",
-            Self::Phalanx3 => "three nodes of this, eight shards; orders with 100-byte events",
+            Self::Phalanx3 => "three Phalanx nodes, eight shards; orders with 100-byte events",
             Self::Phalanx3OneShard => "the same with one shard",
             Self::Postgres3 => "axum + PostgreSQL, two synchronous standbys, ANY 1",
             Self::Pekko3 => "three Pekko nodes over PostgreSQL, two synchronous standbys, ANY 1",
@@ -156,7 +154,7 @@ impl Contestant {
         }
     }
 
-    /// Why it cannot take part, if so.
+    /// Describes a missing prerequisite, if any.
     pub(super) fn missing(self, args: &Args) -> Option<String> {
         let unless =
             |here: bool, what: &str| (!here).then(|| format!("{what} is not installed: {INSTALL}"));

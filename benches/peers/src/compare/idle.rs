@@ -9,7 +9,7 @@ use super::usage::processor_time;
 use super::variant::Variant;
 use super::{Args, CompareError};
 
-/// The shard count that the idle target assumes.
+/// The shard count for the idle CPU measurement.
 pub(super) const SHARDS: u32 = 32;
 
 /// Starts three nodes and leaves them alone. Returns each one's use, in percent of a core.

@@ -1,4 +1,4 @@
-//! One measurement: the load generator as a child process, its report as a sample.
+//! Runs the load generator as a child process, and turns its report into a sample.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -15,20 +15,20 @@ use super::{Args, CompareError, restate};
 /// A kind of load to measure.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Workload {
-    /// As in the table.
+    /// The label in the results table.
     pub(super) name: &'static str,
     clients: usize,
     reads: bool,
-    /// Which of Phalanx's nodes get the requests; the drivers of others know their leader.
+    /// The `--route` for Phalanx. Other systems' drivers always use their leader.
     route: &'static str,
     ledger: Option<LedgerLoad>,
 }
 
-/// What is sent to the ledger: accounts of their own, in one partition, so that any two can take part in a transfer.
+/// A workload on separate "ledger" accounts, which share a partition so that any two can transact.
 #[derive(Debug, Clone, Copy)]
 enum LedgerLoad {
     Deposits,
-    /// With the value of `phalanx bench --transfers`.
+    /// Holds the value for `phalanx bench --transfers`.
     Transfers(&'static str),
 }
 
@@ -79,8 +79,7 @@ pub(super) const HOT_TRANSFERS: Workload = Workload {
     ..WRITES
 };
 
-/// Additional workloads for three nodes of Phalanx, forwarded through other nodes. The first of each pair is
-/// its baseline.
+/// Pairs of a baseline workload and the same workload forwarded through other Phalanx nodes.
 pub(super) const DETOURS: [(Workload, Workload); 5] = [
     (
         WRITES,
@@ -124,7 +123,7 @@ pub(super) const DETOURS: [(Workload, Workload); 5] = [
     ),
 ];
 
-/// A contestant's stages in order: the workload that prepares a set of aggregates, and those measured on it.
+/// A contestant's stages, each a setup workload and the workloads measured on its aggregates.
 pub(super) fn stages(args: &Args, contestant: Contestant) -> Vec<(Workload, Vec<Workload>)> {
     let mut stages = Vec::new();
     if !args.transfers {
@@ -170,7 +169,7 @@ pub(super) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// Deposits, or what the variant sends in their place.
+    /// A variant's load: deposits, unless it selects sagas.
     pub(super) fn of_variant(args: &'a Args, variant: &Variant) -> Self {
         Self {
             route: variant.route.unwrap_or(args.variants.route.as_str()),
@@ -196,7 +195,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// The workload at the length and size of this comparison.
+    /// The load for `workload`, with the duration and aggregate count from `args`.
     pub(super) fn of(args: &Args, workload: &Workload) -> Self {
         Self {
             clients: workload.clients,
@@ -221,7 +220,7 @@ impl<'a> Load<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Measured {
     pub(super) sample: Sample,
-    /// Includes the warm-up; 0 from the drivers of Redis and etcd.
+    /// Requests sent, including warm-up. The Redis and etcd drivers report 0.
     pub(super) requests: u64,
 }
 
@@ -280,7 +279,6 @@ impl Sample {
         })
     }
 
-    /// For the progress line.
     pub(super) fn describe(&self) -> String {
         format!(
             "{:>9.0}/s   p50 {:>7.0} us   p99 {:>7.0} us",
@@ -319,7 +317,7 @@ pub(super) async fn prepare(
         generate(args, running, Load { options, ..load }).await?;
     }
     if load.reader {
-        // Until the view has every row. A 404 during a warm-up is no failure.
+        // Give the view time to catch up; 404s during warm-up are ignored.
         let mut reader = load.of_reader();
         reader.warmup_seconds = 2;
         generate(args, running, reader).await?;
@@ -411,7 +409,7 @@ async fn generate(
     Ok(Measured { sample, requests })
 }
 
-/// Redis and etcd do not speak this HTTP, so they have drivers of their own with the same options.
+/// The load generator's command. Redis and etcd have their own drivers, with the same options.
 fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, CompareError> {
     let driver = |name: &str, option: &str| {
         let program = std::env::current_exe().map_err(CompareError::system("find this program"))?;
@@ -470,7 +468,7 @@ const JIT_STEP_SECONDS: u8 = 10;
 /// `projections.commit_interval_ms` instead of every `projections.unread_interval_ms`.
 const READER_RATE: f64 = 100.0;
 
-/// Enough that no saga is rejected.
+/// Funds each account so that no saga is rejected.
 const FUNDS: [&str; 4] = [
     "--setup-command",
     "Deposit",
@@ -488,5 +486,5 @@ const DEPOSITS: [&str; 6] = [
     r#"{"owner":"{pad}","currency":"EUR"}"#,
 ];
 
-/// Events as long as the peers' records.
+/// Pads Phalanx's events to the other systems' record size.
 const ORDERS: [&str; 4] = ["--type", "order", "--event-bytes", "100"];

@@ -17,17 +17,17 @@ const LEGEND_LINE: f64 = 20.0;
 const GREY: &str = "#757d87";
 const COLOURS: [&str; 5] = ["#2f7de1", "#d2620a", "#1f9660", "#a65fd6", "#d6457a"];
 
-/// One variant's sweep.
+/// One variant's throughput at each client count.
 #[derive(Debug, Serialize)]
 pub(super) struct Series<'a> {
     pub(super) name: &'a str,
-    /// Clients, and the median of requests a second.
+    /// Pairs of client count and median requests per second.
     pub(super) points: Vec<(f64, f64)>,
     pub(super) fit: Option<Usl>,
 }
 
 impl Series<'_> {
-    /// Its name and its fit, in one line.
+    /// The variant's name and fitted coefficients.
     pub(super) fn describe(&self) -> String {
         let most = self.points.iter().map(|point| point.0).fold(1.0, f64::max);
         match self.fit {
@@ -37,7 +37,7 @@ impl Series<'_> {
     }
 }
 
-/// The picture. Clients are on a logarithmic axis; `unit` names the other one.
+/// Renders the plot, with clients on a logarithmic x-axis and `unit` labelling the y-axis.
 pub(super) fn svg(all: &[Series<'_>], unit: &str) -> String {
     let points = || all.iter().flat_map(|series| &series.points);
     let doublings = points().map(|p| p.0).fold(2.0, f64::max).log2().ceil();

@@ -68,7 +68,6 @@ impl Process {
         })
     }
 
-    /// The process id.
     pub(super) fn id(&self) -> u32 {
         self.child.id()
     }
@@ -175,7 +174,7 @@ pub(super) async fn output_of(
 /// Distinct, unused loopback addresses.
 pub(super) fn free_addresses<const COUNT: usize>() -> Result<[SocketAddr; COUNT], CompareError> {
     let mut found = Vec::with_capacity(COUNT);
-    // Concurrent runs start at different ports. The remainder is below 12,000.
+    // Concurrent runs start at different ports. The remainder fits a `u16`.
     let start = (std::process::id().wrapping_mul(97) % u32::from(PORTS)) as u16;
     for _ in 0..PORTS {
         let step = NEXT_PORT.fetch_add(1, Ordering::Relaxed) % PORTS;
@@ -211,7 +210,7 @@ mod tests {
         let mut process =
             Process::start("shell", &mut command, directory.path(), Signal::TERM).unwrap();
         process.grace = Duration::from_millis(500);
-        // Until it has a child and has set its traps.
+        // Wait until the script has forked and set its traps.
         let output = process.output.clone();
         while !std::fs::read_to_string(&output).unwrap().contains("ready") {
             process.check_alive().unwrap();

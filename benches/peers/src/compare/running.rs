@@ -23,13 +23,13 @@ pub(super) struct Running {
     pub(super) contestant: Contestant,
     /// Where clients find it: one address, or one for each node.
     pub(super) addresses: Vec<SocketAddr>,
-    /// Where PostgreSQL's primary has its socket, and its port, when it has standbys.
+    /// The PostgreSQL primary's socket directory and port, if it has standbys.
     pub(super) primary: Option<(PathBuf, u16)>,
     /// Where the nodes of a Phalanx cluster reach each other.
     pub(super) members: Vec<SocketAddr>,
     /// The clients' bearer token, if any.
     pub(super) token: Option<String>,
-    /// A database comes before the nodes that use it.
+    /// Database processes first, then the nodes.
     pub(super) processes: Vec<Process>,
     pub(super) directory: TempDir,
 }
@@ -125,7 +125,7 @@ impl Running {
             Contestant::Restate => "/restate/health",
             _ => "/readyz",
         };
-        // Peers without such a page answer 404, which will do.
+        // Systems without this endpoint answer 404, which counts as ready.
         match Client::new(address, None).send(Request::get(path)).await {
             Ok(reply) if reply.status != 503 => Ok(()),
             Ok(_) => Err(format!("{address} says that it is not ready")),
@@ -146,8 +146,8 @@ pub(super) struct Shard {
     voters: Vec<usize>,
 }
 
-/// Whether every shard has a leader that leads at most one shard more than each of its voters. From then on, leaders
-/// stay where they are.
+/// Whether leadership is balanced, and so stable: each shard's leader leads at most one shard more than any other of
+/// its voters.
 fn leaders_are_spread(shards: &[Shard]) -> bool {
     let led = |id: usize| shards.iter().filter(|s| s.leader == Some(id)).count();
     let stays = |shard: &Shard| {

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const REJECTED_STEPS: &str = r#"phalanx_effects_delivered_total{outcome="rejected"}"#;
 
-/// Each transfer is a new aggregate, in later turns too.
+/// Global, so that transfer ids stay unique across measurements.
 static NEXT_TRANSFER: AtomicU64 = AtomicU64::new(0);
 
 /// When a client starts its next saga.
@@ -24,7 +24,7 @@ static NEXT_TRANSFER: AtomicU64 = AtomicU64::new(0);
 pub(super) enum Sagas {
     /// Once the first command is stored.
     Unawaited,
-    /// Once the saga has settled, by `?wait=`.
+    /// Once the previous saga has finished, using `?wait=`.
     Awaited,
 }
 
@@ -53,7 +53,7 @@ struct Phase {
     end: Instant,
 }
 
-/// The rate counts until the last saga has completed. The latencies are those of the requests.
+/// Measures throughput up to the last saga's completion, and the latency of the initial requests.
 pub(super) async fn measure(
     running: &Running,
     sagas: Sagas,
@@ -125,7 +125,7 @@ async fn start_sagas(mut client: Client, phase: Phase) -> Result<Vec<Duration>, 
     Ok(latencies)
 }
 
-/// Waits until no effect is pending twice in a row, because the shards are not counted at one moment.
+/// Waits for two consecutive polls without pending effects, because shards are not counted atomically.
 async fn wait_for_effects(mut client: Client) -> Result<(), CompareError> {
     let request = Request::get("/v1/effects?state=parked&limit=1");
     let (mut before, mut changed) = (None, Instant::now());

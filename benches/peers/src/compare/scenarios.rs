@@ -1,4 +1,4 @@
-//! Measurements of Phalanx alone, each turn on new nodes: growth, the view writer and failover.
+//! Phalanx-only scenarios, each run on fresh nodes: growth, the view writer and failover.
 
 mod failover;
 mod growth;
@@ -31,20 +31,20 @@ pub(super) struct ScenarioOptions {
     /// variants.
     #[arg(long, conflicts_with_all = CONFLICTS)]
     growth: bool,
-    /// The sizes of those clusters; ratios are to the first.
+    /// Cluster sizes for `--growth`; ratios are to the first.
     #[arg(long, value_delimiter = ',', default_value = "3,6,9", value_parser = clap::value_parser!(u8).range(3..=100))]
     growth_nodes: Vec<u8>,
-    /// Deposits a second on each of them.
+    /// Deposits per second for `--growth`.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     growth_rate: u32,
-    /// Seconds of that load.
+    /// Seconds of load for `--growth`.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     growth_seconds: u32,
-    /// Measure only the most events a second that the view writer folds, for `phalanx` and `phalanx+views=postgres`
+    /// Measure only the view writer's peak events per second, for `phalanx` and `phalanx+views=postgres`
     /// or the variants.
     #[arg(long, conflicts_with_all = CONFLICTS)]
     view_writer: bool,
-    /// The backlog that it folds.
+    /// Events in the backlog for `--view-writer`.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..))]
     view_events: u64,
     /// Measure only the slowest command across `kill -9` of a leader, for `phalanx-3` or the variants.
@@ -60,14 +60,13 @@ pub(super) struct ScenarioOptions {
 pub(super) struct Outcome {
     #[serde(skip)]
     tables: String,
-    /// By scenario.
+    /// Samples keyed by scenario name.
     #[serde(flatten)]
     samples: Map<String, Value>,
     pub(super) skipped: Vec<String>,
     pub(super) failures: Vec<String>,
 }
 
-/// One of the measurements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scenario {
     Growth,
@@ -155,7 +154,7 @@ impl Scenario {
         Ok(named.to_vec())
     }
 
-    /// Why it cannot be measured for `variant` on this machine, if so.
+    /// Describes a missing prerequisite for running `variant`, if any.
     fn missing(self, args: &Args, variant: &Variant) -> Option<String> {
         if !cfg!(target_os = "linux") {
             return Some("it needs Linux".to_owned());

@@ -34,7 +34,7 @@ pub(super) use restate::is_installed as restate_is_installed;
 pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
 
 impl Variant {
-    /// Starts it on an empty directory.
+    /// Starts the variant in an empty directory.
     pub(super) async fn start(&self, args: &Args) -> Result<Running, CompareError> {
         let directory = tempfile::Builder::new()
             .prefix("phalanx-compare-")

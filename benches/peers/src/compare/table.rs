@@ -12,7 +12,7 @@ use super::measure::{
 use super::scenarios::Outcome;
 use super::{Args, CompareError, Samples};
 
-/// What goes into the file.
+/// The contents of the JSON report.
 #[derive(Debug, Serialize)]
 struct File<'a> {
     rounds: usize,
@@ -35,9 +35,9 @@ struct Row {
     contestant: &'static str,
     workload: &'static str,
     median: Sample,
-    /// Phalanx's throughput divided by this one's; above 1 Phalanx is faster.
+    /// Phalanx's throughput divided by this contestant's; above 1, Phalanx is faster.
     phalanx_throughput_ratio: Option<f64>,
-    /// Phalanx's p50 divided by this one's; below 1 Phalanx is faster.
+    /// Phalanx's p50 divided by this contestant's; below 1, Phalanx is faster.
     phalanx_p50_ratio: Option<f64>,
 }
 
@@ -47,9 +47,9 @@ struct Detour {
     contestant: &'static str,
     workload: &'static str,
     median: Sample,
-    /// Its throughput divided by that of requests to the leader.
+    /// Throughput relative to sending directly to the leader.
     throughput_of_leader: Option<f64>,
-    /// Its p50 divided by that of requests to the leader.
+    /// p50 latency relative to sending directly to the leader.
     p50_of_leader: Option<f64>,
 }
 
@@ -72,7 +72,7 @@ pub(super) fn print(
     let mut text = render(args, &medians, &detours);
     let transfers = transfers(samples);
     if !transfers.is_empty() {
-        text += "\ntransfers of its own deposits\n";
+        text += "\ntransfer rate relative to deposit rate\n";
     }
     for row in &transfers {
         let (any, hot) = (ratio(row.of_deposits), ratio(row.hot_of_deposits));
@@ -179,7 +179,7 @@ fn transfers(samples: &Samples) -> Vec<Transfers> {
     Contestant::ALL.into_iter().filter_map(of).collect()
 }
 
-/// The median of each figure by itself.
+/// Takes each field's median independently.
 fn median(samples: &[Sample]) -> Option<Sample> {
     let of = |figure: fn(&Sample) -> f64| median_of(samples.iter().map(figure));
     Some(Sample {
@@ -220,7 +220,7 @@ fn render(args: &Args, rows: &[Row], detours: &[Detour]) -> String {
     let mut previous = None;
     for detour in detours {
         if previous.replace(detour.contestant) != Some(detour.contestant) {
-            let title = format!("{} by other ways", detour.contestant);
+            let title = format!("{}, forwarded", detour.contestant);
             text += &head(&title, ["of leader", "of leader p50"]);
         }
         let ratios = [detour.throughput_of_leader, detour.p50_of_leader];

@@ -11,16 +11,16 @@ use super::process::Process;
 struct Stat {
     id: u32,
     parent: u32,
-    /// In user and kernel mode, with the children that have ended, in steps of 10 ms.
+    /// User and kernel CPU time, including exited children, at 10 ms resolution.
     time: Duration,
 }
 
-/// The processor time since they started.
+/// Total CPU time of the servers and their children.
 pub(super) fn processor_time(servers: &[Process]) -> Result<Duration, CompareError> {
     Ok(with_children(servers)?.iter().map(|stat| stat.time).sum())
 }
 
-/// Resident memory. A shared page, as of PostgreSQL's buffers, counts once.
+/// Resident memory. Shared pages, such as PostgreSQL's buffers, count once.
 pub(super) fn resident_bytes(servers: &[Process]) -> Result<u64, CompareError> {
     let of = |stat: &Stat| {
         let text = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", stat.id)).ok()?;
@@ -30,7 +30,7 @@ pub(super) fn resident_bytes(servers: &[Process]) -> Result<u64, CompareError> {
     Ok(1024 * with_children(servers)?.iter().filter_map(of).sum::<u64>())
 }
 
-/// What a process has caused to be written to disk since it started. A page counts again after each sync.
+/// Bytes that a process has written to disk. A page rewritten after a sync counts again.
 pub(super) fn written_bytes(server: &Process) -> Result<u64, CompareError> {
     let file = format!("/proc/{}/io", server.id());
     let text = std::fs::read_to_string(&file);
@@ -42,7 +42,7 @@ pub(super) fn written_bytes(server: &Process) -> Result<u64, CompareError> {
     bytes.ok_or_else(|| CompareError::Measure(format!("{file} has no write_bytes")))
 }
 
-/// The length of the files in a flat directory. One that is deleted meanwhile does not count.
+/// The total file size of a flat directory, ignoring concurrently deleted files.
 pub(super) fn directory_bytes(directory: &Path) -> Result<u64, CompareError> {
     let action = format!("read {}", directory.display());
     let entries = std::fs::read_dir(directory).map_err(CompareError::system(action))?;
@@ -62,7 +62,7 @@ fn with_children(servers: &[Process]) -> Result<Vec<Stat>, CompareError> {
 }
 
 fn parse(stat: &str) -> Option<Stat> {
-    // The program's name may hold anything.
+    // The process name may contain spaces and parentheses.
     let (head, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let ticks = fields.get(11..15)?.iter().map(|f| f.parse::<u64>().ok());

@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 
-/// Far more than the descent needs for three unknowns.
+/// Coordinate descent iterations; ample for three unknowns.
 const SWEEPS: usize = 20_000;
 
 /// The coefficients, none of them negative.
@@ -20,8 +20,7 @@ pub(super) struct Usl {
 }
 
 impl Usl {
-    /// Fits points of clients and throughput; `None` unless they have more distinct counts of
-    /// clients than the law has coefficients.
+    /// Fits (clients, throughput) points. Needs at least four distinct client counts.
     ///
     /// X/X(N) = (X/N)(a + b(N − 1) + cN(N − 1)) is linear in a = 1/λ, b = σ/λ and c = κ/λ. Its
     /// squared distance from 1 is minimised by coordinate descent, which keeps them at 0 or above.
@@ -71,7 +70,7 @@ impl Usl {
         (self.kappa > 0.0).then(|| ((1.0 - self.sigma) / self.kappa).max(1.0).sqrt())
     }
 
-    /// The coefficients and what follows from them, up to `most` clients.
+    /// Formats the coefficients and any peak up to `most` clients.
     pub(super) fn describe(&self, most: f64) -> String {
         let peak = match self.peak().filter(|&peak| peak <= most) {
             Some(peak) => format!("peak {:.0}/s at {peak:.0} clients", self.at(peak)),

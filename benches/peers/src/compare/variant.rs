@@ -16,18 +16,18 @@ pub(super) const ROUTES: [&str; 3] = ["any", "leader", "other"];
 /// A contestant, and how it differs from the stock one.
 #[derive(Debug, Clone)]
 pub(super) struct Variant {
-    /// As it was written.
+    /// The variant as written on the command line.
     pub(super) name: String,
     pub(super) contestant: Contestant,
     /// The server binary; `--phalanx` still generates the load.
     pub(super) binary: Option<PathBuf>,
-    /// In place of `--aggregates`.
+    /// Overrides `--aggregates`.
     pub(super) aggregates: Option<u64>,
     /// The contestant's node count, except under `--growth`.
     pub(super) nodes: usize,
-    /// How many of them keep views, if not all.
+    /// How many nodes host views, if not all.
     pub(super) query_nodes: Option<usize>,
-    /// In place of `--route`.
+    /// Overrides `--route`.
     pub(super) route: Option<&'static str>,
     pub(super) features: Features,
     variables: Vec<Variable>,
@@ -48,11 +48,11 @@ pub(super) struct Features {
     pub(super) postgres: bool,
     /// Transfers by saga replace the deposits.
     pub(super) sagas: Option<Sagas>,
-    /// The account and its views are those of a module.
+    /// A JavaScript module implements the account and its views.
     pub(super) module: Option<ModuleState>,
 }
 
-/// How much each account of the module holds.
+/// The state size of the module's accounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ModuleState {
     Small,
@@ -61,7 +61,7 @@ pub(super) enum ModuleState {
 }
 
 impl Features {
-    /// Turns on what `text` names; false if it names none.
+    /// Enables the feature named `text`; `false` if unknown.
     fn enable(&mut self, text: &str) -> bool {
         match text {
             "keys" => self.keys = true,
@@ -86,7 +86,7 @@ impl Features {
 struct Variable {
     name: String,
     value: String,
-    /// Counted from 1; empty for all.
+    /// The node ids to set it on; empty for all.
     nodes: Vec<usize>,
 }
 
@@ -149,14 +149,14 @@ impl Variant {
         self.variables.rotate_right(1);
     }
 
-    /// Why it cannot take part, if so.
+    /// Describes a missing prerequisite, if any.
     pub(super) fn missing(&self, args: &Args) -> Option<String> {
         let database = self.features.postgres.then_some(Contestant::Postgres);
         let mut needed = std::iter::once(self.contestant).chain(database);
         needed.find_map(|contestant| contestant.missing(args))
     }
 
-    /// The extra variables of a node, counted from 1. Of two with the same name, the later one applies.
+    /// The extra environment variables for this node id. Later duplicates win.
     pub(super) fn environment(&self, node: usize) -> impl Iterator<Item = (&str, &str)> {
         self.variables
             .iter()
@@ -202,7 +202,7 @@ impl Variant {
         Ok(())
     }
 
-    /// Reads `2,3`.
+    /// Parses a list such as `2,3`.
     fn node_list(&self, list: &str) -> Option<Vec<usize>> {
         let count = self.nodes;
         let node = |text: &str| text.parse().ok().filter(|node| (1..=count).contains(node));

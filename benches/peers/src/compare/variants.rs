@@ -1,8 +1,7 @@
 //! Compares variants under one load: deposits or fresh reads, from one or several counts of clients.
 //!
-//! All are started and prepared once and then take turns, so a million aggregates or a JIT compiler
-//! cost their time once. A turn lasts until the variant is idle again: deferred work counts
-//! as its processor time, and does not slow the next one.
+//! Variants are started once and then take turns, so setup and JIT warm-up are paid only once. A turn lasts until the
+//! variant is idle, so its deferred work counts as its own CPU time and does not slow the next variant.
 
 mod soak;
 
@@ -29,7 +28,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The options that compare variants.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct Options {
-    /// Compare these with the first of them, under deposits, in place of the full comparison.
+    /// Compare these variants' deposit rates with the first variant's, instead of the full comparison.
     ///
     /// Each is a contestant, then any of `+section.key=VALUE` (a setting of Phalanx),
     /// `+VARIABLE=VALUE`, `+binary=PATH` and `+aggregates=COUNT`. `+section.key@2,3=VALUE` applies
@@ -67,7 +66,7 @@ struct Turn {
     clients: u16,
     #[serde(flatten)]
     sample: Sample,
-    /// Per request, summed over all servers.
+    /// CPU time per request, summed over all servers.
     processor_us: f64,
     /// Summed over all servers, when the load ended.
     resident_bytes: u64,
@@ -192,7 +191,7 @@ impl Results<'_> {
         median_of(self.with(clients).map(figure))
     }
 
-    /// Its throughput divided by that of `first` in the same round: median, lowest and highest.
+    /// Per-round throughput relative to `first`: median, lowest and highest.
     fn ratios(&self, first: &Self, clients: u16) -> Option<[f64; 3]> {
         let ratios = || {
             self.with(clients).filter_map(|turn| {
@@ -244,7 +243,7 @@ fn report(args: &Args, results: &[Results<'_>], failures: &[String]) -> Result<(
     };
     let mut text = format!(
         "medians of {rounds} rounds of {seconds} s; the servers' processor time for each request, \
-         and their most memory\nclients{unit:>12}{:>24}   p50 us   p99 us   cpu us      MB\n",
+         and their peak memory\nclients{unit:>12}{:>24}   p50 us   p99 us   cpu us      MB\n",
         "of the first (range)"
     );
     for &clients in &options.clients {

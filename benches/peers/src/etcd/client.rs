@@ -1,4 +1,4 @@
-//! One client of etcd: the rule, checked before each change, and the loop.
+//! An etcd client: its request loop and balance check.
 //!
 //! Optimistic concurrency gives one round trip per command: the client decides on a cached account
 //! and writes by compare-and-put. A conflict returns the current state, and the client decides
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::account::record;
 use crate::driver::{Choices, Next, Seen, Window, event_type};
 
-/// Attempts of one command. Each failed one means that another client's succeeded.
+/// Attempts per command. Each conflict means that another client succeeded.
 const ATTEMPTS: usize = 100;
 
 /// Why a client gave up.
@@ -26,7 +26,6 @@ pub(crate) enum ClientError {
     /// A call failed.
     #[error(transparent)]
     Call(Box<etcd_client::Error>),
-    /// A stored account cannot be read.
     #[error("a stored account cannot be read: {0}")]
     Account(#[from] serde_json::Error),
     /// An account is gone.
@@ -56,7 +55,7 @@ pub(super) struct Account {
 }
 
 impl Account {
-    /// As the other peers' accounts are when the measurement begins.
+    /// The initial state, matching the other systems' accounts after setup.
     pub(super) fn opened() -> Self {
         Self {
             owner: "x".repeat(16),
@@ -111,7 +110,6 @@ impl Known {
     }
 }
 
-/// The key of an account.
 pub(super) fn account_key(number: u64) -> String {
     format!("account/{number:08}")
 }
@@ -130,7 +128,6 @@ enum Changed {
     Stale { current: Option<KeyValue> },
 }
 
-/// One client.
 pub(super) struct Client {
     channel: KvClient,
     known: Arc<Known>,

@@ -28,7 +28,6 @@ pub(crate) async fn connect(address: SocketAddr) -> RedisResult<MultiplexedConne
         .await
 }
 
-/// One client.
 pub(crate) struct Client {
     connection: MultiplexedConnection,
     /// The hash of the script that changes an account.
@@ -55,7 +54,7 @@ impl Client {
             let command = self.command(next);
             let is_error = match command.exec_async(&mut self.connection).await {
                 Ok(()) => false,
-                // Only a reply of the server has a code.
+                // Server errors have a code; connection errors do not.
                 Err(error) if error.code().is_some() => true,
                 Err(error) => return Err(io::Error::other(error)),
             };
@@ -98,7 +97,6 @@ impl Client {
     }
 }
 
-/// The key of an account.
 pub(crate) fn account_key(number: u64) -> String {
     format!("account:{number:08}")
 }

@@ -12,14 +12,14 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{comparison, open_directory, skipped};
 
-/// For a start on a busy machine, and for the end of everything after a signal.
+/// Timeout for startup on a busy machine, and for cleanup after a signal.
 const SOON: Duration = Duration::from_secs(90);
 const LOOK: Duration = Duration::from_millis(20);
 
 /// When the signal comes.
 #[derive(Debug, Clone, Copy)]
 enum Moment {
-    /// So many processes of the contestant run.
+    /// Once this many of the contestant's processes are running.
     Processes(usize),
     /// The first measurement is over and the second has begun.
     Measuring,
@@ -33,7 +33,7 @@ fn nothing_is_left_of_three_nodes_of_phalanx() {
 
 #[test]
 fn nothing_is_left_of_postgresql_and_its_standbys() {
-    // The first process is initdb with children of its own; later come copies and servers.
+    // initdb and its children start first, then `pg_basebackup` and the servers.
     interrupt("postgres-3", Moment::Processes(1), Signal::TERM);
     interrupt("postgres-3", Moment::Processes(7), Signal::INT);
     interrupt("postgres-3", Moment::Measuring, Signal::INT);
@@ -50,7 +50,7 @@ fn nothing_is_left_of_etcd() {
     interrupt("etcd-3", Moment::Measuring, Signal::HUP);
 }
 
-/// Starts a comparison, ends it at the moment by the signal, and looks for what is left.
+/// Starts a comparison, sends `signal` at `moment`, and checks for leftovers.
 fn interrupt(contestant: &str, moment: Moment, signal: Signal) {
     let scratch = open_directory();
     let Some(mut command) = comparison(scratch.path()) else {
@@ -94,7 +94,7 @@ fn interrupt(contestant: &str, moment: Moment, signal: Signal) {
     let told = poll(SOON, || said().contains("interrupted").then_some(()));
     assert!(told.is_some(), "{}", said());
     assert!(!said().contains("is killed"), "{}", said());
-    // The load generator is killed, and the system may take a moment to bury it.
+    // The killed load generator may take a moment to be reaped.
     let gone = poll(SOON, || {
         let left = children
             .iter()
@@ -102,7 +102,7 @@ fn interrupt(contestant: &str, moment: Moment, signal: Signal) {
         (left.count() == 0).then_some(())
     });
     assert!(gone.is_some(), "{contestant}, {moment:?}: {children:?}");
-    // One that had just been started when this looked has to be buried as well.
+    // Also wait for processes that started too late to be in `children`.
     let mut left = Vec::new();
     let gone = poll(SOON, || {
         left = mentioning(scratch.path());
@@ -110,7 +110,7 @@ fn interrupt(contestant: &str, moment: Moment, signal: Signal) {
     });
     assert!(gone.is_some(), "{contestant}, {moment:?}: {left:?}");
     for port in ports {
-        // A connection of somebody else may have the port for a moment.
+        // An unrelated connection may briefly hold the port.
         let free = poll(SOON, || TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok());
         assert!(free.is_some(), "{contestant}, {moment:?}: port {port}");
     }
@@ -137,7 +137,7 @@ fn said(child: &mut Child) -> std::sync::Arc<std::sync::Mutex<Vec<String>>> {
     lines
 }
 
-/// All processes that came from this one, with the time at which each began.
+/// All descendants of `root`, with their start times.
 fn descendants(root: u32) -> BTreeMap<u32, u64> {
     let all: Vec<Stat> = processes().filter_map(stat).collect();
     let mut found = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! The real program with the real servers. A contestant that is not installed is skipped loudly, as
-//! is everything when `phalanx` is not built beside the program.
+//! End-to-end tests with real servers. They print SKIPPED if a contestant is not installed, or
+//! `phalanx` is not built.
 
 #![expect(
     clippy::unwrap_used,

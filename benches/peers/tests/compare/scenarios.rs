@@ -50,7 +50,7 @@ fn failover_waits_for_an_election() {
     let Some(json) = samples("failover", "--failover --kills 1") else {
         return;
     };
-    // No node campaigns this soon after a heartbeat, so a run that killed no leader would stay below it.
+    // An election takes over 50 ms, so this shows that a leader was killed.
     let slowest = json["failover"]["variants"][0]["turns"]["1"]["slowest_ms"].as_f64();
     assert!(slowest > Some(50.0), "{json}");
 }

@@ -18,10 +18,10 @@ use crate::compare::{Args, CompareError};
 
 /// Deposits a second.
 const RATE: u32 = 200;
-/// The deposits before the kill, and all of them.
+/// The leader is killed after this many deposits.
 const KILL_AT: u32 = RATE;
 const DEPOSITS: u32 = 4 * RATE;
-/// Enough for every shard to have some.
+/// Enough accounts to cover every shard.
 const MAX_ACCOUNTS: u64 = 1_000;
 const RETRY_BACKOFF: Duration = Duration::from_millis(10);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,7 +63,7 @@ async fn turn(args: &Args, variant: &Variant, round: usize) -> Result<Kill, Comp
     let mut load = Load::of_variant(args, variant);
     load.aggregates = load.aggregates.min(MAX_ACCOUNTS);
     let running = prepared(args, variant, load).await?;
-    // Each round takes the leader of another shard.
+    // Each round kills a different shard's leader.
     let shards = running.shards().await?;
     let shard = shards.iter().cycle().nth(round);
     let leader = shard.and_then(|shard| shard.leader).unwrap_or(0);
@@ -76,7 +76,7 @@ async fn turn(args: &Args, variant: &Variant, round: usize) -> Result<Kill, Comp
         let due = began + Duration::from_secs(number.into()) / RATE;
         sleep_until(due).await;
         let account = u64::from(number) % load.aggregates;
-        // Ids count from 1, so this is the node after the leader.
+        // Node ids start at 1 and indexes at 0, so this picks the node after the leader.
         deposits.spawn(deposit(running.client(leader), account, number, due));
         if number == KILL_AT {
             victim.kill()?;

@@ -17,16 +17,16 @@ use crate::compare::usage::{directory_bytes, processor_time, written_bytes};
 use crate::compare::variant::Variant;
 use crate::compare::{Args, CompareError};
 
-/// Unless the variant sets `cluster.shards`.
+/// The shard count, unless the variant sets `cluster.shards`.
 const SHARDS: &str = "24";
 /// Divides evenly over 3, 6 and 9 nodes.
 const CLIENTS: usize = 72;
 /// Longer than `projections.unread_interval_ms`, so that views have folded the last events.
 const SETTLE_TIME: Duration = Duration::from_millis(1_500);
-/// The share of the scheduled deposits below which a cluster has not kept up.
+/// The run fails if a smaller fraction of the scheduled deposits is sent.
 const MIN_SENT: f64 = 0.95;
 
-/// Every deposit is one event of this view.
+/// Counts events applied to the `accounts` view: one per deposit.
 const FOLDED: &str = r#"phalanx_projection_events_total{projection="accounts"}"#;
 const FETCHED: &str = "phalanx_feed_remote_events_total";
 
@@ -149,7 +149,7 @@ async fn totals(running: &Running) -> Result<Vec<Totals>, CompareError> {
     Ok(all)
 }
 
-/// The highest of this figure, whichever node has it.
+/// The maximum of `figure` across nodes.
 fn busiest(nodes: &[Work], figure: Figure) -> f64 {
     nodes.iter().map(figure).fold(0.0, f64::max)
 }
@@ -158,7 +158,7 @@ fn mean(nodes: &[Work], figure: Figure) -> f64 {
     nodes.iter().map(figure).sum::<f64>() / nodes.len() as f64
 }
 
-/// One variant, with a column for each size.
+/// One variant's table, with a column per cluster size.
 fn table(sizes: &[Results<Vec<Work>>]) -> String {
     let Some(first) = sizes.first() else {
         return String::new();

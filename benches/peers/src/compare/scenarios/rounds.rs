@@ -13,7 +13,7 @@ use crate::compare::variant::Variant;
 pub(super) struct Results<T> {
     pub(super) name: String,
     pub(super) nodes: usize,
-    /// By round, from 1. A turn that failed is missing.
+    /// Results by round, starting at 1. Failed rounds are missing.
     pub(super) turns: BTreeMap<usize, T>,
 }
 
@@ -22,7 +22,7 @@ impl<T> Results<T> {
         median_of(self.turns.values().map(figure))
     }
 
-    /// The median of its figure divided by that of `first` in the same round, or `-` if there is none.
+    /// The median per-round ratio of `figure` to the baseline `first`, or `-` without data.
     pub(super) fn ratio(&self, first: &Self, figure: impl Fn(&T) -> f64) -> String {
         let ratios = self.turns.iter().filter_map(|(round, turn)| {
             let ratio = figure(turn) / figure(first.turns.get(round)?);
@@ -32,7 +32,7 @@ impl<T> Results<T> {
     }
 }
 
-/// Gives each variant a turn in each round. Each round begins with another one.
+/// Runs every variant once per round, rotating which goes first.
 pub(super) async fn interleaved<T>(
     scenario: &str,
     rounds: usize,
@@ -69,7 +69,7 @@ pub(super) async fn interleaved<T>(
 
 #[cfg(test)]
 impl<T> Results<T> {
-    /// With one turn in each round.
+    /// Builds results from one measurement per round.
     pub(super) fn of(name: &str, nodes: usize, turns: impl IntoIterator<Item = T>) -> Self {
         Self {
             name: name.to_owned(),

@@ -21,7 +21,7 @@ struct Socket {
     bytes: u64,
 }
 
-/// Where `ss` of iproute2 is.
+/// The path of iproute2's `ss`.
 pub(super) fn program() -> Option<PathBuf> {
     find_program("ss", &["/usr/sbin".into()])
 }

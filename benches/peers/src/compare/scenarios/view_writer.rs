@@ -1,7 +1,7 @@
-//! The most events a second that the one view writer folds: its catch-up on a backlog of deposits.
+//! Measures the view writer's peak throughput as it catches up on a backlog of deposits.
 //!
-//! A writer that falls behind live traffic gets the same full batches for the same tables, so above this rate the lag
-//! grows without bound. A rebuild would fill new tables instead.
+//! This matches a writer that lags live traffic (full batches into existing tables), so above this rate the lag grows
+//! without bound. A rebuild would differ, as it fills new tables.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Serialize)]
 struct Turn {
     events_per_second: f64,
-    /// Per event, including PostgreSQL.
+    /// CPU time per event, including PostgreSQL's.
     processor_us: f64,
 }
 
@@ -158,7 +158,7 @@ async fn deposit(running: &Running, events: u64, aggregates: u64) -> Result<(), 
     clients.join_all().await.into_iter().collect()
 }
 
-/// Sends the share of the client with this number.
+/// Sends client `number`'s share of the deposits.
 async fn send_batches(
     mut client: Client,
     number: u64,

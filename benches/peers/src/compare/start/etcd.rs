@@ -10,13 +10,12 @@ use crate::compare::CompareError;
 use crate::compare::process::{Process, free_addresses};
 use crate::compare::running::Running;
 
-/// As Debian's package `etcd-server` installs it.
+/// The executable from Debian's `etcd-server` package.
 pub(in crate::compare) const PROGRAM: &str = "etcd";
 
-/// Room for any run: the default of 2 GiB ends writes when it is full.
+/// Raises etcd's default 2 GiB quota, which blocks writes once reached.
 const QUOTA_BYTES: &str = "8589934592";
 
-/// Starts the members.
 pub(super) fn start_three(path: &Path, running: &mut Running) -> Result<(), CompareError> {
     let clients: [SocketAddr; 3] = free_addresses()?;
     let peers: [SocketAddr; 3] = free_addresses()?;

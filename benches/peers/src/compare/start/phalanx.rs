@@ -17,7 +17,7 @@ const ACCOUNT_MODULE: &str = include_str!("../../../../../modules/examples/accou
 const LARGE_STATE: &str = "aggregate.initial.payees = Array.from({ length: 200 }, \
     (_, id) => ({ id, name: `Payee number ${id}`, limit_cents: 100000 + id }));\n";
 
-/// Starts the nodes of a variant, and first what they need.
+/// Starts a variant's dependencies, then its nodes.
 pub(super) async fn start(
     args: &Args,
     variant: &Variant,
@@ -35,7 +35,7 @@ pub(super) async fn start(
         std::fs::create_dir(&directory).map_err(CompareError::system("make a directory"))?;
         let url = format!("file://{}", directory.display());
         variant.set_default("backup.url", &url, Vec::new());
-        // With the default of 10 s, most of a turn's events would be copied during the next variant's turn.
+        // With the default of 10 s, most backup work would spill into the next variant's measurement.
         variant.set_default("backup.interval_s", "1", Vec::new());
     }
     if variant.features.postgres {
@@ -89,7 +89,7 @@ pub(in crate::compare) fn data_dir(path: &Path, at: usize) -> PathBuf {
     path.join(format!("data-{}", at + 1))
 }
 
-/// Writes a policy, and returns a token to which it allows everything.
+/// Writes a policy file, and returns an admin token.
 async fn new_token(args: &Args, policy: &Path) -> Result<String, CompareError> {
     std::fs::write(policy, "[roles.admin]\nallow = [\"*\"]\n")
         .map_err(CompareError::system("write a policy"))?;

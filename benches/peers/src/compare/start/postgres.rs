@@ -20,7 +20,7 @@ use crate::compare::running::Running;
 /// Connections of the peer's pool: one for each client, so that none waits for another's commit.
 const POOL: &str = "64";
 
-/// The same for the primary and the standbys; all of them sync before they answer.
+/// Settings for the primary and standbys, which all sync before replying.
 const SETTINGS: [&str; 8] = [
     "fsync=on",
     "synchronous_commit=on",
@@ -38,7 +38,7 @@ struct Place<'a> {
     path: &'a Path,
     /// The subdirectory for databases and sockets, owned by PostgreSQL's user.
     home: PathBuf,
-    /// PostgreSQL refuses to run as root, so root runs it as the packages' user.
+    /// The `postgres` uid and gid, if we are root: PostgreSQL refuses to run as root.
     account: Option<(u32, u32)>,
     /// Where the primary listens for standbys and JDBC; its port is part of its socket's name.
     primary: SocketAddr,
@@ -132,12 +132,12 @@ impl Place<'_> {
         self.home.join(name)
     }
 
-    /// The directory of a server's socket. All of them use the primary's port for its name.
+    /// A server's socket directory. Each needs its own, since all use the primary's port number.
     fn socket(&self, name: &str) -> PathBuf {
         self.home.join(format!("{name}-socket"))
     }
 
-    /// A server on the data of this name, with a socket directory of its own.
+    /// The command that runs the server `name`, with its own socket directory.
     fn server(&self, name: &str) -> Result<Command, CompareError> {
         let socket = self.socket(name);
         make_directory(&socket, self.account)?;
@@ -207,7 +207,7 @@ fn start_standby(place: &Place<'_>, name: &str) -> Result<Process, CompareError>
     Process::start(name, &mut command, place.path, Signal::INT)
 }
 
-/// How a standby connects; the primary knows it by its name.
+/// A standby's connection string, which identifies it as `name`.
 fn replication(place: &Place<'_>, name: &str) -> String {
     let (host, port) = (place.primary.ip(), place.primary.port());
     format!("host={host} port={port} user=postgres application_name={name} sslmode=disable")

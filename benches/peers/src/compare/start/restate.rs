@@ -22,7 +22,7 @@ pub(in crate::compare) fn is_installed(directory: &Path) -> bool {
     directory.join(SERVER).is_file()
 }
 
-/// Starts both, and registers the account with the server.
+/// Starts Restate and the Node.js service, and registers the service.
 pub(super) async fn start(
     args: &Args,
     path: &Path,
@@ -37,7 +37,8 @@ pub(super) async fn start(
     let process = Process::start("restate-object", &mut node, path, Signal::TERM)?;
     running.processes.push(process);
 
-    // Its defaults sync before a reply, but listen on every interface and send telemetry.
+    // By default Restate syncs before replying, but also listens on every interface and sends
+    // telemetry.
     let mut server = Command::new(args.restate.join(SERVER));
     server
         .args(["--listen-mode", "tcp", "--bind-ip", "127.0.0.1"])

@@ -1,6 +1,6 @@
 //! Whether variants' performance is stable over time, summarized per minute of load.
 //!
-//! The first variant is the control. It takes turns with the others, so a drift of the machine cancels in the ratios to it.
+//! The first variant is the control. Runs are interleaved, so machine drift cancels out in ratios to the control.
 
 use serde::Serialize;
 
@@ -13,11 +13,11 @@ struct Minute {
     /// Counted from 1.
     minute: usize,
     per_second: f64,
-    /// For each request.
+    /// CPU time per request.
     processor_us: f64,
 }
 
-/// A variant's minutes with one count of clients.
+/// A variant's per-minute results at one client count.
 #[derive(Debug, Serialize)]
 pub(super) struct Soak<'a> {
     name: &'a str,
@@ -25,7 +25,7 @@ pub(super) struct Soak<'a> {
     minutes: Vec<Minute>,
 }
 
-/// `args` with as many rounds as give each variant `minutes` of load, all of it measured.
+/// Adjusts `args` so that each variant gets `minutes` of load, without warm-up.
 pub(super) fn schedule(args: &Args, minutes: u16) -> Result<Args, CompareError> {
     if !60_u32.is_multiple_of(args.seconds) {
         let why = "--soak-minutes needs --seconds that divide a minute";
@@ -39,7 +39,7 @@ pub(super) fn schedule(args: &Args, minutes: u16) -> Result<Args, CompareError> 
 }
 
 impl<'a> Soak<'a> {
-    /// Sums up turns of `seconds` each. A minute in which all of them failed is missing.
+    /// Groups measurements of `seconds` each by minute, omitting minutes in which all failed.
     pub(super) fn new(results: &Results<'a>, clients: u16, seconds: u32) -> Self {
         let minute_of = |turn: &Turn| (turn.round - 1) * seconds as usize / 60 + 1;
         let turns: Vec<&Turn> = results.with(clients).collect();
@@ -60,7 +60,7 @@ impl<'a> Soak<'a> {
         }
     }
 
-    /// A line for each minute, and one that divides the last by the first.
+    /// One line per minute, then the ratio of the last minute to the first.
     pub(super) fn table(&self, control: &Self) -> String {
         let mut text = format!(
             "\n{}, {} clients\n{:<10}{:>12}{:>12}{:>16}{:>16}\n",
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn a_drift_that_the_control_shares_cancels() {
         let control = results(&[(1, 90.0), (2, 110.0), (3, 50.0), (4, 50.0)]);
-        // Its third turn failed.
+        // The variant's third round failed.
         let variant = results(&[(1, 80.0), (2, 80.0), (4, 30.0)]);
         let text = Soak::new(&variant, 64, 30).table(&Soak::new(&control, 64, 30));
         let rows = text.lines().skip(3);
