@@ -28,7 +28,7 @@ pub enum Target {
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) timeline: u64,
-    /// An error if it is missing, damaged or of a newer release.
+    /// An error if the manifest is missing, damaged or from a newer release.
     pub(super) manifest: Result<Manifest, BackupError>,
 }
 
@@ -57,7 +57,6 @@ impl Listed {
     }
 }
 
-/// The points of a timeline.
 #[derive(Debug, Default)]
 pub(super) struct Points {
     /// Oldest first.
@@ -102,7 +101,7 @@ pub(super) async fn timelines(
     Ok(all)
 }
 
-/// The only timeline that has the point, or that had started by the target.
+/// Picks the timeline that has the target point, or had started by the target time. Fails if several do.
 pub(super) async fn choose(
     store: &Store,
     target: &Target,
@@ -177,7 +176,7 @@ async fn with_point(
     Ok(found)
 }
 
-/// What an operator needs to choose a timeline.
+/// Describes a timeline, to help an operator choose.
 async fn describe(store: &Store, listed: &Listed) -> Result<String, BackupError> {
     let (timeline, bytes) = (listed.timeline, size(store, listed.timeline).await?);
     let manifest = match &listed.manifest {

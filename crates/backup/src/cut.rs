@@ -1,4 +1,4 @@
-//! Reads all shards of a backup, and yields the records of a consistent cut.
+//! Reads all shards of a backup, and yields a *cut*: a causally consistent subset of their records.
 //!
 //! Shards are shipped at different moments and their clocks differ, so a backup may hold a deposit without its
 //! withdrawal. A record is left out if it is after the target, or if a dependency is left out or missing: its cause, an
@@ -57,7 +57,7 @@ pub struct Progress {
 pub struct Cut {
     pub(super) manifest: Manifest,
     pub(super) points: Points,
-    /// The segments and packs of all shards.
+    /// The number of segments and packs in all shards.
     pub(super) segments: usize,
     sources: Vec<Source>,
     ledger: Ledger,
@@ -65,7 +65,7 @@ pub struct Cut {
     is_following: bool,
     /// The streams whose tombstones are dropped.
     undone: HashSet<StreamName>,
-    /// The shards that have a next record, by its time.
+    /// Shards with a next record, oldest record first.
     heads: BinaryHeap<Reverse<(i64, ShardId)>>,
     /// Shards whose next record is not yet in `heads`.
     unqueued: Vec<ShardId>,
@@ -82,7 +82,7 @@ pub struct Cut {
 struct Bounds {
     /// The target time; `i64::MAX` for other kinds of target.
     until_us: i64,
-    /// When the cut began. A later time was written by a wrong clock.
+    /// When reading began. Later timestamps come from a wrong clock.
     now_us: i64,
     /// The timeline's first own position. Earlier records were restored or imported.
     start: u64,
@@ -111,7 +111,7 @@ enum Decision {
     Follows(Root),
     /// The record is an undone erasure's tombstone.
     Undo,
-    /// The record's cause in this shard is undecided.
+    /// The record's cause, in the given shard, is still undecided.
     Wait(ShardId),
 }
 
@@ -155,10 +155,10 @@ impl Cut {
         Ok(Self::new(manifest, points, sources, bounds))
     }
 
-    /// Resumes a cut after the positions in `from`, with module code kept up to `revision`.
+    /// Resumes after the positions in `from`. Module code up to `revision` is already copied.
     ///
-    /// With `until`, the shards end there or at damage, and what lacks a dependency is left out. Without it, this is
-    /// a following cut.
+    /// With `until`, shards end there or at damage, and records with missing dependencies are left out. Without it, they
+    /// wait for the backup to grow.
     pub(super) async fn resume(
         store: &Store,
         manifest: Manifest,
@@ -215,7 +215,7 @@ impl Cut {
         }
     }
 
-    /// Makes a following cut look for new objects in fully read shards.
+    /// Looks for new objects in fully read shards, when following a growing backup.
     pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
         self.unqueued.clear();
         let mut listings = Vec::new();
@@ -251,8 +251,8 @@ impl Cut {
         Ok(erasures)
     }
 
-    /// The next group or single record that is kept, with its shard; `None` when the cut is complete, or when a
-    /// following cut has to wait.
+    /// The next transaction or single record to restore, with its shard. `None` at the end, or while waiting for the
+    /// backup to grow.
     pub async fn next<P: FnMut(Progress) + ?Sized>(
         &mut self,
         progress: &mut P,
@@ -305,8 +305,8 @@ impl Cut {
         lost.chain(self.ledger.report()).collect()
     }
 
-    /// The matching records in the shard of `stream`, including those after the cut. Rereads the shard and stops
-    /// silently at the first damage, which the cut reports if it gets there.
+    /// Rereads the shard of `stream` for matching records, even after the target. Stops silently at damage, which `next`
+    /// reports.
     pub async fn records_beside(
         &self,
         store: &Store,
@@ -331,12 +331,12 @@ impl Cut {
         self.sources.iter().map(Source::highest).max().unwrap_or(0)
     }
 
-    /// The events that were kept, without the node's own bookkeeping.
+    /// The number of events yielded, excluding bookkeeping.
     pub(super) fn events(&self) -> u64 {
         self.events
     }
 
-    /// The events that were read, kept or not, and the time of the newest.
+    /// The number of events read, even if left out, and the newest one's time.
     pub(super) fn events_read(&self) -> (u64, Option<Timestamp>) {
         let newest_us = self.sources.iter().filter_map(|it| it.newest_us).max();
         let newest = newest_us.and_then(|time_us| Timestamp::from_microsecond(time_us).ok());
@@ -348,13 +348,13 @@ impl Cut {
         self.sources.iter().filter_map(Source::damage)
     }
 
-    /// Whether no shard is known to end before the point.
+    /// False if a shard is known to end before `point`.
     pub(super) fn reaches(&self, point: &Point) -> bool {
         let mut ends = self.sources.iter().zip(&point.positions);
         ends.all(|(source, end)| !source.is_finished() || source.position() >= *end)
     }
 
-    /// What an operator can do about the damage that was found.
+    /// Advice to the operator on the damage found.
     pub(super) fn way_out(&self) -> String {
         let mut targets = Vec::new();
         let time = self.latest_time_us().map(Timestamp::from_microsecond);
@@ -364,12 +364,12 @@ impl Cut {
                         away so that its leader copies it again. "
             .to_owned();
         if targets.is_empty() {
-            text += "No earlier state of this timeline is whole";
+            text += "No earlier state of this timeline is complete";
         } else {
             let (targets, timeline) = (targets.join(" or "), self.manifest.timeline);
             write!(
                 text,
-                "The latest whole state of timeline {timeline} is {targets}"
+                "The latest complete state of timeline {timeline} is {targets}"
             )
             .ok();
         }
@@ -380,7 +380,7 @@ impl Cut {
         self.points.intact.iter().rfind(|point| self.reaches(point))
     }
 
-    /// The latest target time that has an event and is before all damage.
+    /// The latest target time that precedes all damage and restores at least one event.
     fn latest_time_us(&self) -> Option<i64> {
         let damaged = self.sources.iter().filter(|it| it.damage().is_some());
         let until_us = damaged.map(Source::whole_until_us).min()??;
@@ -389,7 +389,6 @@ impl Cut {
         (oldest_us <= until_us && started_us <= Some(until_us)).then_some(until_us)
     }
 
-    /// Queues a shard's next record, if it has one.
     async fn queue_next(&mut self, shard: ShardId) -> Result<(), BackupError> {
         let Some(source) = self.sources.get_mut(shard as usize) else {
             return Ok(());
@@ -491,7 +490,7 @@ impl Cut {
         }
     }
 
-    /// If the record needs a module revision not yet kept, the position to treat as its cause.
+    /// If the record needs module code that has not been yielded, returns a position to treat as its cause.
     fn missing_code(&self, shard: ShardId, record: &Record) -> Option<Position> {
         let needed =
             modules::revision_of(record).or_else(|| Some(modules::content_of(record)?.revision));
@@ -505,7 +504,7 @@ impl Cut {
         }))
     }
 
-    /// Positions from before a change of the shard count lie in a leading gap, or in no shard at all.
+    /// Causes from before a resharding count as present: they point into a leading gap or a nonexistent shard.
     fn decide_by_cause(&self, cause: Position) -> Decision {
         let Some(source) = self.sources.get(cause.shard as usize) else {
             return Decision::Keep;
@@ -522,7 +521,7 @@ impl Cut {
     }
 }
 
-/// The events of a record that clients can see, or could until its aggregate was erased.
+/// Counts a record's client-visible events, including erased ones.
 pub(super) fn visible_events(record: &Record) -> u64 {
     if record.stream.as_str().starts_with('_') || erasure::is_tombstone(record) {
         return 0;

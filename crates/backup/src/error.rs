@@ -68,7 +68,7 @@ pub enum BackupError {
     #[error("the backup has no point `{name}`; it has {}", list(known))]
     UnknownPoint { name: String, known: Vec<String> },
     #[error(
-        "more than one timeline fits; choose one:\n  {}",
+        "more than one timeline matches; choose one:\n  {}",
         timelines.join("\n  ")
     )]
     Ambiguous { timelines: Vec<String> },

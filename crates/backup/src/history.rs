@@ -1,4 +1,4 @@
-//! Finds whether a backup holds a history, and where that history ends.
+//! Checks whether a backup holds a used cluster's history, and where it ends.
 //!
 //! Invariant: this module deletes only objects verified to hold nothing but members and event shapes.
 
@@ -17,7 +17,7 @@ use super::objects::{Point, ShardFolder, TIMELINE_PREFIX};
 use super::standbys::SourceFolder;
 use super::store::Store;
 
-/// No shard of an unused cluster gets this far, so a longer one need not be read.
+/// A shard beyond this position was certainly used, so it need not be read.
 const MAX_UNUSED_POSITION: u64 = 1000;
 
 /// What a new cluster finds at its `backup.url`.
@@ -27,7 +27,7 @@ pub enum Survey {
     Unused(Leftovers),
 }
 
-/// An unused cluster's objects, whose names a new cluster needs.
+/// An unused cluster's objects, which would collide with a new cluster's.
 #[derive(Debug, Default)]
 pub struct Leftovers(Vec<String>);
 
@@ -97,7 +97,8 @@ pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
     Ok(Survey::Unused(Leftovers(names)))
 }
 
-/// A standby would mistake a new cluster for its source, and a successor would seal it.
+/// Whether the backup has a standby, which would follow a new cluster by mistake, or a successor, which would seal
+/// it.
 async fn is_followed(source: &SourceFolder) -> Result<bool, BackupError> {
     Ok(!source.standbys().await?.is_empty() || source.current_seal().await?.successor.is_some())
 }
@@ -106,7 +107,7 @@ fn is_bootstrap_record(record: &Record) -> bool {
     [Members::TYPE, SHAPES_TYPE, PASSES_TYPE].contains(&record.stream.aggregate_type())
 }
 
-/// The other timelines in a folder's store that have objects, or old versions of any.
+/// The store's other timelines that still have objects or old object versions.
 pub(super) async fn other_timelines(folder: &ShardFolder) -> Result<Vec<u64>, BackupError> {
     let (store, own) = (&folder.store, folder.timeline);
     let mut others = Vec::new();
@@ -141,7 +142,7 @@ fn folders(store: &Store, timeline: u64, shards: u32) -> impl Iterator<Item = Sh
     })
 }
 
-/// The last position of each shard that a cluster's backup holds or knows of.
+/// Each shard's last position, according to the backup's objects or `head`.
 pub async fn stored_positions(
     store: &Store,
     cluster: &str,

@@ -72,8 +72,8 @@ pub enum EventError {
     #[error("the id in `{0}` is not allowed: {1}")]
     Id(&'static str, InvalidId),
     #[error(
-        "its `subject` is `{subject}`, but an earlier event of {stream} has another; if subjects are aggregates, \
-         end `source` in their type, and otherwise remove `subject`"
+        "its `subject` is `{subject}`, but an earlier event of {stream} has a different one; if subjects are ids, \
+         end `source` with the aggregate type; otherwise remove `subject`"
     )]
     Subject { stream: StreamName, subject: String },
     #[error(
@@ -110,14 +110,14 @@ pub enum EventError {
     Codec(#[from] CodecError),
 }
 
-/// What was imported.
+/// An import's summary.
 #[derive(Debug, Default, Serialize)]
 pub struct Imported {
     pub events: u64,
     pub aggregates: usize,
     /// Events whose sequence number differs from the input's.
     pub renumbered: u64,
-    /// Events that were older than their predecessor, and got its time.
+    /// Events whose time was raised to their predecessor's.
     pub retimed: u64,
     /// Events moved a microsecond later to keep file order among equal timestamps.
     pub nudged: u64,
@@ -125,7 +125,7 @@ pub struct Imported {
     pub unsorted: u64,
     /// Events without a time, given the import's time.
     pub undated: u64,
-    /// Undated events followed in the file by an older event, which views with shared rows may get first.
+    /// Undated events that precede an older event in the file. Views with shared rows may see them reordered.
     pub overtaken: u64,
     /// Repeats of earlier events, which were skipped.
     pub duplicates: u64,
@@ -145,7 +145,7 @@ struct Stream {
 }
 
 impl Stream {
-    /// Two subjects may be two aggregates, which must not be merged.
+    /// Rejects a second `subject`: it may name a different aggregate.
     fn check_subject(&mut self, name: &StreamName, subject: &str) -> Result<(), EventError> {
         let digest = Digest::of(&[subject.as_bytes()]);
         if *self.subject.get_or_insert(digest) == digest {

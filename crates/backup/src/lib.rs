@@ -1,7 +1,7 @@
 //! Continuous backup to an object store, and the ways to make a data directory from outside data.
 //!
-//! The log is the whole truth and everything else derives from it, so a backup is each shard's
-//! committed records, cut into immutable segments. It holds no votes and no node identity.
+//! Everything derives from the log, so a backup is each shard's committed records, split into immutable segments. It
+//! holds no votes and no node identity.
 //!
 //! ```text
 //! leader: journal -> shipper -> store -> reader -> cut -> restore -> new data directory

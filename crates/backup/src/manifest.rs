@@ -22,9 +22,9 @@ pub(super) struct Manifest {
     #[serde(default, skip_serializing_if = "Boundaries::is_empty")]
     pub(super) boundaries: Boundaries,
     pub(super) timeline: u64,
-    /// When the timeline branched off; `None` for timeline 0 and for an import, which branch off nothing.
+    /// When the timeline branched off; `None` for timeline 0 and imports.
     pub(super) started: Option<Timestamp>,
-    /// When its first events were imported.
+    /// The import time, if an import created the timeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) imported: Option<Timestamp>,
 }
@@ -79,7 +79,7 @@ impl Manifest {
         }
     }
 
-    /// The timeline whose folder has this name.
+    /// Parses a timeline's folder name.
     pub(super) fn number(folder: &str) -> Option<u64> {
         folder.strip_prefix(TIMELINE_PREFIX)?.parse().ok()
     }
@@ -93,8 +93,8 @@ impl Manifest {
     }
 }
 
-/// Writes the timeline's manifest, or checks the one that is there. The timeline of a standby branches off at
-/// `promoted_us`, long after its gap was written.
+/// Writes the timeline's manifest, or checks the existing one. A standby's timeline is dated `promoted_us`, because
+/// its gap record is much older.
 pub(super) async fn claim(
     folder: &ShardFolder,
     feed: &dyn Feed,

@@ -40,7 +40,7 @@ const ENTRY_BYTES: usize = 128 << 10;
 /// Entries that may wait for the disk and the index.
 const MAX_PENDING_ENTRIES: usize = 32;
 
-/// Why a data directory was not made.
+/// Why creating a data directory failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     #[error("{} is not empty: it holds `{found}`; name an empty directory in node.data_dir", path.display())]
@@ -135,7 +135,7 @@ impl NewDirectory {
             log_cache_bytes_per_shard: 0,
             idempotency_retention: Duration::from_secs(settings.journal.idempotency_retention_s),
             max_open_files: settings.journal.max_open_files,
-            // The default ends the process, which would leave the files behind.
+            // The default hook exits the process, leaving the files behind.
             fatal: FatalHook::new(move |error| drop(failed.send_replace(Some(error.clone())))),
             ..JournalOptions::new(staging.path(), identity)
         };

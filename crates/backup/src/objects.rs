@@ -53,9 +53,9 @@ pub(super) const TIMELINE_PREFIX: &str = "timeline-";
 pub(super) struct Head {
     /// The first position of the newest segment; 0 without one.
     pub(super) segment: u64,
-    /// Its last position.
+    /// The newest segment's last position.
     pub(super) position: u64,
-    /// Where the log ended when the backup began. A shorter backup is not a state of the cluster.
+    /// The log's end when the backup began. A shorter backup is incomplete.
     pub(super) first_copy_end: u64,
 }
 
@@ -138,7 +138,7 @@ impl ShardFolder {
         read(&self.store, &self.head_name()).await
     }
 
-    /// A leader writes the head before any segment, so its absence is damage.
+    /// A leader writes the `head` object before any segment, so its absence is damage.
     pub(super) async fn required_head(&self) -> Result<Head, BackupError> {
         let object = self.store.locate(&self.head_name());
         self.head().await?.ok_or(BackupError::Missing { object })
@@ -154,7 +154,7 @@ impl ShardFolder {
         BackupError::Missing { object }
     }
 
-    /// Raises the manifest's format, so that an earlier release says why it cannot read the timeline.
+    /// Raises the manifest's format, so older releases refuse the timeline with a clear error.
     pub(super) async fn raise_format(&self, encoding: Encoding) -> Result<(), BackupError> {
         let format = match encoding {
             Encoding::Plain => PACKS_FORMAT,

@@ -14,7 +14,7 @@ const READ_AHEAD_OBJECTS: usize = 128;
 const READ_AHEAD_BYTES: u64 = 32 << 20;
 /// The compression ratio assumed until an object is read.
 const USUAL_EXPANSION: u64 = 4;
-/// How many segments are searched for a position. The nearest may be a short one that a deposed leader has left.
+/// How many segments to search backwards for a position: the nearest may be a deposed leader's short leftover.
 const SEARCHED_SEGMENTS: usize = 4;
 
 /// Prefetch limits. At least one object is always fetched.
@@ -45,12 +45,12 @@ impl Drop for Fetch {
     }
 }
 
-/// A sequential reader. It holds one object, those that it reads ahead, and 32 bytes for each one still to come.
+/// A sequential reader. Holds the current and prefetched objects, plus 32 bytes per unread object.
 #[derive(Debug)]
 pub(super) struct ShardReader {
     folder: ShardFolder,
     head: Head,
-    /// Why the head is unreadable. Without it, a lost tail goes unnoticed.
+    /// Why the `head` object is unreadable. Without it, losing the newest segments goes unnoticed.
     head_damage: Option<BackupError>,
     /// The objects still to come.
     listed: VecDeque<Object>,
@@ -62,9 +62,9 @@ pub(super) struct ShardReader {
     /// The current object's compression ratio, assumed for later objects too.
     expansion: u64,
     records: VecDeque<Record>,
-    /// The last position that was taken.
+    /// The last position consumed.
     position: u64,
-    /// The current object's checksum; `None` after a hole, and where a reader resumes.
+    /// The current object's checksum; `None` after a hole or a resume.
     checksum: Option<u64>,
     /// The current object is a pack. The newest segment is never merged, so another must follow.
     is_in_pack: bool,
@@ -132,7 +132,7 @@ impl ShardReader {
         Ok(())
     }
 
-    /// Drops the objects before the next position. If that is inside a segment, makes it the current object.
+    /// Skips consumed objects. If the next position is inside a segment, loads that segment.
     async fn seek(&mut self) -> Result<(), BackupError> {
         let (position, next) = (self.position, self.position + 1);
         let mut passed = Vec::new();
@@ -164,7 +164,7 @@ impl ShardReader {
     pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
         if self.records.is_empty() && self.listed.is_empty() {
             Box::pin(self.list(self.position + 1)).await?;
-            // Without a head, an idle shard looks the same as a deleted one.
+            // Without a `head` object, an idle shard looks the same as a deleted one.
             let needs_head = self.position > 0 && self.listed.is_empty();
             if let Some(damage) = self.head_damage.take_if(|_| needs_head) {
                 return Err(damage);
@@ -191,12 +191,12 @@ impl ShardReader {
         self.head.first_copy_end
     }
 
-    /// The segments and packs still to come; never more than at the start, though a later listing may be longer.
+    /// The number of unread objects, capped at `total` because a later listing may be longer.
     pub(super) fn segments_left(&self) -> usize {
         self.listed.len().min(self.total)
     }
 
-    /// The next record; `None` at the end of the backup, which must not come before position `required`.
+    /// The next record, or `None` at the backup's end. Fails if it ends before `required`.
     pub(super) async fn peek(&mut self, required: u64) -> Result<Option<&Record>, BackupError> {
         if self.records.is_empty() {
             Box::pin(self.load(required)).await?;

@@ -8,8 +8,8 @@
 //! With the same layout, short gaps replace omitted records, so later records keep their positions. Effects and
 //! subscriptions start paused, because the original cluster may still be running.
 //!
-//! A group stays together if the new layout would allow its transaction.
-//! Otherwise its header is dropped, and each member goes to its own shard.
+//! A transaction's records stay together if the new layout allows it. Otherwise its header is dropped, and each
+//! record goes to its own shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,6 @@ use super::store::Store;
 /// The id prefix of hidden streams that a restore writes or retires.
 const ID_PREFIX: &str = "restore-";
 
-/// What to restore.
 #[derive(Debug)]
 pub struct RestoreOptions {
     pub target: Target,
@@ -49,7 +48,7 @@ pub struct RestoreOptions {
     pub boundaries: Boundaries,
     /// Whether a missing or damaged object truncates its shard instead of failing the restore.
     pub allow_loss: bool,
-    /// Whether aggregates that are erased, but not purged, come back.
+    /// Whether to revive erased aggregates that are not yet purged.
     pub undo_erasures: bool,
     /// Whether the new cluster never writes a backup.
     pub drill: bool,
@@ -76,7 +75,7 @@ pub enum RestoreError {
         shards: u32,
     },
     #[error(
-        "the backup's manifest is lost, and {0} is not in the shard that these settings give it; set \
+        "the backup's manifest is lost, and {0} is not in the shard that these settings expect; set \
          cluster.boundaries as in the original cluster"
     )]
     Misplaced(StreamName),
@@ -88,7 +87,7 @@ pub enum RestoreError {
     Name(#[from] InvalidId),
 }
 
-/// What was restored.
+/// A restore's summary.
 #[derive(Debug, Serialize)]
 pub struct Restored {
     pub from_timeline: u64,
@@ -101,26 +100,25 @@ pub struct Restored {
     pub events: u64,
     /// The time of the backup's newest event, if that is before the target's time.
     pub ends_at: Option<Timestamp>,
-    /// By shard of the backup.
+    /// Indexed by the backup's shards.
     pub cut: Vec<ShardCut>,
     /// Empty if everything up to the target is there.
     pub left_out: Vec<LeftOut>,
     /// Transactions without a common partition or boundary, which the new layout has turned into single commands.
     pub split_transactions: u64,
-    /// Records that views with shared rows now get before their former predecessor: both share a timestamp, as in a
-    /// transaction or import, and resharding has separated them. Timestamps are kept because published message ids
-    /// depend on them.
+    /// Records that resharding moved before a predecessor with the same timestamp (as in a transaction or import),
+    /// as seen by views with shared rows. Timestamps cannot be adjusted: published message ids depend on them.
     pub reordered: u64,
     pub erasures: ErasureReport,
 }
 
-/// Where a shard of the backup was cut.
+/// How far a shard was restored.
 #[derive(Debug, Serialize)]
 pub struct ShardCut {
     pub shard: ShardId,
-    /// The last position kept.
+    /// The last restored position.
     pub position: u64,
-    /// The time of its last event.
+    /// The last restored event's time.
     pub time: Option<Timestamp>,
 }
 
@@ -195,7 +193,7 @@ pub async fn restore(
     }
     Box::pin(erased.carry_hooks(store)).await?;
     let (from_timeline, events, highest) = (cut.manifest.timeline, cut.events(), cut.highest());
-    // The gap must directly follow the cut: any other record would reuse a lost position.
+    // The gap must directly follow the restored records: any other record would reuse a lost position.
     let timeline = log.skip_beyond(highest, erased.undone_until_us()).await?;
     Box::pin(log.keep_erased(&erased)).await?;
     let now_us = log.now.as_microsecond();
@@ -247,7 +245,7 @@ fn new_layout(
     }
 }
 
-/// Counts the records of equal times whose order a new layout reverses.
+/// Counts equal-timestamp records that a new layout reorders.
 #[derive(Default)]
 struct Ties {
     /// The last record's time, and its old and new shard.
@@ -263,7 +261,7 @@ impl Ties {
         }
         let new = record.stream.shard_in(layout);
         if let Some((time_us, last_old, last_new)) = self.last.replace((record.time_us, old, new)) {
-            // Leaders of two shards may decide in the same microsecond, in no order.
+            // Equal timestamps from two shards' leaders imply no order.
             let was_ordered = last_old == old || record.first_position < timeline;
             self.reordered += u64::from(time_us == record.time_us && was_ordered && new < last_new);
         }
@@ -275,9 +273,9 @@ struct NewLog {
     directory: NewDirectory,
     layout: Layout,
     now: Timestamp,
-    /// The stream of the effect bookkeeping that this restore writes. Its id is new to the log.
+    /// A new stream for this restore's effect bookkeeping.
     bookkeeping: StreamName,
-    /// That stream's last sequence number in each shard.
+    /// Each shard's last sequence number in `bookkeeping`.
     sequences: BTreeMap<ShardId, u64>,
     /// The last sequence number of each stream of retries.
     retries: BTreeMap<StreamName, u64>,
@@ -304,8 +302,8 @@ impl NewLog {
         })
     }
 
-    /// Keeps a record's position. The old membership and phases move to streams that nobody reads, so the new
-    /// cluster knows no old nodes, can reuse their ids, and never starts sealed.
+    /// Copies a record at its original position. The old membership and phases move to streams that nobody reads,
+    /// so the new cluster knows no old nodes, can reuse their ids, and never starts sealed.
     async fn copy(&mut self, shard: ShardId, mut record: Record) -> Result<(), RestoreError> {
         let last = self.directory.last_position(shard);
         if record.first_position > last + 1 {
@@ -368,7 +366,7 @@ impl NewLog {
         Ok(self.directory.push(shard, moved).await?)
     }
 
-    /// Appends the erasure records that the cut lacks.
+    /// Appends the records that keep later erasures in force.
     async fn keep_erased(&mut self, erased: &ErasedAggregates) -> Result<(), RestoreError> {
         let now_us = self.now.as_microsecond();
         for record in erased.records(now_us) {

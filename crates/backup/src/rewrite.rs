@@ -18,18 +18,18 @@ use phalanx_outbox::restore::STREAM_TYPE as OUTBOX_TYPE;
 /// Where a record belongs in a new layout.
 #[derive(Debug)]
 pub(super) enum Placement {
-    /// It moves to this shard. A receipt or a header needs a new stream there, since its name was unique only within
-    /// its old shard.
+    /// Moves to this shard. Receipts and transaction headers need a new stream, since their stream names are unique
+    /// only per shard.
     Shard(ShardId),
-    /// It describes the old cluster or shard, and cannot be copied unchanged.
+    /// Describes the old cluster or shard, and cannot be copied unchanged.
     Local,
-    /// It is the header of a transaction that the layout does not allow.
+    /// The header of a transaction that the layout does not allow.
     SplitHeader,
-    /// It is bookkeeping for several aggregates: effect updates, or a purge record (an empty list).
+    /// Bookkeeping for several aggregates: effect updates, or a purge record (an empty list).
     Updates(Vec<Update>),
 }
 
-/// Places a record that has passed [`follow_aggregate`].
+/// Places a record. Call [`follow_aggregate`] first.
 pub(super) fn place(record: &Record, layout: &Layout) -> Result<Placement, CodecError> {
     let local = [
         Members::TYPE,
@@ -63,8 +63,8 @@ pub(super) fn shard_of_update(update: &Update, layout: &Layout) -> Option<ShardI
     }
 }
 
-/// Renames the hidden streams of calls and retries, whose ids select the shard of their aggregate. Boundaries merge
-/// and split the streams of retries, so `next_sequence` numbers those records again.
+/// Renames hidden call and retry streams, so they stay in their aggregate's shard. New boundaries merge and split
+/// retry streams, so `next_sequence` renumbers their records.
 pub(super) fn follow_aggregate(
     record: Record,
     layout: &Layout,
@@ -91,7 +91,7 @@ pub(super) fn moved(record: &Record, first_position: u64) -> Record {
     }
 }
 
-/// The record in the stream `id` of the same type, from this sequence number on.
+/// Copies the record with a new stream id and first sequence number.
 pub(super) fn renamed(
     record: &Record,
     id: &str,

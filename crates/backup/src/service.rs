@@ -49,7 +49,7 @@ use super::standbys::SourceFolder;
 use super::status::{Lag, ShardStatus, State, Status};
 use super::store::Store;
 
-/// For reading a shard's head while a status request waits.
+/// Timeout for reading a shard's `head` object during a status request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One node's backup service.
@@ -120,12 +120,13 @@ impl Backup {
         &self.timeline
     }
 
-    /// `None` while the backup is off. A node learns only when it joins that its cluster is a drill.
+    /// `None` while the backup is off. Checked each time: only on joining does a node learn that its cluster is a
+    /// restore drill.
     fn worker(&self) -> Option<&Worker> {
         self.worker.as_ref().filter(|_| !self.timeline.is_drill())
     }
 
-    /// Also `None` on a standby, whose backup begins with its promotion.
+    /// Like `worker`, but `None` on a standby, whose backup begins at promotion.
     fn active_worker(&self) -> Option<&Worker> {
         self.worker()
             .filter(|_| self.timeline.mode() != Mode::Standby)
@@ -157,7 +158,7 @@ impl Backup {
         }
     }
 
-    /// The status of a shard, whose leader ships at once if the store lacks position `needed`.
+    /// Returns a shard's status. Its leader ships immediately if the store lacks position `needed`.
     pub(crate) async fn ship(
         &self,
         shard: ShardId,
@@ -255,7 +256,7 @@ impl Backup {
         let (Some(worker), Some(slot)) = (worker, self.slots.get(shard as usize)) else {
             return;
         };
-        // A recovery since the promotion has started a later timeline.
+        // Ignore the promotion if a recovery has since started a later timeline.
         if let Some(promotion) = phase.promotion()
             && promotion.ends.first() >= Some(&self.timeline().start())
         {
@@ -263,7 +264,7 @@ impl Backup {
                 .promoted_us
                 .store(promotion.time_us, Ordering::Relaxed);
         }
-        // A standby waits for the seal, so the first round must not miss it.
+        // A standby is waiting for the seal, so the first upload must include it.
         let head = slot.committed();
         if !phase.is_serving() && slot.feed.committed_position(shard) < head {
             slot.feed.wait_committed(shard, head - 1).await;
@@ -305,13 +306,13 @@ impl Backup {
         probe.reply.with(!sees.map_err(internal)?)
     }
 
-    /// The answer to a member whose backup is at `url`.
+    /// Reports the shard's status to a member whose backup is at `url`.
     async fn report(&self, slot: &Slot, url: &str, query: StatusRequest) -> Report {
         let is_elsewhere = self.url() != Some(url);
         if is_elsewhere {
             let mut status = slot.status_at(query.stored).await;
             status.error = Some(format!(
-                "node {} leads it and has another backup.url, or none; give all members the same",
+                "node {} leads the shard and has another backup.url, or none; give all members the same",
                 status.leader
             ));
             return Report {
@@ -339,7 +340,7 @@ impl Backup {
     }
 }
 
-/// A leader with another store, or none, needs this store's position to compute the lag.
+/// Asks the shard's leader. If its `backup.url` differs, asks again with this store's position, to get the lag.
 async fn shard_status(
     worker: &Worker,
     shard: ShardId,

@@ -1,8 +1,8 @@
 //! Copies one shard's committed records to the store, while this node leads the shard.
 //!
-//! The store is the only checkpoint. A segment is named by its first position and created only if that
-//! name is free, so of two leaders one wins, and the other reads the store again. Both copy the same
-//! committed records, so it does not matter which.
+//! The store is the only checkpoint. A segment is named by its first position and created only if that name is free, so
+//! if two leaders race, one wins and the other rereads the store. Both copy the same committed records, so it does not
+//! matter which.
 //!
 //! Invariant: nothing is appended to a backup whose last record differs from the log's, other than by a purge.
 
@@ -24,7 +24,7 @@ use super::objects::{self, Encoding, Head, ShardFolder};
 /// Bytes of segments written.
 pub(crate) const BYTES_TOTAL: &str = "phalanx_backup_bytes_total";
 
-/// A segment ends with the log entry that reaches this size, so never inside a group.
+/// A segment ends with the log entry that reaches this size, so never inside a transaction.
 const SEGMENT_BYTES: usize = 2 << 20;
 
 /// Appends segments to a shard's backup.
@@ -38,7 +38,7 @@ pub(super) struct Shipper {
     /// The name of the newest object, or of the head if there is none.
     end: String,
     cursor: FeedCursor,
-    /// What the manifest's format was last raised for.
+    /// The encoding last passed to `raise_format`.
     raised_for: Option<Encoding>,
 }
 
@@ -88,7 +88,7 @@ impl Shipper {
             end,
             raised_for: None,
         };
-        // Keep a head that is ahead until new segments ship: it proves that a segment was lost.
+        // If the stored `head` is ahead, leave it until new segments ship: it proves a segment was lost.
         if noted.is_none_or(|noted| noted.position < head.position) {
             shipper.write_head().await?;
         }
@@ -105,8 +105,8 @@ impl Shipper {
         self.folder.store.exists(&self.end).await
     }
 
-    /// Writes the next segment, and the head once the committed position `goal` is reached. Returns whether the segment
-    /// has a tombstone or purge record.
+    /// Writes the next segment, and updates the `head` object on reaching `goal`. Returns whether the segment has a
+    /// tombstone or purge record.
     pub(super) async fn ship(
         &mut self,
         goal: u64,
@@ -154,8 +154,7 @@ fn identity(record: &Record) -> (u64, u32) {
     (record.first_position, erasure::original_checksum(record))
 }
 
-/// Whether a restore of release 0.2.0 would take the record for damage, could separate it from its group, or
-/// would bring an erased aggregate back.
+/// Whether a 0.2.0 restore would mistake the record for damage, split its transaction, or revive an erased aggregate.
 fn needs_format_2(record: &Record) -> bool {
     record.stream.partition().is_some() || group::members(record) > 0 || erasure::is_erased(record)
 }

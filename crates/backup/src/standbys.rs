@@ -59,7 +59,7 @@ pub(crate) struct Report {
     pub(crate) cause: Option<String>,
     pub(crate) time: Timestamp,
     pub(crate) current_as_of_us: Option<i64>,
-    /// By shard of the source: the position up to which the standby has completed all purges.
+    /// Per source shard: the position up to which the standby has completed all purges.
     pub(crate) purged: Vec<u64>,
 }
 
@@ -99,7 +99,7 @@ enum Decision {
     Unsealed,
 }
 
-/// The lowest seal number that is not undone. Its seal need not exist yet.
+/// The lowest seal number not yet undone. The source may not have used it yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CurrentSeal {
     pub(crate) number: u64,
@@ -112,7 +112,6 @@ pub async fn has_successor(store: &Store, timeline: u64) -> Result<bool, BackupE
     Ok(current.successor.is_some())
 }
 
-/// The folder of a source's timeline.
 #[derive(Debug, Clone)]
 pub(crate) struct SourceFolder {
     pub(crate) store: Store,
@@ -188,8 +187,9 @@ impl SourceFolder {
             if !Box::pin(self.store.delete(&object)).await? {
                 return Err(BackupError::Store {
                     object: self.store.locate(&object),
-                    source: "it forbids deletes; delete the standby's folder with other keys"
-                        .into(),
+                    source:
+                        "it forbids deletes; delete the standby's folder with other credentials"
+                            .into(),
                 });
             }
         }
@@ -223,7 +223,7 @@ impl SourceFolder {
         self.decide(seal, None).await
     }
 
-    /// Names the successor at this seal, unless that is undone or there is a successor.
+    /// Records `successor` for this seal, unless the seal is undone or a successor exists.
     pub(crate) async fn succeed(
         &self,
         seal: u64,
@@ -232,7 +232,7 @@ impl SourceFolder {
         self.decide(seal, Some(successor)).await
     }
 
-    /// Names the successor at the first free number, unless there is one.
+    /// Records `successor` at the first free seal number, unless a successor exists.
     pub(crate) async fn take_over(
         &self,
         successor: &Successor,
@@ -244,7 +244,8 @@ impl SourceFolder {
         Ok(current)
     }
 
-    /// Lower numbers lack an object only if the store has lost it, or the source has moved to a new folder.
+    /// Records `candidate`, or else an unseal, for `seal`. Missing earlier decisions (lost, or in a former folder)
+    /// become unseals.
     async fn decide(
         &self,
         seal: u64,

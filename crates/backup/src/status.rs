@@ -29,13 +29,13 @@ pub enum State {
     Failing,
 }
 
-/// The events that would be lost with all disks.
+/// The events that would be lost if all nodes' disks failed.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct Lag {
     /// Committed events that are not known to be in the store.
     pub events: u64,
-    /// The age of the oldest of them.
+    /// The age of the oldest such event.
     pub seconds: f64,
 }
 

@@ -57,7 +57,7 @@ pub struct Store {
     versions: Option<Arc<VersionList>>,
     /// Set once the conditional-write check has passed.
     write_check: Arc<OnceCell<()>>,
-    /// `None` in a node, which reports an outage instead of waiting for its end.
+    /// `None` in a node, which reports outages instead of waiting them out.
     retries: Option<Arc<RetryPolicy>>,
 }
 
@@ -78,7 +78,7 @@ impl Store {
                     path: path.clone(),
                     source,
                 })?;
-                // Without it, a power cut could lose a segment that a point relies on.
+                // Without fsync, a power cut could lose a segment that a point relies on.
                 let files = LocalFileSystem::new().with_fsync(true);
                 Arc::new(PrefixStore::new(files, prefix))
             }
@@ -167,7 +167,7 @@ impl Store {
             if cause::<Refusal>(&refusal).is_none() {
                 return found(Err(refusal));
             }
-            // The response to `HEAD` has no body, and so no error code.
+            // Repeat as `GET`: a `HEAD` response has no body, so no error code.
             let got = objects.get_opts(path, options(false)).await;
             found(got.map(|result| result.meta))
         };
@@ -205,7 +205,7 @@ impl Store {
         Ok(written.version.filter(|id| id != NULL_VERSION))
     }
 
-    /// The id of an object's current version, if it has one that a later write does not overwrite.
+    /// An object's current version id, unless a later write would overwrite that version.
     pub(super) async fn version(&self, name: &str) -> Result<Option<String>, BackupError> {
         let version = self.head(name, None).await?.and_then(|meta| meta.version);
         Ok(version.filter(|id| id != NULL_VERSION))
@@ -299,7 +299,7 @@ impl Store {
                 match objects.try_next().await {
                     Ok(Some(object)) => {
                         visit(&object.location, object.size);
-                        // Only S3 has outages, and it lists in order.
+                        // Resuming here is safe: only S3 is retried, and it lists in order.
                         (after, outage) = (Some(object.location), None);
                     }
                     Ok(None) => return Ok(()),
@@ -318,8 +318,8 @@ impl Store {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// The wanted top-level folders that retain any object version, even deleted folders. If the recently written
-    /// object `recent` has no version id, the bucket is unversioned and may refuse the listing.
+    /// The wanted top-level folders, even deleted ones, that retain any object version. A refused listing counts as
+    /// empty if the bucket is unversioned, judging by the recently written object `recent`.
     pub(super) async fn folders_with_versions(
         &self,
         recent: &str,

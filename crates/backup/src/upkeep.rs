@@ -13,12 +13,11 @@ use self::inventory::Inventory;
 use super::error::BackupError;
 use super::objects::{self, Encoding, ShardFolder};
 
-/// The upkeep of one shard's folder.
 #[derive(Debug)]
 pub(super) struct Upkeep {
     inventory: Inventory,
     compactor: Compactor,
-    /// The first position of the object that was reread last.
+    /// The first position of the last scrubbed object.
     scrubbed: Option<u64>,
     has_read_note: bool,
 }
@@ -33,8 +32,8 @@ impl Upkeep {
         }
     }
 
-    /// Whether the objects cover every position up to `stored`, as far as a listing and all earlier reads show.
-    /// It rereads what was found damaged, so it succeeds again after a repair.
+    /// Checks that the objects cover every position up to `stored`, judging by a listing and earlier reads. Rereads
+    /// damaged objects, so it passes after a repair.
     pub(super) async fn check(&mut self, stored: u64) -> Result<(), BackupError> {
         if !self.has_read_note {
             let folder = &self.inventory.folder;
@@ -50,7 +49,7 @@ impl Upkeep {
         self.confirm(found, stored).await
     }
 
-    /// Rereads the next object of those that [`Self::check`] has listed.
+    /// Rereads the next object listed by [`Self::check`].
     pub(super) async fn scrub(&mut self) -> Result<(), BackupError> {
         let objects = self.inventory.objects();
         let index = match self.scrubbed {
@@ -99,7 +98,8 @@ impl Upkeep {
     }
 }
 
-/// This note records where a scrub last failed. Each leader rereads that object first, so findings survive failover.
+/// Names the object that records where a scrub last failed. Each leader rereads that object first, so findings
+/// survive failover.
 fn note_name(folder: &ShardFolder) -> String {
     format!("{}/suspect", folder.name())
 }

@@ -1,4 +1,4 @@
-//! Verifies a backup with the same cut as a restore, so both agree.
+//! Verifies a backup by reading it as a restore would, so both agree.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use super::manifest::Manifest;
 use super::objects::{Point, ShardFolder};
 use super::store::Store;
 
-/// The longest `backup.interval_s` for which a shard's next segment is awaited.
+/// Caps `backup.interval_s` when waiting for a shard's next segment.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
-/// Time allowed for writing that segment.
+/// Time allowed for writing a segment.
 const WRITE_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What one timeline holds.
+/// One timeline's verification result.
 #[derive(Debug, Default, Serialize)]
 pub struct Verified {
     pub timeline: u64,
@@ -37,7 +37,7 @@ pub struct Verified {
     /// The time of the newest event.
     pub newest: Option<Timestamp>,
     pub points: Vec<Point>,
-    /// Damage that fails a restore (manifest, points, the first per shard) or would resurrect erased data.
+    /// Damage that fails a restore or would resurrect erased data. Only each shard's first damaged object is listed.
     pub problems: Vec<String>,
     /// What to do about a shard's damage.
     pub way_out: Option<String>,

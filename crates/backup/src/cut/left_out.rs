@@ -21,17 +21,17 @@ const DISORDER_US: i64 = 5_000_000;
 /// Example aggregates reported per reason.
 const MAX_EXAMPLES: usize = 5;
 
-/// Why events within the target are not in a cut.
+/// Why events within the restore target are left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "reason", rename_all = "kebab-case")]
 pub(crate) enum Reason {
-    /// A shard ends before `first`, and is known to have reached `last`.
+    /// The shard's backup ends before `first`, but its log reached `last`.
     NotInBackup {
         shard: ShardId,
         first: u64,
         last: u64,
     },
-    /// A shard has no readable head, so it may have continued after `last`.
+    /// The shard's `head` object is unreadable, so records after `last` may be lost.
     EndUnknown { shard: ShardId, last: u64 },
     /// The events depend on a record beyond this shard's end.
     CauseNotInBackup { shard: ShardId },
@@ -43,7 +43,7 @@ pub(crate) enum Reason {
     CauseUndone,
 }
 
-/// The events that a cut lacks for one reason.
+/// Events left out of a restore for one reason.
 #[derive(Debug, Serialize)]
 pub struct LeftOut {
     #[serde(flatten)]
@@ -85,7 +85,7 @@ impl LeftOut {
         }
     }
 
-    /// Whatever may have followed a shard's last object.
+    /// Reports that records may be lost after a shard's last object.
     pub(super) fn end_unknown(shard: ShardId, last: u64, damage: &BackupError) -> Self {
         Self {
             reason: Reason::EndUnknown { shard, last },
@@ -121,17 +121,17 @@ fn count(events: u64) -> String {
 pub(super) enum Root {
     AfterTime,
     AfterPoint,
-    /// Beyond the end of this shard.
+    /// A dependency lies beyond the end of this shard's backup.
     Lost(ShardId),
-    /// A tombstone that is dropped.
+    /// An undone erasure's tombstone.
     Undone,
 }
 
-/// What was left out so far.
+/// The records left out so far.
 #[derive(Debug)]
 pub(super) struct Ledger {
     bounds: Bounds,
-    /// The aggregates that lack a record, by the hash of their name.
+    /// Aggregates with an omitted record, by name hash.
     streams: HashMap<[u8; 16], Root>,
     shards: Vec<ShardLedger>,
     tallies: BTreeMap<Reason, Tally>,
@@ -139,11 +139,11 @@ pub(super) struct Ledger {
 
 #[derive(Debug, Default)]
 struct ShardLedger {
-    /// Ascending.
+    /// Omitted ranges, ascending.
     positions: Vec<(RangeInclusive<u64>, Root)>,
     /// Events well after the target. They were misdated if a record within the target follows.
     later: Tally,
-    /// Whether a plausibly dated record after the target has followed the last record within the target.
+    /// Set by a plausibly dated record after the target; cleared by a record within the target.
     is_past_target: bool,
 }
 
@@ -213,7 +213,7 @@ impl Ledger {
             Root::AfterTime => Reason::CauseAfterTarget,
             Root::Lost(shard) => Reason::CauseNotInBackup { shard },
             Root::Undone => Reason::CauseUndone,
-            // The cause follows the point's request, so this record does too.
+            // No loss: the cause is after the named point, so this record is too.
             Root::AfterPoint => return,
         };
         self.tallies.entry(reason).or_default().add(record);

@@ -1,7 +1,7 @@
 //! Reads one shard for the cut, up to its end or first damage, and collects evidence of lost records.
 //!
-//! Invariant: a group is taken whole. If the backup ends inside one, the shard ends before it, or, in a following
-//! cut, waits for the rest.
+//! Invariant: a transaction is never split. If the backup ends inside one, the shard ends before it; a standby waits
+//! for the remainder.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ use crate::error::BackupError;
 use crate::objects::{Point, ShardFolder};
 use crate::reader::{ReadAhead, ShardReader};
 
-/// Records on each side of a hole whose times are compared to date it.
+/// How many records on each side of a hole are used to estimate its time.
 const DATING_RECORDS: usize = 1024;
 
 #[derive(Debug)]
@@ -30,26 +30,26 @@ pub(super) struct Source {
     reader: Option<ShardReader>,
     /// The last position, if the target is a point.
     end: Option<u64>,
-    /// Where the backup is assumed to end. Later records count as lost, unlike those after a point.
+    /// The assumed end of the backup. Unlike with `end`, later records count as lost.
     limit: Option<u64>,
     /// The time of each point, with this shard's position in it.
     points: Vec<(i64, u64)>,
     /// The peeked group or single record.
     next: Vec<Record>,
-    /// The start of a group whose rest is not in the backup yet.
+    /// The first records of a partly shipped transaction.
     partial: Vec<Record>,
-    /// The last position that was taken.
+    /// The last position consumed.
     position: u64,
     /// The highest position referenced by a point or record.
     expected: u64,
     is_finished: bool,
     damage: Option<BackupError>,
-    /// The times of the last records that were taken.
+    /// Timestamps of recently consumed records.
     recent_us: VecDeque<i64>,
     /// The earliest time that is known to come after `position`.
     later_us: i64,
     merged_us: i64,
-    /// The visible events that were taken, and the range of their times.
+    /// The count and time range of consumed client-visible events.
     pub(super) events: u64,
     pub(super) oldest_us: Option<i64>,
     pub(super) newest_us: Option<i64>,
@@ -68,7 +68,7 @@ impl Source {
         Self::new(shard, opened, bounds, end, points)
     }
 
-    /// Opens a shard whose records up to `position` are kept already.
+    /// Opens a shard for reading after `position`.
     pub(super) async fn resume(
         folder: ShardFolder,
         shards: u32,
@@ -136,13 +136,12 @@ impl Source {
         }
     }
 
-    /// Whether every record from before the backup began has been taken.
+    /// Whether all records that predate the backup's start are consumed.
     pub(super) fn has_first_copy(&self) -> bool {
         let reader = self.reader.as_ref();
         reader.is_some_and(|it| it.head_damage().is_none() && it.first_copy_end() <= self.position)
     }
 
-    /// Whether no record follows.
     pub(super) fn is_finished(&self) -> bool {
         self.is_finished
     }
@@ -170,7 +169,7 @@ impl Source {
         if record.time_us <= self.bounds.until_us || timeline::is_gap(record) {
             return false;
         }
-        // A restored timeline's inherited records are never cut, whatever their timestamps.
+        // Records inherited from an earlier restore are always included, whatever their timestamps.
         let start = self.bounds.start;
         let first_copy_end = self.reader.as_ref().map_or(0, ShardReader::first_copy_end);
         !(self.bounds.is_restored && record.first_position < start && first_copy_end + 1 >= start)
@@ -190,7 +189,7 @@ impl Source {
             // A gap has its restore's timestamp, and may precede older records.
             i64::MIN
         } else if self.is_after_target(record) {
-            // This record must not delay later ones, and shards past the target take turns.
+            // Ignore its timestamp, which would delay the records after it. Adding 1 makes such shards take turns.
             self.merged_us.saturating_add(1)
         } else if [PHASE_TYPE, Members::TYPE].contains(&record.stream.aggregate_type()) {
             // A standby interleaves these with older, copied records, which they must not delay.
@@ -201,7 +200,7 @@ impl Source {
         Ok(Some(self.merged_us))
     }
 
-    /// Fills `next`, or finishes the shard. A following cut never finishes one, and fails at damage.
+    /// Fills `next`, or marks the shard finished. With `is_following`, shards never finish, and damage is an error.
     async fn read_next(&mut self) -> Result<(), BackupError> {
         let (mut records, mut tracker) = (Vec::with_capacity(1), Tracker::default());
         for record in std::mem::take(&mut self.partial) {
@@ -270,7 +269,7 @@ impl Source {
         }
     }
 
-    /// Reads on until both a position and a time are passed.
+    /// Reads past both `position` and `time_us`.
     pub(super) async fn read_past(
         &mut self,
         position: u64,
@@ -299,8 +298,8 @@ impl Source {
         self.damage.is_some() && !self.covers_target()
     }
 
-    /// The latest time at which, according to points and records, the shard had acknowledged nothing after `position`.
-    /// Ignores records dated in the future or later than a record after `position`.
+    /// The latest time for which the records up to `position` are known to be complete. Ignores timestamps in the
+    /// future, or later than a record after `position`.
     pub(super) fn whole_until_us(&self) -> Option<i64> {
         if self.position + 1 < self.bounds.start {
             return None;
@@ -322,7 +321,7 @@ impl Source {
             return None;
         }
         if last <= self.position && self.damage.is_none() {
-            // A point defines the end, so no head is needed.
+            // A named point defines the end, so the `head` object is not needed.
             let reader = self.reader.as_ref().filter(|_| self.end.is_none())?;
             let damage = reader.head_damage()?;
             return Some(LeftOut::end_unknown(self.shard, self.position, damage));
@@ -342,8 +341,8 @@ impl Source {
         self.whole_until_us() >= Some(self.bounds.until_us)
     }
 
-    /// Looks after a hole for timestamps that contradict those before it. While the hole appears to follow the target,
-    /// this reads the rest of the shard.
+    /// Looks beyond the damage for earlier timestamps, which lower `later_us`. Keeps reading while the damage seems to
+    /// be after the target.
     async fn read_after_damage(&mut self) -> Result<(), BackupError> {
         let mut covers_target = self.covers_target();
         let (mut count, mut is_at_hole) = (0, true);

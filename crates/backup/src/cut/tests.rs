@@ -1,4 +1,4 @@
-//! Cuts of small backups, also in shapes that no cluster writes.
+//! Tests `Cut` on small backups, including malformed ones.
 
 use std::collections::HashMap;
 
@@ -120,7 +120,7 @@ impl Backup {
         self.folder.store.replace(name, bytes).await.unwrap();
     }
 
-    /// The positions that a cut keeps, and why it lacks others.
+    /// The restored positions, and why others are left out.
     async fn cut(&self, target: Target) -> (Vec<u64>, Vec<Reason>) {
         let cut = Box::pin(Cut::open(&self.folder.store, &target, None));
         let mut cut = cut.await.unwrap();

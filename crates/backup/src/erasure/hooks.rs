@@ -1,4 +1,5 @@
-//! Reads the `erase` hook effects of tombstones outside a cut. Notes are never purged, so they cannot hold effects.
+//! Reads the `erase` hook effects of tombstones that a restore omits. Tombstone notes cannot hold these effects,
+//! because notes are never purged.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -12,13 +13,12 @@ use crate::objects::{Object, ShardFolder};
 use crate::store::Store;
 
 const CONCURRENT_READS: usize = 16;
-/// A running cluster may merge a listed segment. The next listing has its pack.
+/// Lists twice, because a running cluster may merge a listed segment into a pack.
 const LISTINGS: usize = 2;
 
 type Hooks = HashMap<StreamName, Vec<StoredEffect>>;
 
-/// The effects of the tombstones at these timelines and positions. A purged one has none, and one whose object is
-/// missing or damaged has no entry.
+/// Reads the effects of the tombstones at `places`. Purged tombstones have no effects; unreadable ones are omitted.
 pub(super) async fn read(
     store: &Store,
     places: Vec<(u64, Position)>,

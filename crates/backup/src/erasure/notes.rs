@@ -156,9 +156,9 @@ pub(super) fn is_visible(stream: &StreamName) -> bool {
 #[derive(Debug)]
 pub struct Erasures {
     pub(super) timeline: u64,
-    /// When each was erased.
+    /// Each aggregate's erasure time.
     pub(super) times_us: BTreeMap<StreamName, i64>,
-    /// The timeline and position of each one's tombstone.
+    /// Each tombstone's timeline and position.
     pub(super) places: HashMap<StreamName, (u64, Position)>,
     /// Other timelines' erasures up to this time were undone when this one, or an ancestor, was restored.
     pub(super) undone_until_us: Option<i64>,
@@ -167,7 +167,7 @@ pub struct Erasures {
 }
 
 impl Erasures {
-    /// Covers the segments that were listed before this call.
+    /// Call after listing the segments, so the result covers them all.
     pub(crate) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
         let own = Notes::read(store, timeline).await?;
         let mut erasures = Self {
@@ -224,7 +224,7 @@ pub(super) struct Purges {
 }
 
 impl Purges {
-    /// The positions that have a note, ascending.
+    /// The positions of all purge notes, ascending.
     pub(super) async fn list(folder: &ShardFolder) -> Result<Vec<u64>, BackupError> {
         let mut positions = Vec::new();
         let visit = |name: &str| positions.extend(parse_position(name));

@@ -4,7 +4,7 @@
 //! far. This also repairs a deposed leader's writes since the previous scan. All calls are cancel-safe, and two nodes
 //! may scan concurrently.
 //!
-//! Invariant: the marker never runs ahead of the objects. An older marker costs only another scan.
+//! Invariant: `Marker` never overstates progress. A stale marker only causes another scan.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(crate) struct Marker {
     pub(crate) through: u64,
     /// Like `through`, but ignoring old versions.
     scanned: u64,
-    /// Where the newest scan ends. It is unfinished while this is beyond `scanned`.
+    /// The newest scan's end. That scan is unfinished while `goal > scanned`.
     goal: u64,
     /// The position after which an unfinished scan resumes.
     cursor: u64,
@@ -49,8 +49,8 @@ impl Marker {
         }
     }
 
-    /// Forgets a purge beyond the backup's `end`: those records are shipped again, perhaps from a replica that
-    /// is not purged yet.
+    /// Resets progress that exceeds the backup's `end`: those records will be shipped again, perhaps from an unpurged
+    /// replica.
     pub(crate) async fn reset_beyond(folder: &ShardFolder, end: u64) -> Result<(), BackupError> {
         if Self::read(folder).await?.goal > end {
             Self::default().write(folder).await?;
@@ -65,7 +65,7 @@ impl Marker {
     }
 }
 
-/// The purge of one shard's folder.
+/// Purges one shard's folder.
 #[derive(Debug)]
 pub(crate) struct Purger {
     folder: ShardFolder,
@@ -142,7 +142,7 @@ impl Purger {
         self.marker.write(&self.folder).await.map(drop)
     }
 
-    /// Advances `through` towards `scanned`, as far as old versions are gone.
+    /// Advances `through` towards `scanned` as the bucket's old object versions expire.
     pub(crate) async fn confirm(&mut self) -> Result<(), BackupError> {
         let Marker {
             through, scanned, ..
@@ -185,7 +185,7 @@ impl Purger {
         Ok(())
     }
 
-    /// Fails if the scan missed one of the segment's purge records, and rewrites its note for the next scan.
+    /// If a purge record in the segment lacks its note, rewrites the note and fails, so the scan restarts.
     async fn require_notes(
         &mut self,
         purges: &Purges,
@@ -224,7 +224,7 @@ async fn redact(purges: &Arc<Purges>, mut segment: Segment) -> Result<Option<Seg
     blocking::run(work).await
 }
 
-/// Describes the first object that holds data which a finished scan should have removed, if there is one.
+/// Describes the first object that still holds supposedly purged data.
 pub(crate) async fn find_unpurged(folder: &ShardFolder) -> Result<Option<String>, BackupError> {
     let scanned = Marker::read(folder).await?.scanned;
     if scanned == 0 {

@@ -7,27 +7,27 @@ use serde::Serialize;
 pub struct ErasureReport {
     /// Aggregates that are erased in the restored cluster.
     pub erased: u64,
-    /// The subset of `erased` erased after the cut or in another timeline.
+    /// How many of `erased` were erased after the restore target or in another timeline.
     pub erased_later: u64,
-    /// The subset of `erased_later` with events in the cut, whose data the restored state lacks.
+    /// The `erased_later` aggregates that existed at the restore target. Their data stays hidden.
     pub withheld: Vec<Withheld>,
     pub undone: u64,
     pub released_claims: u64,
-    /// Commands and calls that were pending at the cut, and whose bodies are purged.
+    /// Commands and calls pending at the restore target whose bodies are purged.
     pub lost_effects: u64,
     pub lost_effect_ids: Vec<String>,
     /// Effects from or to an aggregate that was erased later.
     pub held_effects: Vec<HeldEffect>,
-    /// The aggregates that the cascades of later erasures have yet to erase.
+    /// Aggregates still to be erased by cascades from later erasures.
     pub cascades: Vec<String>,
     /// Aggregates that were erased later, and whose tombstones cannot be read.
     pub unknown_cascades: Vec<String>,
-    /// The notes of tombstones that could not be read.
+    /// Unreadable tombstone notes.
     pub damaged_notes: Vec<String>,
 }
 
 impl ErasureReport {
-    /// Whether erasures leave the restored state as it was at the cut.
+    /// Whether erasures leave the restored state unchanged.
     pub fn is_complete(&self) -> bool {
         self.withheld.is_empty()
             && self.lost_effects == 0
@@ -38,7 +38,7 @@ impl ErasureReport {
     }
 }
 
-/// An aggregate that exists at the cut, and that a later erasure hides.
+/// An aggregate that existed at the restore target, but was erased later.
 #[derive(Debug, Serialize)]
 pub struct Withheld {
     pub aggregate: String,

@@ -1,11 +1,11 @@
 //! Keeps aggregates erased in a restored cluster.
 //!
-//! The records of the cut are copied as they are. An aggregate whose tombstone is not among them gets a new one,
-//! and the restored cluster hides and purges it like any other. Its `erase` hook cannot run, so its claims are
-//! released here, and the new tombstone has the other effects of the original.
+//! Restored records are copied unchanged. If an aggregate's tombstone is not among them, it gets a new one, and is
+//! hidden and purged as usual. Its `erase` hook cannot run, so this module releases its claims and copies the original
+//! tombstone's other effects.
 //!
-//! Invariant: of the effects from or to such an aggregate, only erasures run without an operator. The aggregate accepts
-//! no commands or replies, so a saga would stop halfway.
+//! Invariant: effects from or to such an aggregate wait for an operator, except erasures. The aggregate accepts no
+//! commands or replies, so a saga would stop halfway.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -34,10 +34,10 @@ use crate::store::Store;
 const HELD_REASON: &str =
     "a restore holds it, because its source or target was erased after the restored state";
 
-/// An erased stream, as far as the cut has been read.
+/// An erased stream's state, from the records read so far.
 #[derive(Debug)]
 struct Erased {
-    /// When it was erased, or the time of its last record if that is later.
+    /// The erasure time, or the last record's time if later.
     time_us: i64,
     sequence: u64,
     has_tombstone: bool,
@@ -69,7 +69,7 @@ struct Held {
     time_us: i64,
 }
 
-/// Tracks erased aggregates through a cut, and builds the records to append afterwards.
+/// Tracks erased aggregates during a restore, and builds the records to append afterwards.
 #[derive(Debug)]
 pub(crate) struct ErasedAggregates {
     streams: BTreeMap<StreamName, Erased>,
@@ -78,9 +78,9 @@ pub(crate) struct ErasedAggregates {
     undone: HashSet<StreamName>,
     undone_until_us: Option<i64>,
     claims: BTreeMap<StreamName, Held>,
-    /// The claims and releases of erased aggregates that are not settled.
+    /// Erased aggregates' pending claim and release effects.
     pending_claims: HashSet<EffectId>,
-    /// The other unsettled commands and calls from or to erased aggregates, except erasures.
+    /// Pending commands and calls from or to erased aggregates, except claims and erasures.
     pending: HashMap<EffectId, Delivery>,
     lost_effects: HashSet<EffectId>,
     cascades: BTreeSet<StreamName>,
@@ -108,7 +108,7 @@ impl ErasedAggregates {
         }
     }
 
-    /// Marks the erasures that a purge record of the timeline lists.
+    /// Sets `is_final` on erasures listed in the timeline's purge records.
     pub(crate) async fn find_final(
         &mut self,
         store: &Store,
@@ -134,8 +134,8 @@ impl ErasedAggregates {
         Ok(())
     }
 
-    /// Undoes the erasures that no purge record of the timeline lists. The cut must drop the tombstones of the
-    /// streams that this returns.
+    /// Undoes the erasures not yet listed in the timeline's purge records. Returns the streams whose tombstones the
+    /// caller must drop.
     pub(crate) async fn undo(
         &mut self,
         store: &Store,
@@ -188,7 +188,7 @@ impl ErasedAggregates {
             erased.has_tombstone = true;
             erased.has_hook_effects = !erasure::is_stub(record);
         }
-        // The command of an erased schedule is for an erased target.
+        // An erased schedule's command is no loss: its target is erased too.
         if is_visible(&record.stream) {
             self.lost_effects.extend(erasure::lost_effects(record)?);
         }
@@ -221,7 +221,7 @@ impl ErasedAggregates {
 
     fn observe_bookkeeping(&mut self, record: &Record) -> Result<(), CodecError> {
         if let Some(purge) = erasure::purge(record) {
-            // A stream is listed only when its effects have settled.
+            // A purge lists a stream only after its effects have finished.
             for stream in &purge.streams {
                 if let Some(erased) = self.streams.get_mut(stream) {
                     erased.has_hook_effects = erased.has_tombstone;
@@ -262,7 +262,7 @@ impl ErasedAggregates {
         Ok(())
     }
 
-    /// Fetches the effects of the tombstones that the complete cut lacks.
+    /// Fetches the effects of tombstones that were not restored. Call after the last `observe`.
     pub(crate) async fn carry_hooks(&mut self, store: &Store) -> Result<(), BackupError> {
         let later = self.without_tombstone().map(|(stream, _)| stream);
         let later: Vec<StreamName> = later.filter(|it| is_visible(it)).cloned().collect();
@@ -310,7 +310,7 @@ impl ErasedAggregates {
         releases.chain(tombstones.map(|(stream, erased)| tombstone(stream, erased)))
     }
 
-    /// The updates that discard the pending claims, which nothing would release, and park the held effects.
+    /// Updates that discard pending claims (nothing would release them) and park the `held` effects.
     pub(crate) fn updates(&self) -> Vec<Update> {
         let pending = self.pending_claims.iter();
         let discarded = pending.filter(|id| self.loses_claims(&id.source));
@@ -371,7 +371,7 @@ impl ErasedAggregates {
         claims.filter(move |(_, held)| self.loses_claims(&held.owner))
     }
 
-    /// Includes aggregates without records in the cut, which a pending command could recreate.
+    /// Includes aggregates without restored records, which a pending command could recreate.
     fn without_tombstone(&self) -> impl Iterator<Item = (&StreamName, &Erased)> {
         self.streams.iter().filter(|(stream, erased)| {
             !erased.has_tombstone && (erased.sequence > 0 || is_visible(stream))
@@ -405,8 +405,8 @@ fn tombstone(stream: &StreamName, erased: &Erased) -> Result<Record, CodecError>
     Ok(record)
 }
 
-/// Whether a record is a tombstone that is neither purged nor made by a restore. The latter has no key, and
-/// undoing it would bring the aggregate back without its claims.
+/// Whether the record is an original, unpurged tombstone. Tombstones written by a restore have no idempotency key;
+/// undoing one would revive the aggregate without its claims.
 pub(crate) fn is_undoable(record: &Record) -> bool {
     erasure::is_tombstone(record)
         && !erasure::is_stub(record)

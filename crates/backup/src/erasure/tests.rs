@@ -1,5 +1,4 @@
-//! The purge and the restore of a backup of one shard in a directory, in states that a cluster reaches only by
-//! crashes and races.
+//! Tests purge and restore of a one-shard backup, in states caused by crashes and races.
 
 use std::fs;
 use std::path::PathBuf;
@@ -140,7 +139,7 @@ impl Shard {
         self.path(&self.folder.segment_name(first))
     }
 
-    /// Writes a pack of the segments at positions 1 and 2, and leaves them.
+    /// Packs segments 1 and 2 without deleting them.
     async fn pack(&self) {
         let segment = |first| {
             let (last, size) = (None, 0);
@@ -162,7 +161,7 @@ impl Shard {
         opened.unwrap().unwrap()
     }
 
-    /// Returns the position through which it is purged.
+    /// Returns the last purged position.
     async fn purge(&self) -> u64 {
         let mut purger = self.purger().await;
         while purger.needs_scan() {

@@ -1,7 +1,7 @@
 //! The old versions that a purge leaves in a bucket with versioning. Only the bucket's owner removes them, so
 //! the purge notes each one and waits.
 //!
-//! A segment that was merged away became an old version before its pack did, so it expires no later.
+//! Merged segments need no tracking: they became old versions before their pack did, so expire no later.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;

@@ -1,4 +1,4 @@
-//! Rewrites the source's records for one shard of the standby, and collects them for its next log entry.
+//! Rewrites source records for one standby shard, and batches them into its next log entry.
 
 use std::mem;
 
@@ -44,7 +44,6 @@ pub(super) struct Contents {
 }
 
 impl Batch {
-    /// An empty batch for each shard.
     pub(super) fn all(plan: &Plan, states: &[State]) -> Result<Vec<Self>, CopyError> {
         let bookkeeping = StreamName::new(BOOKKEEPING_TYPE, &format!("standby-{}", plan.timeline))?;
         let batches = (0..).zip(states).map(|(shard, state)| Self {
@@ -62,7 +61,7 @@ impl Batch {
         self.shard % self.source_shards
     }
 
-    /// Ends the batch at these positions and times of the source's shards, and begins the next.
+    /// Returns the batch, ending at these source positions and times, and starts an empty one.
     pub(super) fn take(&mut self, positions: &[u64], times_us: &[i64]) -> Self {
         let parent = self.parent();
         if positions[parent as usize] > self.state.position(parent) {
@@ -81,7 +80,7 @@ impl Batch {
         }
     }
 
-    /// Adds this shard's part of a parent's record, unless it is already copied.
+    /// Adds this shard's part of a source record, unless it is already copied.
     pub(super) fn copy(&mut self, record: &Record, placement: &Placement) -> Result<(), CopyError> {
         if record.first_position <= self.state.position(self.parent()) {
             return Ok(());
@@ -99,7 +98,7 @@ impl Batch {
         let contents = &mut self.contents;
         if contents.records.len() > count {
             let previous = mem::replace(&mut contents.last_old_position, record.first_position);
-            // A gap that is kept shrinks to one position.
+            // A copied gap shrinks to one position.
             let events = if timeline::is_gap(record) {
                 1
             } else {
@@ -158,7 +157,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Applies a record that describes the parent shard as a whole.
+    /// Applies a record that describes the source shard as a whole.
     fn inherit(&mut self, record: &Record) -> Result<(), CopyError> {
         match record.stream.aggregate_type() {
             PHASE_TYPE => self.note_phase(record)?,
@@ -166,13 +165,13 @@ impl Batch {
             OUTBOX_TYPE => self.mirror_subscriptions(record)?,
             MODULES_TYPE => self.mirror_marker(record)?,
             GAP_TYPE => self.keep_undo_marker(record)?,
-            // The membership.
+            // Membership records are dropped.
             _ => {}
         }
         Ok(())
     }
 
-    /// Without the marker of `restore --undo-erasures`, a restore of this cluster would repeat those erasures.
+    /// Copies the `restore --undo-erasures` marker, so restoring this cluster does not repeat those erasures.
     fn keep_undo_marker(&mut self, gap: &Record) -> Result<(), CopyError> {
         let Some(until_us) = timeline::undone_until_us(gap) else {
             return Ok(());
@@ -207,14 +206,15 @@ impl Batch {
         };
         self.state.generation = self.state.generation.max(generation);
         let renamed = rewrite::renamed(record, stream.id(), record.first_sequence)?;
-        // A purge removes a dead letter's reason only in its aggregate's shard.
+        // Redact dead letters of other shards' aggregates: their purges never reach this shard.
         let is_elsewhere = |stream: &StreamName| self.layout.shard_of(stream) != self.shard;
         let redacted = erasure::redact(&renamed, &is_elsewhere)?;
         self.push_bytes(redacted.unwrap_or(renamed).bytes);
         Ok(())
     }
 
-    /// Drops the module markers of earlier layouts, one of which may have the name of this shard's.
+    /// Copies the source shard's module marker. Markers from earlier layouts are dropped, since their names
+    /// could collide.
     fn mirror_marker(&mut self, record: &Record) -> Result<(), CopyError> {
         if record.stream == modules::marker_stream(self.parent(), self.source_shards)? {
             let stream = modules::marker_stream(self.shard, self.layout.shards())?;

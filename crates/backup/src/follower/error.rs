@@ -1,4 +1,4 @@
-//! Why a follower stops.
+//! Errors in copying a backup into a standby.
 
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::{InvalidId, Position, ShardId};
@@ -8,7 +8,7 @@ use phalanx_outbox::restore::CarryoverError;
 
 use crate::error::BackupError;
 
-/// A follower's error, by what its caller should do.
+/// A copy error, classified by how to handle it.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FollowError {
     /// Transient: an election, overload or a competing follower.
@@ -27,9 +27,9 @@ pub(super) enum CopyError {
     Timeout,
     #[error("shard {shard} of the standby: {failure}")]
     Leader { shard: ShardId, failure: Failure },
-    #[error("another node has continued the copy in shard {0}")]
+    #[error("another node has taken over copying into shard {0}")]
     Overtaken(ShardId),
-    #[error("a newer release has continued the copy; upgrade this node")]
+    #[error("a newer release has written to this standby; upgrade this node")]
     NewerMark,
     #[error(
         "the standby's layout does not fit the source's: cluster.shards must be a multiple of {source_shards}, and \
@@ -50,7 +50,7 @@ pub(super) enum CopyError {
     )]
     Misplaced(Position),
     #[error(
-        "the source's record at {0} has reached the standby's own positions. Run `phalanx standby forget NAME` at \
+        "the source's record at {0} is in the standby's reserved position range. Run `phalanx standby forget NAME` at \
          the source, and start the standby again with empty data directories"
     )]
     PositionsExhausted(Position),

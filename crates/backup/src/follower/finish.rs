@@ -1,4 +1,5 @@
-//! Ends the copy: stores the ending, and gives each shard a final batch with its subscriptions and its purge request.
+//! Finishes a standby's copy: stores the `End`, then gives each shard a final batch with its subscriptions and purge
+//! request.
 //!
 //! Invariant: every decision is stored in shard 0 before another shard acts on it, so a retry completes the same promotion.
 
@@ -27,7 +28,7 @@ pub(super) async fn run(
         Some(stored) => stored.clone(),
         None => Box::pin(decide(plan, logs.states(), ending)).await?,
     };
-    // These marks also stop any other follower that is in a round.
+    // This append also fences any concurrent `Follower`.
     let mut batches = Batch::all(plan, logs.states())?;
     for batch in &mut batches {
         batch.state.end = Some(end.clone());
@@ -103,7 +104,7 @@ async fn final_batches(
         batch.push_updates(end.time_us, &loss.updates)?;
         if let Some(mut request) = batch.state.purge {
             request.through = locations.get(&request.through).map_or(0, |it| it.position);
-            // The purger of a shard without erasures sleeps, and would never end the request.
+            // Without erasures, a shard's purger sleeps and would never finish the request.
             request.is_running &= batch.state.has_tombstone;
             let draft = request.draft(batch.shard, plan.layout.shards(), end.time_us)?;
             batch.push_draft(draft);
@@ -126,7 +127,7 @@ fn predecessors(plan: &Plan, states: &[State]) -> Result<Vec<Predecessor>, CopyE
     Ok(all)
 }
 
-/// The final marks differ if the store failed between two attempts.
+/// Merges all shards' reports, which differ if the store failed between attempts.
 fn left_out(states: &[State]) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for line in states.iter().flat_map(|it| it.left_out.iter().flatten()) {

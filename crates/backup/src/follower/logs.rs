@@ -1,4 +1,4 @@
-//! The standby's logs as the follower sees them: each shard's newest mark, and calls to its leader.
+//! Reads and appends to the standby's logs through their leaders, tracking each shard's progress mark.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const EVENTS_TOTAL: &str = "phalanx_standby_events_total";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The newest known mark of each shard.
+/// Each shard's newest known progress mark.
 #[derive(Debug)]
 pub(super) struct Logs {
     router: Router,
@@ -35,7 +35,7 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    /// Has no marks until [`Self::reload`].
+    /// Empty until [`Self::reload`].
     pub(super) fn new(router: Router, source_shards: u32) -> Self {
         metrics::counter!(EVENTS_TOTAL).increment(0);
         let shards = router.shards() as usize;
@@ -52,12 +52,12 @@ impl Logs {
         &self.states
     }
 
-    /// The positions of the marks.
+    /// Each shard's newest `Mark` position.
     pub(super) fn positions(&self) -> &[u64] {
         &self.positions
     }
 
-    /// How the copy ends. Shard 0 decides that.
+    /// The promotion's decisions, as stored in shard 0.
     pub(super) fn end(&self) -> Option<&End> {
         self.states.first()?.end.as_ref()
     }
@@ -78,7 +78,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Appends the batches concurrently. Skips those that change nothing, and shards that have their final mark.
+    /// Appends the batches concurrently, skipping no-op batches and finished shards.
     pub(super) async fn append(&mut self, batches: Vec<Batch>) -> Result<(), CopyError> {
         let mut calls = Vec::new();
         for batch in batches {
@@ -113,7 +113,7 @@ impl Logs {
         self.append(others).await
     }
 
-    /// Each shard's copy of its parent's subscriptions.
+    /// Each shard's copy of its source shard's subscriptions.
     pub(super) async fn mirrors(&self) -> Result<Vec<Mirror>, CopyError> {
         let mut calls = Vec::new();
         for (shard, state) in (0..).zip(&self.states) {
@@ -124,7 +124,7 @@ impl Logs {
         try_join_all(calls).await
     }
 
-    /// Translates each parent's positions into positions of its child shards.
+    /// Translates source positions into each standby shard's positions.
     pub(super) async fn locate(
         &self,
         wanted: Vec<BTreeSet<u64>>,
@@ -143,7 +143,7 @@ impl Logs {
     }
 }
 
-/// Returns the batch with the position of its mark.
+/// Returns the batch and its last log position.
 async fn append(router: Router, after: u64, batch: Batch) -> Result<(Batch, u64), CopyError> {
     let records = Records::join(&batch.contents.records);
     let content = mark::encode(&batch.state, &batch.contents.moves)?;

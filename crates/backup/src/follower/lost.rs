@@ -34,10 +34,10 @@ const STORE_FAILED: &str = "perhaps the source's newest events and erasures: the
 const TORN: &str = "perhaps the causes of some of the newest events: the last part of the copy reached only some \
                     shards, and could not be read again";
 
-/// What the loss of the source adds to the final batches.
+/// Additions to the final batches when the source is lost.
 #[derive(Debug, Default)]
 pub(super) struct Loss {
-    /// Tombstones that the cut lacks, and the releases of their claims.
+    /// Tombstones that were not copied, and their claim releases.
     pub(super) records: Vec<Record>,
     pub(super) updates: Vec<Update>,
     pub(super) left_out: Vec<String>,
@@ -73,14 +73,14 @@ async fn list_ends(plan: &Plan) -> Result<Vec<u64>, CopyError> {
     Ok(try_join_all(ends).await?)
 }
 
-/// A shard's last position. Damage is left for the cut to report.
+/// A shard's last position. Damage is left for `Cut` to report.
 async fn list_end(folder: ShardFolder) -> Result<u64, BackupError> {
     let head = match folder.head().await {
         Err(error) if error.is_damage() => None,
         read => read?,
     };
     let head = head.unwrap_or_default();
-    // The head may lag.
+    // The `head` object may be stale.
     let Some(object) = folder.list(head.segment).await?.objects.pop() else {
         return Ok(head.position);
     };
@@ -123,7 +123,7 @@ async fn try_copy_rest(
     rest: &Rest,
     time_us: i64,
 ) -> Result<Loss, CopyError> {
-    // Once a shard has its final batch, the cut is repeated only for its erasures and its report.
+    // Once any shard is finished, reread only to collect erasures and the report.
     let is_copied = logs.states().iter().any(State::is_final);
     let mut rounds = within(READ_TIMEOUT, Rounds::of_rest(plan, logs.states(), rest)).await?;
     while let Some(batches) = within(READ_TIMEOUT, rounds.next()).await? {
@@ -199,7 +199,7 @@ async fn read_history(plan: &Plan, rest: &Rest) -> Result<ErasedAggregates, Copy
     Ok(erased)
 }
 
-/// Reads a shard up to position `end`, without a cut: the standby has every one of these records.
+/// Reads a shard up to `end`. Needs no dependency checks: the standby has all these records.
 async fn read_shard(
     folder: ShardFolder,
     end: u64,

@@ -1,4 +1,5 @@
-//! The content of a mark: the follower's state in one shard, and the old positions of the batch before it.
+//! A *mark* ends each batch copied to a standby shard. It holds the copy's progress and the batch's source
+//! positions.
 //!
 //! It is a version byte and then bincode: never reorder fields or variants. Marks are never purged, so they hold
 //! no event data.
@@ -14,16 +15,16 @@ use super::purge_request::PurgeRequest;
 
 const VERSION: u8 = 1;
 
-/// A copied record's distance from the previous one in the old log, and its event count.
+/// A copied record's distance from the previous one in the source log, and its event count.
 pub(super) type Move = (u64, u32);
 
 /// What one shard of the standby has copied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
-    /// One position per source shard. The parent's is how far this shard has copied; the others bound its records'
-    /// dependencies. Views also read it, through [`phalanx_actors::format::phase::copy_progress`].
+    /// One position per source shard. For the shard being copied, this is the progress; the others bound the
+    /// copied records' dependencies. Views also read it, through [`phalanx_actors::format::phase::copy_progress`].
     pub(super) cut: Vec<u64>,
-    /// The time of the parent's record at the cut.
+    /// The timestamp of the last source record processed.
     pub(super) time_us: i64,
     pub(super) seal: Option<Seal>,
     /// The source's own predecessors.
@@ -38,7 +39,7 @@ pub(super) struct State {
     pub(super) bookkeeping: u64,
     pub(super) has_caught_up: bool,
     pub(super) end: Option<End>,
-    /// Set in the final mark.
+    /// Set only by the shard's final batch.
     pub(super) left_out: Option<Vec<String>>,
 }
 
@@ -104,7 +105,7 @@ pub(super) fn decode(content: &[u8]) -> Result<(State, Vec<Move>), CopyError> {
     }
 }
 
-/// For each source shard, the state of its slowest child. `states` is indexed by standby shard.
+/// For each source shard, the state of the slowest standby shard copying it. `states` is indexed by standby shard.
 pub(super) fn slowest_children(states: &[State]) -> Vec<&State> {
     let parents = states.first().map_or(0, |it| it.cut.len());
     let mut slowest = Vec::new();
@@ -115,7 +116,7 @@ pub(super) fn slowest_children(states: &[State]) -> Vec<&State> {
     slowest
 }
 
-/// How far each source shard is copied to all its children.
+/// How far each source shard is fully copied.
 pub(super) fn positions(states: &[State]) -> Vec<u64> {
     let slowest = (0..).zip(slowest_children(states));
     slowest.map(|(parent, it)| it.position(parent)).collect()
@@ -125,21 +126,21 @@ pub(super) fn revision(states: &[State]) -> u64 {
     states.iter().map(|it| it.revision).max().unwrap_or(0)
 }
 
-/// Whether a round has reached only some shards, so that a record may lack its cause.
+/// Whether only some shards got their last batch, so a record may lack its cause.
 pub(super) fn is_torn(states: &[State]) -> bool {
     let copied = positions(states);
     let is_ahead = |state: &State| state.cut.iter().zip(&copied).any(|(cut, has)| cut > has);
     states.iter().any(is_ahead)
 }
 
-/// The old and new positions of one batch.
+/// Maps one batch's source positions to standby positions.
 #[derive(Debug, Clone)]
 pub(super) struct PositionMap {
-    /// The mark's number.
+    /// The number of the batch's `Mark`.
     pub(super) number: u64,
-    /// The parent's position after the batch.
+    /// The source position after the batch.
     pub(super) end: u64,
-    /// The new position before the batch.
+    /// The standby position before the batch.
     before: u64,
     moves: Vec<Move>,
 }
@@ -156,7 +157,7 @@ impl PositionMap {
         })
     }
 
-    /// Locates a position of the parent. This must be the first batch whose `end` reaches it.
+    /// Translates a source position. Call on the first batch with `end >= wanted`.
     pub(super) fn locate(&self, wanted: u64) -> Location {
         let (mut old, mut position, mut is_exact) = (0_u64, self.before, false);
         for &(distance, events) in &self.moves {

@@ -6,8 +6,8 @@
 //!
 //! New shard `n` gets records only from its *parent*, source shard `n % source shards`.
 //!
-//! Invariant: a batch is one log entry that ends with a mark, and is appended only after the mark that it was built
-//! on. So the marks are all the state there is, and two followers never copy a record twice.
+//! Invariant: a batch is one log entry ending in a progress *mark*, and is appended only if the previous mark is
+//! still the newest. So marks are the only state, and concurrent followers never copy a record twice.
 
 mod batch;
 mod error;
@@ -46,25 +46,26 @@ pub(crate) struct FollowerDeps {
     /// The standby's timeline.
     pub(crate) timeline: u64,
     pub(crate) split_transactions: bool,
-    /// A round ends once a group fills a batch to this size.
+    /// All batches are appended once one reaches this size.
     pub(crate) batch_bytes: usize,
 }
 
-/// What all shards of the standby have committed. The lists are by source shard.
+/// The standby's committed progress. Lists are indexed by source shard.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Copied {
     pub(crate) positions: Vec<u64>,
     /// The time of the record at each position; 0 without one.
     pub(crate) times_us: Vec<i64>,
-    /// The seal's number, where the newest phase is sealed.
+    /// Each source shard's seal number, if sealed.
     pub(crate) seals: Vec<Option<u64>>,
-    /// Whether the first copy is complete. It stays true.
+    /// Whether the initial copy is complete. Never reset.
     pub(crate) has_caught_up: bool,
     /// Set once a promotion has begun, which [`Follower::finish`] completes.
     pub(crate) ending: Option<Ending>,
 }
 
-/// Applies the backup in rounds. After a failed or cancelled call, the next one starts from the marks again.
+/// Copies the backup in rounds of one batch per shard. After a failed or cancelled call, it reloads its progress
+/// from the logs.
 #[derive(Debug)]
 pub(crate) struct Follower {
     plan: Plan,
@@ -75,12 +76,12 @@ pub(crate) struct Follower {
 #[derive(Debug)]
 struct Reading {
     rounds: Box<Rounds>,
-    /// The round that was read while the previous one was appended.
+    /// Batches prefetched during the previous append.
     next: Result<Option<Vec<Batch>>, CopyError>,
 }
 
 impl Follower {
-    /// Reads the marks. It does not contact the store.
+    /// Loads progress from the standby's logs, without contacting the store.
     pub(crate) async fn resume(deps: FollowerDeps) -> Result<Self, FollowError> {
         let plan = Plan {
             store: deps.store,
@@ -118,7 +119,7 @@ impl Follower {
         }
     }
 
-    /// Applies one round. Returns false if the store has nothing to apply, or a promotion has begun.
+    /// Appends the next batches. Returns false if the store has nothing to apply, or a promotion has begun.
     pub(crate) async fn step(&mut self) -> Result<bool, FollowError> {
         let (mut rounds, mut ready) = match self.reading.take() {
             Some(Reading { rounds, next }) => (rounds, next?),

@@ -1,4 +1,4 @@
-//! What a follower copies, and into which layout.
+//! What a standby copies, and into which layout.
 
 use phalanx_actors::format::phase::Origin;
 use phalanx_actors::layout::Layout;

@@ -1,4 +1,5 @@
-//! Carries a source shard's purge request over. It names a position, so it is written only at the promotion.
+//! Copies a source shard's purge request. Its position needs translating, so it is written only at
+//! promotion.
 
 use phalanx_actors::format::codec::{self, CodecError};
 use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
@@ -21,7 +22,7 @@ enum Event {
     Ended {},
 }
 
-/// A shard's newest request. It is stored in marks.
+/// A shard's newest purge request, stored in progress marks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PurgeRequest {
     /// The position of the newest erasure that is part of the purge.

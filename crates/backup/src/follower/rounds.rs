@@ -1,4 +1,4 @@
-//! Divides a cut into rounds. A round has one batch for each shard of the standby, and ends between two groups.
+//! Divides the source's records into rounds of one batch per standby shard, never splitting a transaction.
 
 use std::collections::BTreeSet;
 
@@ -47,13 +47,13 @@ pub(super) struct Rounds {
     plan: Plan,
     cut: Cut,
     batches: Vec<Batch>,
-    /// The position and time of each source shard's last taken record.
+    /// The position and time of each source shard's last consumed record.
     positions: Vec<u64>,
     times_us: Vec<i64>,
-    /// Deferred until the round that it interrupted has been returned.
+    /// Reported after the records read before it are returned.
     error: Option<CopyError>,
     is_source_lost: bool,
-    /// If the source is lost: the streams whose tombstones were taken.
+    /// Streams whose tombstones were copied. Tracked only if the source is lost.
     pub(super) tombstones: BTreeSet<StreamName>,
     split_transactions: u64,
 }
@@ -100,13 +100,13 @@ impl Rounds {
         Box::pin(self.cut.refresh()).await?;
         let round = Box::pin(self.next()).await;
         if !matches!(round, Ok(None)) {
-            // A source raises the manifest's format before it writes an object that needs it.
+            // Recheck the manifest: a source raises its format before writing newer objects.
             self.plan.manifest().await?;
         }
         round
     }
 
-    /// The next round from the objects that are listed; `None` if it would change nothing.
+    /// The next batches from already listed objects; `None` if they would change nothing.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Batch>>, CopyError> {
         let (mut groups, mut is_full, mut has_caught_up) = (0_u64, false, false);
         while !is_full && self.error.is_none() {
@@ -137,7 +137,7 @@ impl Rounds {
         Ok(Some(round))
     }
 
-    /// What the rest of a lost source's backup lacked, once it is read.
+    /// Describes what a lost source's backup lacked. Call after reading it all.
     pub(super) fn left_out(&self) -> Vec<String> {
         let mut lines: Vec<String> = self
             .cut
@@ -160,7 +160,7 @@ impl Rounds {
         };
         let mut placed = Vec::with_capacity(records.len());
         for record in records {
-            // The leader numbers retries, since it knows where their streams end.
+            // 1 is a placeholder: only the leader knows a retry stream's next sequence number.
             let record = rewrite::follow_aggregate(record, &self.plan.layout, |_| 1)?;
             let placement = self.place(parent, &record)?;
             placed.push((record, placement));
@@ -168,7 +168,7 @@ impl Rounds {
         Ok(Some((parent, placed)))
     }
 
-    /// Fails for a record that this standby cannot take.
+    /// Fails for a record that this standby cannot store.
     fn place(&self, parent: ShardId, record: &Record) -> Result<Placement, CopyError> {
         let position = Position {
             shard: parent,

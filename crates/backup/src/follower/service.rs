@@ -1,4 +1,4 @@
-//! What the leaders of a standby's shards do for the follower.
+//! Serves `Follower` requests on a standby's shard leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,15 +22,15 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use super::mark::PositionMap;
 use crate::rewrite;
 
-/// Where positions of a shard's parent lie in the shard.
+/// Maps source positions to locations in a standby shard.
 pub(super) type Locations = BTreeMap<u64, Location>;
 
 /// Sent in bincode: never reorder its variants or fields.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
     NewestMark(Reply<Option<Mark>>),
-    /// Appends a batch if mark `after` is the newest. Answers with the position of the batch's mark, or `None` if
-    /// the newest mark is another one now.
+    /// Appends a batch if the newest `Mark` has number `after`. Returns the new mark's position, or `None` if
+    /// another writer has appended.
     Append {
         after: u64,
         records: Records,
@@ -111,7 +111,7 @@ impl de::Visitor<'_> for RecordsVisitor {
     }
 }
 
-/// Answers the follower's calls until the result is dropped.
+/// Serves `Follower` calls until the result is dropped.
 pub(crate) fn serve(router: &Router, journal: Journal) -> Arc<dyn LeaderService> {
     let service: Arc<dyn LeaderService> = Arc::new(Service { journal });
     router.serve_leader_calls(Call::SERVICE, Arc::downgrade(&service));
@@ -164,7 +164,7 @@ impl Service {
         content: Vec<u8>,
     ) -> Result<Option<u64>, Failure> {
         if records.iter().any(is_retry) {
-            // The index then covers mark `after`. If it covers a later one, nothing is appended.
+            // Waits until batch `after` is indexed. If a later batch exists, the append is refused anyway.
             leadership.barrier().await?;
             let shard = leadership.shard();
             let numbered = self
@@ -182,7 +182,7 @@ fn is_retry(record: &Record) -> bool {
     record.stream.aggregate_type() == RETRIES_TYPE
 }
 
-/// Makes each retry continue its stream. There are too many such streams to keep their lengths in a mark.
+/// Assigns sequence numbers to retry records. There are too many retry streams to track in a `Mark`.
 fn number_retries(
     journal: &Journal,
     shard: ShardId,
@@ -210,8 +210,8 @@ fn read_mirror(journal: &Journal, shard: ShardId, generation: u64) -> Result<Mir
     Ok(mirror)
 }
 
-/// Finds the first mark that reaches each position. Later marks change the result only if they cover more of
-/// the parent's log.
+/// Binary-searches for the first batch that reaches each source position. Later batches change the result only if
+/// they cover more of the source log.
 async fn locate(
     leadership: &Leadership,
     parent: ShardId,

@@ -31,7 +31,7 @@ pub enum SyntaxError {
 #[derive(Debug, Clone, Copy)]
 pub struct Location {
     line: usize,
-    /// The event's number in its batch, which may be a single line.
+    /// The event's number in its batch, since a batch may be one long line.
     in_batch: Option<u64>,
 }
 
@@ -171,7 +171,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
             }
             Err(error) => error,
         };
-        // serde_json calls a number that ends after its sign, point or `e` invalid, not incomplete.
+        // serde_json reports a number truncated after its sign, point or `e` as invalid, not incomplete.
         let is_in_number = within_limit.last().is_some_and(|it| b"+-.eE".contains(it));
         let is_at_limit = rest.len() > within_limit.len();
         if error.is_eof() && is_at_limit {
@@ -191,7 +191,7 @@ fn describe(error: &serde_json::Error, first_line: usize) -> String {
         .rsplit_once(" at line ")
         .map_or(&*text, |parts| parts.0);
     match (error.line(), error.column()) {
-        (0 | 1, column) => format!("{reason} at its byte {column}"),
+        (0 | 1, column) => format!("{reason} at byte {column} of the event"),
         (line, column) => format!("{reason} at line {} column {column}", first_line + line - 1),
     }
 }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use phalanx_actors::names::StreamName;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
-/// A table that grows needs its old and new memory at once, so there are many small ones.
+/// Many small tables, because a growing table briefly holds both its old and new memory.
 const TABLES: usize = 256;
 
 /// The hash of an event's content.
@@ -38,7 +38,7 @@ impl Default for Seen {
 }
 
 impl Seen {
-    /// Remembers an event, or returns the content of the earlier one with its `source` and `id`.
+    /// Remembers an event. If its `source` and `id` were seen before, returns the earlier digest.
     pub(super) fn insert(
         &mut self,
         (source, id): (&str, &str),
@@ -63,7 +63,7 @@ impl Seen {
     }
 }
 
-/// The sequence number less one, if `source` and `id` are those that an export gives an event of `stream`.
+/// The zero-based sequence number, if `source` and `id` have the export format for `stream`.
 fn exported_index(source: &str, id: &str, stream: &StreamName) -> Option<usize> {
     let (aggregate, number) = id.rsplit_once('/')?;
     let is_exported = source.strip_prefix("/v1/aggregates/")? == aggregate

@@ -1,4 +1,4 @@
-//! Empties the data directory of a node that has never been part of a cluster, such as one that refused to found one.
+//! Empties the data directory of a node that never belonged to a cluster, for example after refusing to bootstrap.
 //!
 //! Invariant: only the node's own files are deleted, and only if there are no others. A stored founding refusal stays.
 
@@ -13,7 +13,7 @@ use phalanx_journal::Journal;
 
 use super::{DirectoryError, FORMAT, LOCK, io_error};
 
-/// Files that a node writes before it has a log, without extensions.
+/// Stems of the files that a node writes before it has a log.
 const OWN_FILES: [&str; 16] = [
     "ballast",
     "builds",

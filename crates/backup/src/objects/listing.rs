@@ -7,7 +7,7 @@ use crate::error::BackupError;
 
 const SEGMENT_SUFFIX: &str = ".segment";
 const PACK_SUFFIX: &str = ".pack";
-/// A store that refuses deletes accumulates millions of merged segments.
+/// Bounds memory: a store that refuses deletes accumulates millions of merged segments.
 const MAX_LEFTOVERS: usize = 4096;
 
 /// A listed segment or pack.
@@ -47,14 +47,13 @@ pub(crate) fn parse_position(digits: &str) -> Option<u64> {
     digits.parse().ok().filter(|_| digits.len() == 20)
 }
 
-/// The content of a shard's folder.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
-    /// By first position, without those that a pack makes redundant.
+    /// Sorted by first position. Excludes objects covered by a pack.
     pub(crate) objects: Vec<Object>,
-    /// The first positions of some segments that a pack makes redundant, ascending.
+    /// First positions of segments covered by a pack, ascending; possibly incomplete.
     pub(crate) leftovers: Vec<u64>,
-    /// How many names the store had to list.
+    /// The number of names listed.
     pub(crate) names: usize,
 }
 
@@ -126,8 +125,8 @@ impl ShardFolder {
         Ok(listing)
     }
 
-    /// The objects that begin at position `until` or earlier, by their [`Object::range`]. Unlike
-    /// [`Self::list`], it has those that a pack makes redundant.
+    /// The objects that begin at or before `until`, sorted by [`Object::range`]. Unlike [`Self::list`], includes
+    /// those covered by a pack.
     pub(crate) async fn list_all(&self, until: u64) -> Result<Vec<Object>, BackupError> {
         let mut objects = Vec::new();
         let visit = |name: &str, size: u64| {
@@ -164,7 +163,7 @@ impl ShardFolder {
         self.read(object).await.map(Some)
     }
 
-    /// The last object, if there is one. It is found sooner if it begins at position `hint` or later.
+    /// The last object, if any. Searches from position `hint` first.
     pub(crate) async fn newest(&self, hint: u64) -> Result<Option<Segment>, BackupError> {
         let mut newest = self.list(hint).await?.objects.pop();
         if newest.is_none() && hint > 1 {

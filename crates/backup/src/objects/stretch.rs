@@ -27,7 +27,7 @@ pub(crate) struct Segment {
     /// The object's name in the store.
     pub(crate) name: String,
     pub(crate) records: Vec<Record>,
-    /// What the next segment has as `previous`.
+    /// The next segment stores this as `previous`.
     pub(crate) checksum: u64,
     /// The checksum of the segment before it; 0 for the first.
     pub(crate) previous: u64,
@@ -146,7 +146,7 @@ impl ShardFolder {
         opened.map_err(|reason| self.damaged(object, reason))
     }
 
-    /// The error for an object whose `previous` is not the checksum of the one before it.
+    /// The error for a broken checksum chain.
     pub(crate) fn out_of_chain(&self, object: Object) -> BackupError {
         self.damaged(object, "it does not continue the segment before it")
     }
@@ -219,7 +219,7 @@ impl ShardFolder {
     }
 }
 
-/// The first and last position of some records. It decodes only two of them.
+/// The first and last position in `records`. Decodes only those two records.
 fn positions(records: &Bytes) -> Option<(u64, u64)> {
     let first = 0..record_len(records)?;
     let mut last = first.clone();
@@ -244,7 +244,7 @@ fn decode(first: u64, mut bytes: Bytes) -> Result<Vec<Record>, &'static str> {
     Ok(records)
 }
 
-/// The length of the record at the front, if it is all there.
+/// The first record's length, unless it is truncated.
 fn record_len(bytes: &[u8]) -> Option<usize> {
     // The record's envelope holds the payload length.
     let payload = u32::from_le_bytes(*bytes.get(5..)?.first_chunk()?);

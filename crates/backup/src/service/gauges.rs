@@ -1,6 +1,7 @@
 //! The metrics of the backup.
 //!
-//! A leader without a `backup.url` exports none, so each node also counts failing shards led elsewhere.
+//! A leader without a `backup.url` exports no backup metrics, so each node also counts failing shards led
+//! elsewhere.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

@@ -46,7 +46,7 @@ pub(super) struct StatusRequest {
     /// Once `needed` is stored, the leader checks the backup before replying.
     #[serde(default)]
     pub(super) check: bool,
-    /// The last position in the store, for a leader that has another store or none.
+    /// The last position in the caller's store, for a leader whose `backup.url` differs.
     #[serde(default)]
     pub(super) stored: Option<u64>,
 }
@@ -55,7 +55,7 @@ pub(super) struct StatusRequest {
 pub(super) struct Report {
     #[serde(flatten)]
     pub(super) status: ShardStatus,
-    /// The leader has another store, or none.
+    /// The leader's `backup.url` differs or is unset.
     #[serde(default)]
     pub(super) is_elsewhere: bool,
 }

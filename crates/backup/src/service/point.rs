@@ -1,7 +1,7 @@
 //! Makes a named point.
 //!
-//! Invariant: a point is written only after every shard's leader has shipped its position, and has
-//! found nothing wrong with the backup up to it. The store that gets the point has those positions.
+//! Invariant: a point is written only after every shard's leader has shipped and checked the backup
+//! up to it, in the store that receives the point.
 
 use std::time::Duration;
 
@@ -105,7 +105,8 @@ async fn flush(
     }
 }
 
-/// Checks that this node sees `position`: the leader's probe may have missed this node.
+/// Checks that this node's store has `position`: the leader's shared-store probe may have skipped
+/// this node.
 async fn require_seen(
     worker: &Worker,
     status: &ShardStatus,

@@ -19,17 +19,17 @@ use crate::history;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 /// Minimum time between store polls, however often the status is requested.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
-/// A shard with a purge record polls this often for expired versions or a deleted marker.
+/// How often a shard with a purge record polls for expired object versions or a deleted `Marker`.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
-/// The data format from which all members answer a probe.
+/// The first data format in which all members answer a `Probe`.
 const FORMAT_WITH_PROBES: u32 = 4;
 
-/// How far the backup of a shard is purged.
+/// A shard's backup purge progress.
 #[derive(Debug)]
 pub struct Purged {
     /// This timeline's folder is purged through the purge record at this position. `u64::MAX` without a backup.
     pub through: u64,
-    /// The other timelines in the store, or in its old versions. No node of this cluster purges them.
+    /// Other timelines in the store, even if only as old object versions. This cluster never purges them.
     pub other_timelines: Vec<u64>,
     /// The timelines of the standbys that have not confirmed the purge.
     pub standbys: Vec<u64>,
@@ -141,7 +141,7 @@ pub(super) async fn is_shared(
     }
     let (router, folder) = (&worker.leaders.router, worker.folder(slot.shard));
     let Ok(mut agreeing) = worker.sharing.check(router, &folder, Instant::now()).await else {
-        // The check reports the cause.
+        // Trigger a backup check, which reports the cause.
         slot.check.notify_one();
         return false;
     };

@@ -18,7 +18,7 @@ use super::leaders::Call;
 use crate::error::BackupError;
 use crate::objects::{ShardFolder, TIMELINE_PREFIX};
 
-/// Short, because a point waits for it.
+/// Short, because creating a named point waits for the probe.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A member replies true if it has this `backup.url` but does not find `value` there.
@@ -107,8 +107,8 @@ async fn probe(router: &Router, folder: &ShardFolder) -> Result<Answers, BackupE
     Ok(answers)
 }
 
-/// A dotfile, so no release mistakes it for history. At the bucket's root, its versions would fill the listing of
-/// timelines.
+/// A dotfile, so no release mistakes it for backup data. Not at the bucket's root, where its old versions would flood
+/// the timeline listing.
 fn probe_name(folder: &ShardFolder, writer: NodeId) -> String {
     format!("{TIMELINE_PREFIX}{}/.probe-{writer}", folder.timeline)
 }
@@ -130,7 +130,7 @@ pub(super) async fn lacks(folder: &ShardFolder, position: u64) -> Result<bool, B
     if head.position >= position {
         return Ok(false);
     }
-    // The head is written after its segments, and a deposed leader may set it back.
+    // The `head` object may be stale: it is written after its segments, perhaps by a deposed leader.
     let newest = folder.newest(head.segment).await?;
     let last = newest.and_then(|mut segment| segment.records.pop());
     Ok(last.is_none_or(|record| record.last_position() < position))

@@ -16,7 +16,7 @@ use crate::status::{Lag, ShardStatus};
 /// How long a status request waits for a check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The state of the current term, or of the last one.
+/// Backup progress in the current or last term.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Progress {
     pub(super) is_leading: bool,
@@ -32,15 +32,15 @@ pub(super) struct Progress {
     pub(super) finding: Option<String>,
     /// Whether `finding` is that a member has a different store under the same URL.
     pub(super) is_unshared: bool,
-    /// The position of the last purge after which all members confirmed sharing the store.
+    /// The last purge position for which all members confirmed that they share the store.
     pub(super) shared_through: u64,
     /// When the last finished check began.
     pub(super) checked: Option<Instant>,
 }
 
 impl Progress {
-    /// The position from which the lag counts. A new leader knows nothing of the store yet. It counts from
-    /// the last event before its term, so that the lag is neither zero nor the whole log.
+    /// The position from which lag is measured. Until a new leader has read the store, it counts from the
+    /// last event before its term, so the lag is neither zero nor the whole log.
     fn lag_from(&self, committed: u64) -> u64 {
         let inherited = self.inherited.unwrap_or(committed);
         self.stored.unwrap_or(inherited.saturating_sub(1))
@@ -54,15 +54,15 @@ pub(super) struct Slot {
     pub(super) feed: Arc<dyn Feed>,
     router: Router,
     progress: watch::Sender<Progress>,
-    /// Starts a round of shipping before it is due.
+    /// Triggers shipping early.
     pub(super) ship: Notify,
-    /// Starts a check before it is due.
+    /// Triggers a check early.
     pub(super) check: Notify,
     /// Wakes the purge task.
     pub(super) purge: Notify,
 }
 
-/// Ends a slot's term when it is dropped.
+/// Clears `is_leading` on drop.
 pub(super) struct Term<'a>(&'a Slot);
 
 impl Drop for Term<'_> {
@@ -121,7 +121,7 @@ impl Slot {
         tokio::time::timeout(CHECK_TIMEOUT, checked).await.is_ok()
     }
 
-    /// The last position that is committed. A reply can be released before the feed shows its events.
+    /// The last committed position. A reply can be released before the feed shows its events.
     pub(super) fn committed(&self) -> u64 {
         let released = self.router.released_position(self.shard);
         self.feed.committed_position(self.shard).max(released)

@@ -16,13 +16,13 @@ use super::worker::Worker;
 use crate::error::BackupError;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
-/// Does not apply to store outages, which are retried until the deadline.
+/// The retry limit, except for store outages, which are retried until the deadline.
 const MAX_RETRIES: u32 = 3;
 
-/// What the store lacks of one shard.
+/// One shard's unshipped events.
 struct Shortfall {
     events: u64,
-    /// False if the store was not read in the last term, so that only the events of that term count.
+    /// False if the store's position is unknown; `events` then covers only the last term.
     is_exact: bool,
     reason: String,
 }
@@ -49,7 +49,7 @@ async fn complete_shard(worker: &Worker, slot: &Slot, deadline: Instant) -> Opti
     if progress.inherited.is_none() || progress.stored >= Some(goal) {
         return None;
     }
-    // A store that was never read without an error may hold another history.
+    // A store that was never read successfully may hold another cluster's backup.
     let trusts_head = progress.stored.is_some() || progress.error.is_none();
     let mut reason = "the store did not answer within node.shutdown_grace_ms".to_owned();
     let attempts = async {
@@ -83,7 +83,7 @@ async fn attempt(
     goal: u64,
     trusts_head: bool,
 ) -> Result<(), BackupError> {
-    // A successor may already have shipped `goal`, even beyond this replica's log.
+    // A later leader may already have shipped `goal`, even beyond this replica's log.
     if trusts_head
         && let Ok(Some(head)) = worker.folder(slot.shard).head().await
         && head.position >= goal

@@ -8,7 +8,7 @@ use phalanx_base::util::{blocking, files};
 
 use crate::store::Store;
 
-/// In the data directory; holds the URL.
+/// A file in the data directory that holds the URL.
 const FILE: &str = "backup-url";
 
 #[derive(Debug)]

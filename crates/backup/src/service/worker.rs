@@ -1,6 +1,6 @@
 //! A shard leader's backup work: shipping new records while checking, compacting and purging stored ones.
 //!
-//! Shipping goes on while a check fails, so the backup is whole as soon as the fault is repaired.
+//! Shipping continues while checks fail, so the backup is complete once the fault is repaired.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// A step of shipping counts as stalled after two intervals, within these limits.
 const MIN_STALL_TIME: Duration = Duration::from_secs(5);
 const MAX_STALL_TIME: Duration = Duration::from_secs(30);
-/// Intervals between two regular checks.
+/// Backup intervals between periodic checks.
 const CHECK_INTERVALS: u32 = 6;
 const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
 /// Maximum pause after a failed check.
@@ -135,7 +135,7 @@ impl Worker {
         }
     }
 
-    /// Lets standbys tell an idle shard from one that is not shipped.
+    /// Records shipping progress, so standbys can tell an idle shard from a stalled one.
     async fn note_shipped(&self, slot: &Slot, shipped: Shipped) {
         if !self.has_standbys.load(Ordering::Relaxed) {
             return;
@@ -145,7 +145,7 @@ impl Worker {
         if let Err(error) = noted.await
             && self.log_throttle.is_news("shipped")
         {
-            phalanx_base::warn!(%error, "failed to note the backup's progress; standbys will show a growing lag");
+            phalanx_base::warn!(%error, "failed to record the backup's progress; standbys will show a growing lag");
         }
     }
 
@@ -232,8 +232,8 @@ impl Worker {
         step.await
     }
 
-    /// An empty folder proves nothing: the backup may be that of an earlier cluster of the same name,
-    /// in which this shard had no events. Compares the first record of another shard.
+    /// Checks that the backup is this cluster's, by comparing another shard's first record. This shard's empty folder
+    /// could belong to an earlier cluster with the same name.
     async fn check_other_shards(&self, slot: &Slot) -> Result<(), BackupError> {
         for shard in 0..self.leaders.router.shards() {
             let oldest = match self.folder(shard).oldest().await {
@@ -271,8 +271,8 @@ impl Worker {
         Ok(())
     }
 
-    /// A single node keeps its older data format as long as possible, so it can roll back with its backup. Timelines
-    /// that no older release has written are compressed anyway.
+    /// Enables compression early if no older release has written this timeline. Otherwise it waits for the data
+    /// format, so a single node can roll back with its backup.
     async fn choose_encoding(&self) {
         if self.encoding() == Encoding::Compressed {
             return;
@@ -350,7 +350,7 @@ impl Worker {
         let (folder, stored) = (self.folder(slot.shard), slot.progress().stored);
         match self.encoding() {
             Encoding::Plain => drop(Manifest::read(&self.store, folder.timeline).await?),
-            // A manifest that was lost or put back may have too low a format for the objects.
+            // A recreated or restored manifest may declare too old a format.
             encoding @ Encoding::Compressed => Box::pin(folder.raise_format(encoding)).await?,
         }
         let noted = folder.required_head().await?.position;

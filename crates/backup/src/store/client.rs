@@ -58,8 +58,8 @@ impl Client {
         Ok(Response::from_parts(head, parts.concat().into()))
     }
 
-    /// Passes only object-level error responses to `object_store`, which drops some error bodies, prints others with
-    /// the signed request in them, and mistakes a missing bucket for a missing object.
+    /// Passes only object-level errors to `object_store`. It mishandles other errors: it drops bodies, prints signed
+    /// requests, and mistakes a missing bucket for a missing object.
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let response = self.send(request).await?;
         if !response.status().is_success() {

@@ -51,7 +51,7 @@ impl Directory {
         Ok(())
     }
 
-    /// `object_store` writes an object as `NAME#NUMBER` first. Blocks.
+    /// Removes the `NAME#NUMBER` temporary files of `object_store`. Blocking.
     pub(super) fn remove_partial_writes(
         &self,
         folder: &str,

@@ -1,4 +1,4 @@
-//! Lets the reads of an offline command outlast an outage of the store, so that hours of a restore are not lost.
+//! Retries an offline command's reads during a store outage, so a long restore is not lost.
 
 use std::error::Error;
 use std::fmt::Display;

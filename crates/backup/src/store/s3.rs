@@ -13,7 +13,7 @@ use super::version_list::VersionList;
 use super::web_identity::WebIdentity;
 use crate::error::BackupError;
 
-/// Few and short, so that an outage is reported within seconds.
+/// Retries are few and short, so an outage is reported within seconds.
 const MAX_RETRIES: usize = 4;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,7 +37,7 @@ pub(super) fn open(
         .with_http_connector(client)
         .with_bucket_name(bucket)
         .with_region(settings.region.as_str())
-        // Object Lock needs a checksum, and the signature has computed this one already.
+        // Object Lock needs a checksum, and signing already computes SHA-256.
         .with_checksum_algorithm(Checksum::SHA256)
         // Not every server has `DeleteObjects`, and it hides a refusal inside a 200.
         .with_disable_bulk_delete(true)

@@ -33,7 +33,7 @@ enum Entry {
         prefix: String,
     },
     IsTruncated(bool),
-    /// Such as a delete marker, which holds no data.
+    /// Any other entry, such as a delete marker.
     #[serde(other)]
     Other,
 }

@@ -3,7 +3,8 @@
 //! `object_store`'s own provider puts the token into the URL, where proxies log it, and sends the file's final
 //! newline with it.
 //!
-//! Invariant: the token goes only to [`endpoint`]. No redirect is followed, and no variable of an SDK is read.
+//! Invariant: the token goes only to [`endpoint`]. No redirect is followed, and no SDK environment variable is
+//! read.
 
 use std::future::Future;
 use std::io;
@@ -66,7 +67,7 @@ struct Keys {
     expiration: Timestamp,
 }
 
-/// A token that is meant for another server never goes to Amazon.
+/// The STS endpoint. A token meant for another server never goes to Amazon.
 fn endpoint(settings: &BackupSettings) -> String {
     match (settings.sts_endpoint.trim(), settings.endpoint.trim()) {
         ("", "") => format!("https://sts.{}.amazonaws.com", settings.region),

@@ -42,8 +42,8 @@ pub struct PromoteRequest {
     pub seal: Option<u64>,
     /// Take over with what the backup holds.
     pub source_lost: bool,
-    /// Only wait until `positions` are applied, and check that the standby is ready. With `positions`, success
-    /// pauses its reads for ten seconds, or until the promotion.
+    /// Only wait until `positions` are applied, and check that the standby is ready. If `positions` is given,
+    /// success pauses the standby's reads for ten seconds, or until promotion.
     pub dry_run: bool,
     /// A position for each shard of the source.
     pub positions: Vec<u64>,
@@ -54,11 +54,11 @@ pub struct PromoteRequest {
 #[schemars(inline)]
 pub struct SwitchStatus {
     pub state: StandbyState,
-    /// Why it is failing.
+    /// Why the standby is failing.
     pub cause: Option<String>,
     pub timeline: u64,
     pub source_timeline: Option<u64>,
-    /// The standby has all that its source had committed this long ago.
+    /// How far the standby's data is behind its source.
     pub lag_seconds: Option<f64>,
     /// The standby has its source's data at least up to this time, by the source's clock. Null once it is promoted.
     pub complete_until: Option<Timestamp>,
@@ -66,7 +66,7 @@ pub struct SwitchStatus {
     pub positions: Vec<u64>,
     /// Why a planned switch would be refused.
     pub blockers: Vec<String>,
-    /// It was promoted without a seal of its source.
+    /// Whether the standby was promoted without its source being sealed.
     pub source_lost: bool,
     /// What the promotion left out.
     pub left_out: Vec<String>,
@@ -99,7 +99,7 @@ pub struct Registered {
     pub state: StandbyState,
     pub cause: Option<String>,
     pub lag_seconds: Option<f64>,
-    /// The age of that report; 0 once it is promoted.
+    /// The age of the standby's last report; 0 once it is promoted.
     pub silent_seconds: f64,
 }
 

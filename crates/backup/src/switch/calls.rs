@@ -1,4 +1,4 @@
-//! The calls between the members of one cluster during a switch, from protocol 10 on.
+//! Calls between a cluster's members during a switch. Requires protocol 10.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use tokio::time::Instant;
 use super::api::{PromoteRequest, Refusal};
 use crate::standbys::StandbyState;
 
-/// The data format from which all members know phases, and answer these calls.
+/// The first data format in which all members support shard phases and these calls.
 pub(super) const FORMAT_WITH_PHASES: u32 = 5;
-/// For a change of phase that no request waits for.
+/// Timeout of background phase changes.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_SHARDS: usize = 32;
 const PUSH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -100,7 +100,8 @@ pub(super) fn source_of(phase: &Phase) -> Option<u64> {
     }
 }
 
-/// Makes all reachable members refresh their role now. One that misses this does so within a second.
+/// Makes reachable members refresh their cached `ClusterRole` now. Otherwise they do so within a
+/// second.
 pub(super) async fn push_role(router: &Router) {
     tell_members(router, MemberCall::RefreshRole).await;
 }

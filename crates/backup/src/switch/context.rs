@@ -1,4 +1,4 @@
-//! What a standby's driver, its monitor and the operator's requests share on one node.
+//! State shared by a standby's driver, monitor and operator requests on one node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,11 @@ use crate::follower::Copied;
 use crate::standbys::{SourceFolder, Successor};
 use crate::store::Store;
 
-/// How often tasks look at the leadership of shard 0, and at each other's progress.
+/// How often tasks poll shard 0's leadership and each other's progress.
 pub(super) const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval during a switch.
 pub(super) const FAST_INTERVAL: Duration = Duration::from_millis(25);
-/// A goal outlives its request, but expires before a late promotion could surprise the operator.
+/// A promotion stays pending after its request ends, but expires before it could surprise the operator.
 const GOAL_LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -38,14 +38,14 @@ pub(super) struct Context {
     pub(super) batch_bytes: usize,
     pub(super) progress: Mutex<Progress>,
     pub(super) requests: Mutex<Requests>,
-    /// Ends a pause of the driver.
+    /// Wakes the driver.
     pub(super) wake: Notify,
 }
 
-/// Reset when another node may have driven the standby.
+/// The standby's progress. Reset in each new term of shard 0.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// Set once all shards are founded.
+    /// Set once all shards are initialized.
     pub(super) origin: Option<Origin>,
     pub(super) copied: Copied,
     pub(super) lag: Lag,
@@ -53,7 +53,7 @@ pub(super) struct Progress {
     pub(super) purged: Vec<u64>,
     /// Whether this cluster owns its registration. Otherwise it copies nothing, since purges would not wait for it.
     pub(super) is_owner: bool,
-    /// The seal at which the store names this cluster as the successor.
+    /// The seal number for which the store records this cluster as successor.
     pub(super) won_seal: Option<u64>,
     pub(super) retrying_since: Option<Instant>,
     /// Why the driver fails.
@@ -113,7 +113,7 @@ impl Context {
         }
     }
 
-    /// Summarizes a standby's progress. A new leader fills gaps from the cached role.
+    /// Summarizes a standby's progress. A new leader falls back on the cached `ClusterRole`.
     pub(super) fn summary(&self, phase: Phase) -> Summary {
         let (role, progress) = (self.timeline.role(), self.progress.lock());
         let cached_us = role.has_caught_up.then_some(role.current_as_of_us);
@@ -138,8 +138,8 @@ impl Context {
         requests.refused = Some((goal, refusal));
     }
 
-    /// Hands a request to the driver, and waits. Only a dry run succeeds here: a promotion ends the term of shard 0,
-    /// so the router retries the call.
+    /// Hands a request to the driver, and waits. Only dry runs return success here: a real promotion ends shard 0's
+    /// term, and the router retries the call.
     pub(super) async fn promote(
         &self,
         origin: Origin,

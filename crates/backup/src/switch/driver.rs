@@ -1,7 +1,8 @@
-//! Drives a standby on the leader of shard 0: founds its shards, runs the follower, and promotes it.
+//! Drives a standby on the leader of shard 0: initializes its shards, runs the `Follower`, and promotes the
+//! standby.
 //!
-//! It does not run under `Router::while_leading`, which waits for event shapes that only the copy brings, and would
-//! drop a round whenever a batch ends a shard's term. Every step is safe to repeat, also by two drivers at once.
+//! `Router::while_leading` is unsuitable: it waits for event shapes that have yet to be copied, and would cancel
+//! the copy whenever a batch ends a shard's term. Every step is safe to repeat, even concurrently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +22,12 @@ use crate::follower::{Ending, FollowError, Follower, FollowerDeps};
 use crate::manifest::Manifest;
 use crate::standbys::SourceFolder;
 
-/// How long the driver keeps its follower while this node does not serve shard 0.
+/// How long the driver waits for local leadership of shard 0 before dropping its `Follower`.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Transient errors count as a failure after this long.
 const MAX_RETRY_TIME: Duration = Duration::from_secs(30);
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
-/// How long a step may delay the promotion after a lost source.
+/// How long a copy step may delay promotion once the source is lost.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until the promotion is complete and recorded in the source's store.
@@ -147,7 +148,7 @@ async fn step(context: &Context, follower: &mut Follower) -> Result<bool, Follow
     Ok(has_applied)
 }
 
-/// `None` if the promotion is refused. A source that was sealed before it was lost has lost nothing.
+/// `None` if the promotion is refused. Returns `Sealed` if the lost source's seal was fully copied.
 async fn end_without_source(
     context: &Context,
     origin: Origin,
@@ -177,7 +178,7 @@ async fn end_without_source(
     ))
 }
 
-/// Shard 0 is founded first, and gives the others their origin.
+/// Initializes shard 0, then the other shards with the same `Origin`.
 async fn found(context: &Context, phase: Phase) -> Result<Origin, FollowError> {
     let timeline = context.timeline.start();
     let origin = match phase {
@@ -216,7 +217,7 @@ async fn new_origin(context: &Context) -> Result<Origin, Finding> {
     Err(Finding::Unregistered)
 }
 
-/// Shard 0 comes last, so that a driver runs for as long as any shard is not promoted.
+/// Promotes shard 0 last, so a driver keeps running until all shards are promoted.
 async fn promote(context: &Context, promotion: Promotion) -> Result<(), FollowError> {
     let promote = |shard| promote_shard(context, shard, promotion.clone());
     for promoted in for_shards(1..context.router.shards(), promote).await {
@@ -238,7 +239,7 @@ async fn promote_shard(
     Ok(())
 }
 
-/// Returns the origin of the shard, which must be a standby or have been one.
+/// Changes a shard's phase and returns its `Origin`. Fails if it was never a standby.
 async fn change(
     context: &Context,
     shard: ShardId,

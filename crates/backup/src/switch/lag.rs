@@ -9,11 +9,11 @@ use crate::standbys::Shipped;
 
 #[derive(Debug, Default)]
 pub(super) struct Lag {
-    /// By shard of the source; empty until the store has been read.
+    /// Per source shard; empty until the store has been read.
     pub(super) shipped: Vec<Option<Shipped>>,
     /// The start time of the last step with nothing to apply.
     pub(super) empty_step_us: i64,
-    /// By shard of the source; 0 while unknown.
+    /// Per source shard; 0 while unknown.
     current_us: Vec<i64>,
 }
 
@@ -24,7 +24,7 @@ impl Lag {
         let applied = copied.positions.iter().zip(&copied.times_us);
         for ((current_us, shipped), (position, record_us)) in shards.zip(applied) {
             *current_us = match shipped {
-                // Not the maximum, or a wrong time in the future would hide all lag until then.
+                // May move backwards: otherwise one wrong future timestamp would hide all lag.
                 Some(shipped) if shipped.position == *position => shipped.time_us,
                 Some(shipped) if shipped.position < *position => shipped.time_us.max(*record_us),
                 // The source is of an older release, or has not seen the registration yet.

@@ -68,11 +68,11 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BATCH_BYTES: usize = 256 << 10;
 /// How long a status waits for a member, a shard or the store.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a standby refuses reads before a seal. The source's clients would otherwise find older rows here.
+/// How long a standby refuses reads before a seal, so the source's clients see no stale rows here.
 const READ_PAUSE: Duration = Duration::from_secs(10);
 const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the switch needs of the other parts of its node.
+/// The switch's interface to the rest of the node.
 pub trait Host: Debug + Send + Sync {
     /// Whether all members have completed every purge that is in the cluster's logs.
     fn is_purged(&self) -> BoxFuture<'_, bool>;
@@ -95,7 +95,7 @@ pub struct SwitchDeps {
     pub source_store: Option<Store>,
 }
 
-/// One node's part in a switch, at either end. Any node takes the requests, and all are safe to repeat.
+/// Handles switches on a source or standby node. Any node accepts the requests, which are idempotent.
 #[derive(Debug)]
 pub struct Switch {
     router: Router,
@@ -107,7 +107,7 @@ pub struct Switch {
     facts: NodeFacts,
     /// `None` without `standby.from`.
     standby: Option<Arc<Context>>,
-    /// The router holds them only weakly.
+    /// Keeps the services alive: the router holds only weak references.
     _services: [Arc<dyn LeaderService>; 2],
 }
 
@@ -239,7 +239,7 @@ impl Switch {
         let precedes_seal = !request.positions.is_empty();
         let call = |reply| Call::Promote {
             request,
-            // Leaves time for the leader's explanation, and for what follows.
+            // Leaves time for the leader's error reply and the checks below.
             within: within / 2,
             reply,
         };
@@ -270,7 +270,7 @@ impl Switch {
         }
     }
 
-    /// Nothing else writes to a standby's own store before the promotion.
+    /// Tests the standby's own store, which is otherwise unwritten until promotion.
     async fn check_own_backup(&self, within: Duration) -> Result<(), Refusal> {
         let cause = match timeout(within, Box::pin(self.backup.check_writable())).await {
             Ok(Ok(())) => return Ok(()),
@@ -290,7 +290,7 @@ impl Switch {
         Some(seconds_since(summary.current_as_of_us?, self.router.now()))
     }
 
-    /// Whether the cluster may be at either end of a switch. A joining node learns its timeline only later.
+    /// Whether the cluster may be a source or a standby. A joining node learns its timeline only later.
     fn is_involved(&self) -> bool {
         let timeline = self.backup.timeline();
         self.standby.is_some()

@@ -21,7 +21,7 @@ const POLLS_PER_REPORT: u32 = 5;
 const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const STALL_TIME: Duration = Duration::from_secs(10);
 
-/// Why a standby is failing, other than by an error of its follower.
+/// Standby failures other than copy errors.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Finding {
     #[error("{}", StandbySettings::rename_keys(.0))]
@@ -48,7 +48,7 @@ pub(super) enum Finding {
     )]
     NewTimeline(u64),
     #[error(
-        "shard {0} is not a standby's: only empty nodes that all have [standby] can found one. Remove the section, \
+        "shard {0} is not a standby shard: a standby starts from empty nodes that all have [standby]. Remove the section, \
          or start with empty data directories"
     )]
     Serving(ShardId),
@@ -64,7 +64,7 @@ pub(super) async fn run(context: &Context) {
     .await;
 }
 
-/// Waits until this node drives a founded standby.
+/// Waits until this node leads shard 0 of an initialized standby.
 async fn driving(context: &Context) -> Origin {
     loop {
         if is_driver(context)
@@ -99,7 +99,7 @@ async fn keep_reading_lag(context: &Context) {
     }
 }
 
-/// The positions are taken first, so the answer covers every purge record up to them.
+/// Reads the positions before calling `is_purged`, so its answer covers every purge record up to them.
 async fn keep_confirming_purges(context: &Context) {
     loop {
         driving(context).await;
@@ -131,7 +131,7 @@ async fn keep_reporting(context: &Context) {
             phalanx_base::warn!(%error, "the standby is failing");
         }
         context.update(|it| it.finding = finding);
-        // After a reset of the progress, the driver waits for the next check.
+        // Check again early if `Progress` is reset: the driver waits for `is_owner`.
         let reset = async {
             while context.read(|it| it.is_owner || it.finding.is_some()) {
                 sleep(IDLE_INTERVAL).await;
@@ -168,7 +168,7 @@ async fn report(context: &Context, origin: Origin) -> Result<(), Finding> {
         Ok(()) => context.read(|it| it.error.clone()),
         Err(finding) => Some(finding.to_string()),
     };
-    // What an earlier driver has confirmed stays confirmed.
+    // Never report less purge progress than an earlier leader did.
     let mut purged = context.read(|it| it.purged.clone());
     purged.resize(origin.source_shards as usize, 0);
     for (shard, position) in (0..).zip(&mut purged) {

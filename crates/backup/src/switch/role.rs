@@ -1,4 +1,4 @@
-//! Keeps this node's copy of the cluster's role, and saves it for the next start. Only the phases in the logs are
+//! Caches the cluster's role (serving, standby or sealed), and saves it for the next start. Only the logs are
 //! authoritative.
 
 use std::io;
@@ -46,7 +46,7 @@ pub(super) struct RoleCache {
     router: Router,
     timeline: Timeline,
     data_dir: PathBuf,
-    /// What this process has saved, without the lag. Locked during a refresh, so that answers apply in order.
+    /// The last saved role, without the lag. Locked during a refresh, so answers apply in order.
     saved: Mutex<Option<ClusterRole>>,
     throttle: LogThrottle,
 }
@@ -62,7 +62,7 @@ impl RoleCache {
         }
     }
 
-    /// Takes the role from the leader of shard 0.
+    /// Fetches the role from the leader of shard 0.
     pub(super) async fn refresh(&self, is_fresh: bool) -> Result<(), Failure> {
         let mut saved = self.saved.lock().await;
         let call = |reply| Call::Summary { is_fresh, reply };
@@ -77,7 +77,7 @@ impl RoleCache {
         if *saved == without_lag {
             return Ok(());
         }
-        // The write goes on if this future is dropped.
+        // Cleared first, because the write continues even if this future is dropped.
         *saved = None;
         let (data_dir, timeline) = (self.data_dir.clone(), self.timeline.start());
         match blocking::run(move || save(&data_dir, timeline, role)).await {
@@ -101,7 +101,7 @@ fn next_role(known: &ClusterRole, summary: &Summary) -> ClusterRole {
     match phase {
         Phase::Serving { .. } => {}
         Phase::Sealed { .. } => role.mode = Mode::Sealed,
-        // The answer of a deposed leader.
+        // Ignore a deposed leader's stale answer.
         _ if known.promotion.is_some() => return known.clone(),
         Phase::Unfounded | Phase::Standby(_) => {
             role.mode = Mode::Standby;
@@ -113,7 +113,7 @@ fn next_role(known: &ClusterRole, summary: &Summary) -> ClusterRole {
     role
 }
 
-/// An ordinary cluster has no file.
+/// Removes the file if the cluster is serving and was never a standby.
 fn save(data_dir: &Path, timeline: u64, role: ClusterRole) -> io::Result<()> {
     let file = data_dir.join(FILE);
     if role.mode == Mode::Serving && role.promotion.is_none() {

@@ -74,7 +74,7 @@ impl Source {
         if highest_seal(&shards).is_none() {
             self.ship(&[], deadline).await?;
         }
-        // The store may lack the objects of earlier seals, whose numbers the shards no longer accept.
+        // Skip seal numbers that the shards have used up, even if the store lacks them.
         let lowest = shards.iter().map(|it| next_seal(&it.phase)).max();
         let lowest = lowest.unwrap_or(1);
         let current = folder.unseal(lowest.saturating_sub(1)).await?;
@@ -109,7 +109,7 @@ impl Source {
     pub(super) async fn unseal(&self, deadline: Instant) -> Result<(), SwitchError> {
         let gate = self.router.require_format(FORMAT_WITH_PHASES, "an unseal");
         if let Err(failure) = gate.await {
-            // Only an old-release member proves that nothing is sealed. This node may not know the format yet.
+            // Succeed only if an old-release member rules out a seal: this node's data format may be stale.
             return self.host.old_member().map(drop).ok_or(failure.into());
         }
         let Some(seal) = highest_seal(&self.phases(deadline).await?) else {
@@ -172,7 +172,7 @@ impl Source {
         Ok(changed)
     }
 
-    /// Waits until the backup of every shard works, and has the heads of `shards`.
+    /// Waits until the backup reaches each `head` in `shards`. Fails if any shard's backup is failing.
     async fn ship(&self, shards: &[ShardPhase], deadline: Instant) -> Result<(), SwitchError> {
         let ship = |shard: ShardId| {
             let head = shards.get(shard as usize).map_or(0, |it| it.head);
@@ -230,7 +230,7 @@ impl Source {
         standbys.iter().map(|it| describe(it, now)).collect()
     }
 
-    /// Polls the store while this node leads a shard, and applies what was decided there. Runs until cancelled.
+    /// Polls the store while this node leads a shard, and seals or unseals accordingly. Runs until cancelled.
     pub(super) async fn watch(&self, interval_s: u64) {
         let (router, mut ticks) = (&self.router, AlignedInterval::every(TICK_INTERVAL));
         let mut ticks_led: u64 = 0;
@@ -271,7 +271,7 @@ impl Source {
         }
     }
 
-    /// Updates the gauges of the standbys, which were `shown` before.
+    /// Updates the standby gauges. `shown` holds the previous call's standbys.
     pub(super) fn show(&self, shown: &mut Vec<Registered>) {
         let standbys = match self.router.local_leadership(0) {
             Some(_) => self.standbys(),

@@ -1,7 +1,7 @@
-//! Names a standby as its source's successor.
+//! Records a standby as its source's successor.
 //!
 //! Invariant: a planned promotion begins only after the standby has applied a seal in all shards, and the store
-//! names it at that seal.
+//! records it as that seal's successor.
 
 use std::time::Duration;
 
@@ -38,7 +38,8 @@ pub(super) async fn planned(
     copied: &Copied,
     next_look: &mut Instant,
 ) -> Result<bool, FollowError> {
-    // An earlier driver got this far. The source can no longer be unsealed, so waiting for a request gains nothing.
+    // Already recorded as successor. The source can no longer be unsealed, so promote without waiting for a
+    // request.
     if context.read(|it| it.won_seal.is_some_and(|seal| is_drained(copied, seal))) {
         return Ok(true);
     }
@@ -91,7 +92,7 @@ pub(super) async fn unplanned(
     let current = match in_time(Box::pin(named)).await {
         Ok(current) => current,
         Err(error) => {
-            phalanx_base::warn!(%error, "promoting without being named as the successor; keep the source stopped");
+            phalanx_base::warn!(%error, "failed to record this cluster as the successor; promoting anyway, so keep the source stopped");
             return Ok(None);
         }
     };

@@ -1,9 +1,9 @@
 //! Merges runs of small segments into packs.
 //!
-//! Where a run ends follows from the listing alone, so two leaders write the same packs.
+//! The listing alone determines the runs, so two leaders write the same packs.
 //!
-//! Invariant: a segment is deleted only directly after its pack was read, and while an object follows that pack.
-//! So the newest segment stays, and with it the name that keeps a second writer from forking the chain.
+//! Invariant: a segment is deleted only right after its pack was read, and only if another object follows the
+//! pack. So the newest segment stays, and its name stops a second writer from forking the chain.
 
 use std::time::Duration;
 
@@ -143,7 +143,7 @@ fn next_run(objects: &[Object], encoding: Encoding) -> Option<&[Object]> {
     None
 }
 
-/// The first stretch and those that continue it, as one.
+/// Concatenates the first `Stretch` with those that continue its chain.
 fn join(stretches: Vec<Stretch>) -> Option<Stretch> {
     let mut records = Vec::with_capacity(stretches.iter().map(|it| it.records.len()).sum());
     let mut stretches = stretches.into_iter();

@@ -1,4 +1,4 @@
-//! What a leader knows of its shard's objects, and whether they form an unbroken chain.
+//! Tracks a shard's backup objects, and checks that they form an unbroken chain.
 //!
 //! A segment's name lacks its end position, so a listing cannot reveal a hole after it. The newest objects are
 //! therefore read once, as is any whose size or successor changes. The scrub covers the rest.
@@ -22,9 +22,9 @@ pub(super) const CONCURRENT_REQUESTS: usize = 8;
 const MAX_CONCURRENT_OBJECT_BYTES: u64 = 16 << 10;
 /// The page size of S3 listings.
 const PAGE_NAMES: usize = 1000;
-/// The pause between two listings of the whole folder, for each full page.
+/// The pause between full listings, per full page of names.
 const PAGE_PAUSE: Duration = Duration::from_secs(10);
-/// The objects that are listed again during that pause.
+/// How many of the newest objects are relisted between full listings.
 const TAIL_OBJECTS: usize = 16;
 
 /// Objects are identified by their first position.
@@ -36,7 +36,7 @@ pub(super) struct Inventory {
     pub(super) leftovers: Vec<u64>,
     /// Spans of the objects read so far.
     spans: BTreeMap<u64, Span>,
-    /// The listed objects that have changed or failed. They are read until they pass.
+    /// Objects that changed or failed a read. They are reread until intact.
     suspects: BTreeSet<u64>,
     next_full_listing: Instant,
 }
@@ -86,7 +86,7 @@ impl Inventory {
         let are_small = |a: &Object, b: &Object| a.size.max(b.size) <= MAX_CONCURRENT_OBJECT_BYTES;
         let runs: Vec<Vec<Object>> = unread.chunk_by(are_small).map(Vec::from).collect();
         for run in runs {
-            // In parts, because a run may expand to many times its listed size.
+            // Read in chunks: decompressed objects may be many times their listed size.
             for part in run.chunks(CONCURRENT_REQUESTS) {
                 self.read(part.to_vec()).await?;
             }
@@ -94,7 +94,7 @@ impl Inventory {
         self.check_chain(stored).await
     }
 
-    /// Reads objects, and notes what they hold or which one fails.
+    /// Reads objects and records their spans. A missing or damaged one becomes a suspect.
     pub(super) async fn read(&mut self, objects: Vec<Object>) -> Result<Vec<Stretch>, BackupError> {
         let folder = self.folder.clone();
         let reads = stream::iter(objects).map(move |object| {
@@ -116,7 +116,7 @@ impl Inventory {
 
     /// Walks the chain like a reader, assuming that no hole follows an unread segment.
     pub(super) async fn check_chain(&mut self, stored: u64) -> Result<(), BackupError> {
-        // The last position and the checksum so far, where they are known, and the object that they come from.
+        // The previous object's last position and checksum (if known), and its first position.
         let (mut end, mut checksum, mut before) = (Some(0), Some(0), 0);
         let mut required = stored;
         for &object in &self.objects {

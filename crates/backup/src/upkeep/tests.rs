@@ -1,4 +1,4 @@
-//! The upkeep and the reader on a directory, in states that a cluster reaches only by races or losses.
+//! Tests `Upkeep` and `ShardReader` in states caused by races or lost objects.
 
 use std::fs;
 use std::ops::RangeInclusive;
@@ -23,7 +23,7 @@ struct Shard {
 }
 
 impl Shard {
-    /// With this many segments of one record each.
+    /// Creates this many single-record segments.
     fn new(segments: u64) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut settings = BackupSettings::default();
@@ -91,7 +91,7 @@ impl Shard {
         upkeep
     }
 
-    /// Writes a pack over single-record segments, and leaves them.
+    /// Packs single-record segments without deleting them.
     async fn pack(&self, first: u64, last: u64) {
         let segment = |first| {
             let (last, size) = (None, 0);
