@@ -14,7 +14,7 @@ pub(super) type Reply<T> = calls::Reply<Result<T, Refusal>, Json>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// The registry shard's definitions by name, or only one of them.
+    /// All subscription definitions, or only the named one. Served by the registry shard.
     Definitions {
         name: Option<String>,
         #[serde(skip)]
@@ -73,7 +73,7 @@ pub(super) enum Request {
         #[serde(skip)]
         reply: Reply<()>,
     },
-    /// The dead letters.
+    /// Lists dead letters.
     Letters {
         name: String,
         #[serde(skip)]
@@ -89,7 +89,7 @@ pub(super) enum Request {
     },
     /// Stores every checkpoint that has moved. A leader of release 0.2.0 fails to decode this.
     Save(#[serde(skip)] Reply<()>),
-    /// Removes what the shard's subscriptions hold about erased aggregates. Protocol 8.
+    /// Removes erased aggregates' data from the shard's subscriptions. Requires protocol 8.
     PreparePurge(#[serde(skip)] Reply<()>),
 }
 
@@ -102,7 +102,7 @@ impl ServiceCall for Request {
 pub(super) enum Change {
     Create(Definition),
     Delete,
-    /// With the reason.
+    /// Holds the reason.
     Pause(String),
     Resume,
     Seek(Vec<(ShardId, Start)>),
@@ -146,9 +146,9 @@ pub(super) struct ShardStatus {
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Lag {
-    /// Messages that are not acknowledged, plus events of any type that were not read yet.
+    /// Unacknowledged messages, plus unread events of any type.
     pub(super) events: u64,
-    /// The age of the oldest message that is not acknowledged.
+    /// The oldest unacknowledged message's age.
     pub(super) seconds: f64,
 }
 

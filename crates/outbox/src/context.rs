@@ -74,13 +74,12 @@ impl Context {
     }
 }
 
-/// Turns a refusal into an error.
 async fn flatten_refusal<T>(call: Asking<Result<T, Refusal>>) -> Result<T, OutboxError> {
     Ok(call.await??)
 }
 
-/// The shard's leader calls this before it writes a purge record. After `Ok`, no later record of the outbox
-/// quotes a message of an aggregate that is erased by now.
+/// The shard's leader calls this before writing a purge record. After `Ok`, no new outbox record quotes an
+/// already erased aggregate's messages.
 pub async fn prepare_purge(router: &Router, shard: ShardId) -> Result<(), Failure> {
     // An outbox that starts later does the same when it loads the shard.
     if !router.serves_leader_calls(Request::SERVICE) {

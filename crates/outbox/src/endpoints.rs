@@ -22,7 +22,7 @@ use phalanx_net::http_client;
 use crate::sink::SetupError;
 use crate::sink::sender::{Sender, retry_after};
 
-/// `TRACE` would return the credentials, and `CONNECT` leave the endpoint.
+/// Excludes `TRACE`, which echoes credentials, and `CONNECT`, which reaches other hosts.
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 const RESERVED_HEADERS: [&str; 10] = [
     "host",
@@ -96,7 +96,8 @@ async fn exchange(
     {
         return Err(ExchangeError::Deferred(status, wait));
     }
-    // An earlier attempt may have succeeded before the credentials expired, or the service moved.
+    // These statuses are not final: an earlier attempt may have succeeded before the credentials
+    // expired or the service moved.
     if matches!(status, 100..=199 | 300..=399 | 401 | 407 | 408 | 429 | 500..) {
         return Err(ExchangeError::Status(status));
     }

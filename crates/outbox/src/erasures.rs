@@ -24,13 +24,13 @@ pub(super) struct Erased {
 pub struct Erasures(pub Journal);
 
 impl Erasures {
-    /// Changes with each erasure in the shard, before the feed shows it. The value is a position.
+    /// Watches the shard's newest erasure position, which changes before the feed shows the erasure.
     pub(super) fn watch(&self, shard: ShardId) -> watch::Receiver<u64> {
         let watched = self.0.watch_erasures(shard);
         watched.unwrap_or_else(|| watch::channel(0).1)
     }
 
-    /// Those of `streams` that are erased, as of the applied records.
+    /// The erased aggregates among `streams`, as of the applied records.
     pub(super) async fn among(
         &self,
         shard: ShardId,
@@ -56,8 +56,8 @@ impl Erasures {
         self.0.read_blocking(look_up).await
     }
 
-    /// Clears the in-memory reasons of erased aggregates' dead letters, so the store's next generation does not rewrite
-    /// them after a purge record. The letters stay until their worker drops them.
+    /// Clears the in-memory reasons of erased aggregates' dead letters, so the store cannot write them again after a
+    /// purge. The dead letters stay until their worker drops them.
     pub(super) async fn redact_reasons(
         &self,
         shard: ShardId,

@@ -1,4 +1,4 @@
-//! Why an operation on a subscription did not happen.
+//! Errors of subscription operations.
 
 use phalanx_actors::request::{Failure, FailureKind};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ impl OutboxError {
     }
 }
 
-/// The request cannot be granted as it is.
+/// Why a request is refused.
 #[derive(Debug, Clone, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
     #[error("there is no such subscription; GET /v1/subscriptions lists them")]
@@ -46,7 +46,7 @@ pub enum Refusal {
     StaleToken,
     #[error("the log has no position {0}:{1}")]
     UnknownPosition(u32, u64),
-    #[error("`refused` has an id that no event of this batch has; nothing was acknowledged")]
+    #[error("`refused` lists an event id that is not in this batch; nothing was acknowledged")]
     UnknownRefusedId,
 }
 

@@ -68,7 +68,6 @@ const TRANSFER_PAUSE: Duration = Duration::from_secs(3);
 /// The loaded shards, by shard and term.
 type LedShards = watch::Sender<BTreeMap<(ShardId, u64), Arc<LedShard>>>;
 
-/// The outbox of one node.
 #[derive(Debug)]
 pub struct Outbox {
     pub operations: Operations,
@@ -80,7 +79,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// Also returns the tasks, which run until they are aborted.
+    /// Starts the outbox. The returned tasks run until aborted.
     pub fn start(context: Context) -> (Arc<Self>, Vec<JoinHandle<()>>) {
         let context = Arc::new(context);
         let outbox = Arc::new(Self {
@@ -123,8 +122,8 @@ impl Outbox {
         self.led.borrow().values().cloned().collect()
     }
 
-    /// Stores the checkpoints of the shards that this node leads, and sends nothing more in their
-    /// terms, so that the next leader repeats nothing.
+    /// Stops delivery in the shards led here and stores their checkpoints, so the next leader sends
+    /// no duplicates.
     pub async fn stop_delivery(&self) {
         let shards = self.led_shards();
         let mut stops = Vec::new();
@@ -183,7 +182,7 @@ impl LeaderService for Outbox {
     }
 }
 
-/// Takes a shard off the list when its term ends.
+/// Removes a shard from `LedShards` when its term ends.
 struct LedShardGuard<'a>(&'a LedShards, (ShardId, u64));
 
 impl Drop for LedShardGuard<'_> {

@@ -21,7 +21,6 @@ use serde_json::value::RawValue;
 
 use super::model::Place;
 
-/// The media type of a message.
 pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
 /// A pulled batch must fit the smallest `transport.max_message_bytes`.
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
@@ -35,7 +34,7 @@ const REVISION_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_mi
 pub(super) struct Message {
     pub(super) stream: StreamName,
     pub(super) place: Place,
-    /// The first place after this message.
+    /// The first `Place` after this message.
     pub(super) next_place: Place,
     pub(super) position: u64,
     pub(super) time_us: i64,
@@ -43,7 +42,7 @@ pub(super) struct Message {
     pub(super) id: String,
     pub(super) event_type: Option<&'static str>,
     pub(super) body: Bytes,
-    /// Why the message cannot be sent. Parks the aggregate on reaching the lane's front.
+    /// Why the message cannot be sent. Its aggregate is parked when its turn comes.
     pub(super) defect: Option<String>,
     /// A lower bound on the module revision that mapped this message.
     pub(super) revision: u64,
@@ -107,7 +106,7 @@ pub(super) struct Mapper {
     publisher: Publisher,
     model: CommandModel,
     shard: ShardId,
-    /// Where clients reach the nodes.
+    /// The cluster's public URL.
     base_url: String,
     /// Events skipped because their aggregate is erased.
     erased: u64,
@@ -164,7 +163,7 @@ impl Mapper {
         }
     }
 
-    /// The messages of a record, from the place `from` on.
+    /// Maps a record to messages, starting at `from`.
     pub(super) async fn messages(
         &mut self,
         journal: &dyn Journal,
@@ -190,7 +189,7 @@ impl Mapper {
         let unmappable = |reason| Ok(vec![unmappable(record, from.0, reason)]);
         let mut events = match self.publisher.publish_each(journal, record).await {
             Ok(events) => events,
-            // The record was read just before the erasure, and its earlier events just after.
+            // The aggregate was erased between reading this record and replaying its earlier events.
             Err(error) if error.is_erased() => {
                 self.count_erased(record, from);
                 return Ok(Vec::new());

@@ -1,4 +1,4 @@
-//! What is stored about subscriptions, and under which keys of a shard's [store](super::store).
+//! Subscriptions' stored values, and their keys in a shard's [store](super::store).
 //!
 //! Values are JSON. A later release may add fields that have defaults, and must rename none.
 
@@ -25,7 +25,7 @@ pub(super) const CHECKPOINT: &str = "checkpoint/";
 pub(super) const PARKED: &str = "parked/";
 /// `ahead/<name>/<type>/<id>` is an [`Ahead`].
 pub(super) const AHEAD: &str = "ahead/";
-/// No [`Ahead`] is added beyond this size, because the whole store must fit one record.
+/// No [`Ahead`] is added once the store reaches this size, because the whole store must fit one record.
 pub(super) const MAX_AHEAD_STORE_BYTES: usize = 1 << 20;
 /// `delivered/<name>` is a [`Delivered`], until the checkpoint has passed it.
 pub(super) const DELIVERED: &str = "delivered/";
@@ -33,14 +33,14 @@ pub(super) const DELIVERED: &str = "delivered/";
 /// A subscription as the operator defined it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Definition {
-    /// Random. It tells a subscription from an earlier one of the same name.
+    /// Random, to distinguish subscriptions that reuse a name.
     pub(super) id: u64,
     pub(super) publication: String,
     /// `None` for a pull consumer.
     pub(super) sink: Option<String>,
-    /// Why it is paused, if it is.
+    /// The reason, if paused.
     pub(super) paused: Option<String>,
-    /// By shard.
+    /// Indexed by shard.
     pub(super) starts: Vec<Start>,
 }
 
@@ -75,9 +75,9 @@ impl Start {
 /// The events after a checkpoint that were delivered before resharding.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Delivered {
-    /// An aggregate's group is its shard hash modulo this: usually its shard before the change.
+    /// An aggregate's group is its shard hash modulo this: usually its shard before resharding.
     pub(super) groups: u64,
-    /// The last settled position of each group.
+    /// The last delivered position of each group.
     pub(super) until: BTreeMap<u64, u64>,
 }
 
@@ -89,7 +89,7 @@ impl Delivered {
         stored.filter(|_| applies).unwrap_or_default()
     }
 
-    /// The last settled position for this shard hash, or 0.
+    /// The last delivered position for this shard hash, or 0.
     pub(super) fn until(&self, hash: u64) -> u64 {
         let until = self.until.get(&(hash % self.groups.max(1)));
         until.copied().unwrap_or(0)
@@ -127,22 +127,22 @@ impl Assignment {
     }
 }
 
-/// A sequence number, and the part of a stored event that an upcaster splits.
+/// Identifies a message within its aggregate: sequence number, and part if an upcaster splits the event.
 pub(super) type Place = (u64, usize);
 
-/// How far an aggregate is acknowledged, where that is beyond the checkpoint.
+/// An aggregate's acknowledged progress beyond the checkpoint.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Ahead {
     /// See [`Assignment::start_id`]. Earlier releases do not remove these keys on a seek.
     pub(super) start_id: u64,
-    /// Once the checkpoint has reached this position, the entry is not needed.
+    /// The entry is obsolete once the checkpoint reaches this position.
     pub(super) position: u64,
     /// The first undelivered message.
     pub(super) next: Place,
 }
 
 impl Ahead {
-    /// The aggregate that a key names after its [prefix](ahead_prefix).
+    /// Parses the aggregate from a key without its [prefix](ahead_prefix).
     pub(super) fn stream(rest: &str) -> Option<StreamName> {
         let (aggregate_type, id) = rest.split_once('/')?;
         StreamName::new(aggregate_type, id).ok()
@@ -154,8 +154,8 @@ pub(super) fn ahead_prefix(name: &str) -> String {
     format!("{AHEAD}{name}/")
 }
 
-/// A dead letter: an aggregate whose events are held back from one message on. It points into the
-/// journal, so a retry maps the events with today's code.
+/// A dead letter: holds back an aggregate's events, starting at a failed message. It points into the journal, so
+/// a retry uses the current mapping code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parked {
     /// `<shard>-<position>-<part>` of the message that failed.
@@ -168,9 +168,9 @@ pub struct Parked {
     pub attempts: u32,
     pub reason: String,
     pub parked_at: Timestamp,
-    /// Whether an operator has asked for a retry or a skip that is not finished.
+    /// Whether a retry or skip is in progress.
     pub is_retrying: bool,
-    /// Whether it was parked on weak evidence, and is retried automatically.
+    /// Whether the sink may be at fault instead, so the message is retried automatically.
     #[serde(default)]
     pub is_provisional: bool,
     pub(super) position: u64,
@@ -185,7 +185,7 @@ impl Parked {
         StreamName::new(&self.aggregate_type, &self.aggregate_id).ok()
     }
 
-    /// The same letter, for a message that has moved.
+    /// A copy for the message's new shard and position.
     pub(super) fn moved_to(&self, shard: ShardId, position: u64) -> Self {
         let part = self.id.rsplit('-').next().unwrap_or_default();
         Self {

@@ -20,7 +20,7 @@ use super::context::{CALL_TIMEOUT, Context};
 use super::error::{OutboxError, Refusal};
 use super::model::{Definition, Parked, REGISTRY_SHARD, Start};
 
-/// How long a status or pull waits before skipping a shard.
+/// How long a status request or pull waits before skipping a shard.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits each long poll, because a leader keeps waiting after the pull is served elsewhere.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ pub struct Subscription {
     paused_reason: Option<String>,
     #[serde(flatten)]
     status: ShardStatus,
-    /// Shards that the figures leave out.
+    /// Shards missing from `status`.
     unavailable_shards: Vec<ShardId>,
 }
 
@@ -71,7 +71,6 @@ impl Subscription {
     }
 }
 
-/// What a pull asks for.
 #[derive(Debug, Clone, Copy)]
 pub struct Pull {
     pub wait: Duration,
@@ -105,7 +104,7 @@ pub struct Pulled {
     /// An array of CloudEvents.
     events: Box<RawValue>,
     token: AckToken,
-    /// With the subscription's name; `None` once the consumer has the batch.
+    /// The context and subscription name; `None` once the consumer has the batch.
     owner: Option<(Arc<Context>, String)>,
 }
 
@@ -154,7 +153,7 @@ impl Operations {
         self.context.model.shards()
     }
 
-    /// Returns whether it was created; `false` if it existed with this publication and sink.
+    /// Returns `false` if the subscription already exists with this publication and sink.
     pub async fn create(
         &self,
         name: &str,
@@ -203,13 +202,13 @@ impl Operations {
             .map(drop)
     }
 
-    /// Puts the progress of sinks into the log, so that a restore to this moment repeats nothing. A shard
-    /// that fails to do so costs only duplicates.
+    /// Stores all checkpoints, so a restore to this moment redelivers nothing. Failures only cause
+    /// duplicates.
     pub async fn store_checkpoints(&self) {
         join_all(self.context.call_all(Request::Save, SHARD_TIMEOUT)).await;
     }
 
-    /// By shard.
+    /// Resolves `at` for each shard.
     async fn starts(&self, at: &StartAt) -> Result<Vec<Start>, OutboxError> {
         let mut after: Vec<u64> = match at {
             StartAt::Beginning => vec![0; self.shards() as usize],
@@ -232,7 +231,7 @@ impl Operations {
         Ok(found.ok_or(Refusal::UnknownSubscription)?)
     }
 
-    /// All subscriptions, or only the one of this name.
+    /// All subscriptions, or only the named one.
     pub async fn list(&self, only: Option<&str>) -> Result<Vec<Subscription>, OutboxError> {
         let name = only.map(str::to_owned);
         let request = |reply| Request::Definitions { name, reply };
@@ -299,7 +298,7 @@ impl Operations {
             for retried in join_all(retries).await {
                 match retried {
                     Ok(letter) => started.push(letter),
-                    // It has been resolved meanwhile.
+                    // The dead letter was handled meanwhile.
                     Err(OutboxError::Refused(Refusal::UnknownLetter | Refusal::Retrying)) => {}
                     Err(error) => return Err(error),
                 }
@@ -353,7 +352,7 @@ impl Operations {
         leased.await.ok()?
     }
 
-    /// The shards that have something to pull, the one that has waited longest first. Fails only if all fail.
+    /// Shards with messages to pull, longest-waiting first. Fails only if all shards fail.
     async fn ready_shards(&self, name: &str) -> Result<Vec<ShardId>, OutboxError> {
         let name = name.to_owned();
         let request = |reply| Request::Ready {
@@ -377,7 +376,7 @@ impl Operations {
         Ok(ready.into_iter().map(|(_, shard)| shard).collect())
     }
 
-    /// Waits for any shard to have something, for one poll interval at most.
+    /// Waits up to `POLL_INTERVAL` for a shard with messages.
     async fn next_ready_shard(&self, name: &str, deadline: Instant) -> Option<ShardId> {
         let wait = POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now()));
         if wait.is_zero() {

@@ -89,7 +89,7 @@ impl Registry {
         drop(tokio::time::timeout(COPY_TIMEOUT, everywhere).await);
     }
 
-    /// Copies each revision to all shards, for as long as it is polled.
+    /// Copies each revision to all shards, until cancelled.
     pub(super) async fn copy_to_shards(&self, context: &Context) {
         let mut copies = Vec::new();
         for shard in 0..context.model.shards() {

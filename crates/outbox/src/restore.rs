@@ -2,8 +2,8 @@
 //! running, and with checkpoints that fit the restored shards.
 //!
 //! Invariant: a restored subscription delivers exactly the restored events after its old checkpoints and dead letters,
-//! except those covered by an [`Ahead`]. Omitting an `Ahead` costs only duplicates, and so may resharding a
-//! backup that has boundaries.
+//! except those covered by an [`Ahead`]. Duplicates are possible if an `Ahead` is omitted, or a backup with boundaries
+//! is resharded.
 
 mod cursors;
 mod moves;
@@ -54,17 +54,17 @@ pub enum CarryoverError {
 pub struct Carryover {
     old: BTreeMap<ShardId, OldShard>,
     directory: PathBuf,
-    /// Created on the first move.
+    /// Created on first use, when resharding.
     moves: Option<Moves>,
 }
 
 #[derive(Debug, Default)]
 struct OldShard {
     head: u64,
-    /// Positions below the head that the cut left out, in order.
+    /// Positions below `head` that the restore omitted, ascending.
     left_out: Vec<Range<u64>>,
     generation: u64,
-    /// Earlier generations that the cut left out.
+    /// Earlier store generations that the restore omitted.
     missing_generations: Vec<u64>,
     content: Content,
 }
@@ -76,7 +76,7 @@ impl OldShard {
         position <= self.head && !range.is_some_and(|range| range.contains(&position))
     }
 
-    /// The cut may leave a definition and its shard's assignment out of sync. The definition wins.
+    /// A restore may leave a definition and its shard's assignment out of sync. The definition wins.
     fn cursor(&self, name: &str, wanted: &Assignment) -> Result<Cursor, StoreError> {
         let content = &self.content;
         let mut cursor = Cursor {
@@ -137,8 +137,8 @@ impl Carryover {
         Ok(())
     }
 
-    /// With another layout: notes where a record is written.
-    /// Records of [`STREAM_TYPE`] must be left out of the new shards.
+    /// When resharding, tracks a record's new location. The caller must omit [`STREAM_TYPE`] records from the new
+    /// shards.
     pub fn moved(
         &mut self,
         old_shard: ShardId,
@@ -205,7 +205,7 @@ impl Carryover {
     }
 }
 
-/// Cursors are by subscription and shard.
+/// `cursors` is indexed by subscription, then shard.
 fn reshard(
     cursors: Vec<Vec<Cursor>>,
     moves: Option<Moves>,
@@ -219,7 +219,7 @@ fn reshard(
     Ok(all.into_iter().map(Resharding::finish).collect())
 }
 
-/// The content of each shard's store. Every store is replaced as a whole, so revisions can start again.
+/// Builds each shard's store. All are replaced entirely, so revision numbers can restart.
 fn stores(
     definitions: BTreeMap<String, Definition>,
     cursors: Vec<Vec<Cursor>>,
@@ -259,7 +259,7 @@ fn stores(
     stores
 }
 
-/// The first record of a generation.
+/// A record that replaces a store's entire content.
 fn replacement(stream: &StreamName, changes: Changes, time_us: i64) -> Result<Draft, CodecError> {
     let head = RecordHead {
         stream: stream.as_str(),

@@ -28,9 +28,9 @@ use super::model::{
 use super::registry::Registry;
 use super::store::{Changes, Store, StoreError, encode};
 
-/// Requests that may wait for a shard or a worker; further callers wait to be queued.
+/// The capacity of each shard's and worker's request queue.
 const QUEUED_REQUESTS: usize = 64;
-/// How long a status waits for workers to reach the end of the log.
+/// How long a status request waits for workers to reach the end of the log.
 const READER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The breakers of a node, by subscription id.
@@ -76,7 +76,7 @@ pub(super) struct LedShard {
     writes: mpsc::Sender<Write>,
 }
 
-/// The task of each worker. Dropping its set aborts it.
+/// Each worker's task, aborted when its `JoinSet` is dropped.
 pub(super) type WorkerTasks = BTreeMap<String, JoinSet<()>>;
 
 impl LedShard {
@@ -108,7 +108,7 @@ impl LedShard {
         Ok((led, queued, tasks))
     }
 
-    /// Serves the shard until it is dropped.
+    /// Serves the shard until cancelled.
     pub(super) async fn run(
         &self,
         breakers: &Breakers,
@@ -138,7 +138,7 @@ impl LedShard {
 
     fn registry(&self) -> Result<&Registry, OutboxError> {
         let registry = self.registry.as_ref();
-        registry.ok_or_else(|| OutboxError::internal("this shard keeps no definitions"))
+        registry.ok_or_else(|| OutboxError::internal("this is not the registry shard"))
     }
 
     async fn change(&self, name: &str, change: Change) -> Result<bool, OutboxError> {
@@ -312,7 +312,7 @@ impl LedShard {
         }
     }
 
-    /// Workers go first, so none can store a cleared reason again.
+    /// Clears erased aggregates' dead-letter reasons. Workers go first, so none writes one back.
     async fn prepare_purge(&self) -> Result<(), OutboxError> {
         self.ask_workers(Control::PreparePurge).await;
         let mut store = self.store.lock().await;
@@ -320,7 +320,8 @@ impl LedShard {
         cut.await.map_err(OutboxError::internal)
     }
 
-    /// A reply is released at the commit, a moment before the feed shows its events.
+    /// The last committed position. Replies are released slightly before the feed shows their
+    /// events.
     fn head(&self) -> u64 {
         let released = self.context.model.released_position(self.shard);
         released.max(self.context.feed.committed_position(self.shard))

@@ -28,8 +28,8 @@ use super::message::Run;
 pub(super) trait Sink: Debug + Send + Sync {
     fn limits(&self) -> SinkLimits;
 
-    /// Sends runs of different aggregates, and returns each result within the sink's timeout. A sink accepts only a
-    /// prefix of each run.
+    /// Sends one `Run` of messages per aggregate, and returns each result within the sink's timeout. Accepted
+    /// messages always form a prefix of their run.
     fn deliver<'a>(&'a self, runs: &'a [Run]) -> BoxFuture<'a, Vec<Delivery>>;
 }
 
@@ -42,7 +42,7 @@ pub(super) struct SinkLimits {
     pub(super) batches_in_flight: usize,
 }
 
-/// The outcome of sending a run.
+/// The outcome of sending one aggregate's messages.
 #[derive(Debug, Clone)]
 pub(super) struct Delivery {
     /// The length of the accepted prefix.
@@ -67,7 +67,7 @@ pub(super) enum DeliveryError {
     /// The message never reached the receiver, so the failure says nothing about it.
     #[error("{0}")]
     Unavailable(String),
-    /// The receiver got it, and answered with an error or not at all.
+    /// The receiver got the message, but returned an error or no answer.
     #[error("{reason}")]
     Failed {
         reason: String,
@@ -129,7 +129,7 @@ pub(crate) enum SetupError {
     Url(#[from] http::uri::InvalidUri),
     #[error(transparent)]
     Tls(#[from] HttpClientError),
-    #[error("`kind` is missing, or this build lacks the cargo feature of that name")]
+    #[error("`kind` is missing, or this binary lacks the cargo feature of that name")]
     Kind,
 }
 

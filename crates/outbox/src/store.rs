@@ -78,7 +78,6 @@ pub enum StoreError {
     },
 }
 
-/// What a store holds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Content(BTreeMap<String, String>);
 
@@ -144,18 +143,17 @@ fn decode<T: DeserializeOwned>(key: &str, text: &str) -> Result<T, StoreError> {
     })
 }
 
-/// A value as it is stored.
 pub(super) fn encode(value: &impl Serialize) -> Option<String> {
     Some(serde_json::to_string(value).expect("a value with a JSON form"))
 }
 
-/// The stream of a generation; they count from 1.
+/// A store generation's stream. Generations count from 1.
 pub(super) fn stream_of(generation: u64, shard: ShardId, shards: u32) -> StreamName {
     let stream = StreamName::in_shard(OutboxLog::TYPE, &generation.to_string(), shard, shards);
     stream.expect("a shard of this cluster")
 }
 
-/// The generation that a stream of [`stream_of`] holds.
+/// The inverse of [`stream_of`].
 pub(super) fn generation_of(stream: &StreamName) -> Option<u64> {
     stream.id().split('.').next()?.parse().ok()
 }
@@ -255,7 +253,7 @@ impl Store {
     }
 }
 
-/// The last number for which `exists` holds, given that it holds from 1 up to there; 0 if none.
+/// Binary-searches for the largest `n` where `exists` holds for `1..=n`; 0 if none.
 async fn last_existing<F>(exists: impl Fn(u64) -> F) -> Result<u64, JournalError>
 where
     F: Future<Output = Result<bool, JournalError>>,

@@ -60,12 +60,12 @@ impl Acknowledged {
         Ok(loaded)
     }
 
-    /// The first place of an aggregate that is not known to be settled.
+    /// The aggregate's first `Place` that may still need delivery.
     pub(super) fn next(&self, stream: &StreamName) -> Place {
         self.entries.get(stream).map_or((0, 0), |it| it.ahead.next)
     }
 
-    /// Marks an aggregate settled before `next`, by the message at `position`.
+    /// Records that the aggregate needs no delivery before `next`, as of `position`.
     pub(super) fn insert(&mut self, stream: &StreamName, position: u64, next: Place) {
         let is_stored = match self.entries.get(stream) {
             Some(known) if known.ahead.next >= next => return,
@@ -91,7 +91,7 @@ impl Acknowledged {
         self.by_position.insert((position, stream.clone()));
     }
 
-    /// Drops what the checkpoint covers.
+    /// Drops entries at or before the checkpoint.
     pub(super) fn prune(&mut self, checkpoint: u64) {
         while (self.by_position.first()).is_some_and(|(position, _)| *position <= checkpoint)
             && let Some((_, stream)) = self.by_position.pop_first()

@@ -27,7 +27,7 @@ impl Breaker {
         }
     }
 
-    /// Takes a step of the policy, and wakes the workers if it closes the breaker.
+    /// Runs `step` on the policy, and wakes the workers if the breaker closes.
     fn step<T>(&self, step: impl FnOnce(&mut Policy, Instant) -> T) -> T {
         let mut policy = self.policy.lock();
         let (was_open, now) = (policy.is_open(), Instant::now());
@@ -82,14 +82,14 @@ impl Breaker {
         verdict
     }
 
-    /// An operator has resumed the subscription.
+    /// Called when an operator resumes the subscription.
     pub(super) fn reset(&self) {
         self.step(Policy::reset);
         // Workers may be waiting on `Retry-After` despite a closed breaker.
         self.closed.send_replace(());
     }
 
-    /// An operator has retried or skipped a dead letter.
+    /// Called when an operator retries or skips a dead letter.
     pub(super) fn forget_failing(&self) {
         self.policy.lock().forget_failing();
     }
@@ -99,7 +99,7 @@ impl Breaker {
         self.policy.lock().forget_error(&format!("{stream}: "));
     }
 
-    /// The time until a provisional dead letter of an earlier leader is retried.
+    /// The retry delay for an earlier leader's provisional dead letter.
     pub(super) fn provisional_delay(&self) -> Duration {
         self.policy.lock().provisional_delay(&Attempts::default())
     }

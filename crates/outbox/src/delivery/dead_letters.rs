@@ -1,7 +1,7 @@
 //! The parked aggregates of one subscription in one shard, and their retries.
 //!
-//! A retry reads the aggregate's stream up to where the worker has read the feed, and then hands the
-//! aggregate back to the feed. The dead letter stays until all that it covers is acknowledged.
+//! A retry replays the aggregate's stream up to the worker's feed position; later events come from the feed again. The
+//! dead letter stays until all replayed messages are acknowledged.
 //!
 //! Provisional letters are also retried automatically, as are failed mappings after a deployment. The letter stays
 //! parked until such a *probe* succeeds.
@@ -20,7 +20,7 @@ use crate::error::Refusal;
 use crate::message::{Mapper, Message};
 use crate::model::{Parked, Place};
 
-/// Parked aggregates per subscription and shard. One more pauses the subscription.
+/// The limit of parked aggregates per subscription and shard. Exceeding it pauses the subscription.
 pub(super) const MAX_PARKED: usize = 100;
 const MAX_REASON_CHARS: usize = 300;
 /// Records that a retry reads at once.
@@ -29,7 +29,7 @@ const REPLAY_RECORDS: usize = 32;
 #[derive(Debug)]
 struct Letter {
     parked: Parked,
-    /// Where the retry goes on once the messages in the window are acknowledged.
+    /// Where the retry resumes once its queued messages are acknowledged.
     read_to: Option<Place>,
     /// Whether later events come from the feed again.
     has_caught_up: bool,
@@ -37,7 +37,7 @@ struct Letter {
     is_probing: bool,
     /// The module revision that failed to map the message; 0 if an earlier worker parked it.
     unmapped_by: Option<u64>,
-    /// Initial attempts of the next retry's first message.
+    /// The `Attempts` with which the next retry's first message starts.
     attempts: Option<Attempts>,
 }
 
@@ -62,10 +62,10 @@ pub(super) struct DeadLetters {
 }
 
 impl DeadLetters {
-    /// Provisional letters are probed at `probe_at`.
+    /// Provisional dead letters are retried at `probe_at`.
     pub(super) fn new(shard: ShardId, stored: Vec<Parked>, probe_at: Instant) -> Self {
         let letter = |mut parked: Parked| {
-            // This leader may have the build that an earlier one lacked.
+            // This leader may run a newer binary, which can read the event.
             parked.is_retrying |= parked.event_type.is_none() && needs_newer_build(&parked.reason);
             let stream = parked.stream()?;
             let mut letter = Letter::new(parked);
@@ -91,7 +91,7 @@ impl DeadLetters {
         self.letters.keys()
     }
 
-    /// Drops an aggregate's letter if its message lies before this position. Returns whether it did.
+    /// Drops the aggregate's dead letter if it precedes `position`. Returns whether it did.
     pub(super) fn erase(&mut self, stream: &StreamName, position: u64) -> bool {
         let letter = self.letters.get(stream);
         letter.is_some_and(|it| it.parked.position < position)
@@ -171,8 +171,8 @@ impl DeadLetters {
         Ok((stream.clone(), letter.parked.clone()))
     }
 
-    /// If an operator skipped this message while a probe had it in flight, drops the taken lane and returns `true`. The
-    /// retry starts after the message.
+    /// If an operator skipped this message while its automatic retry was in flight, drops the aggregate's queue and
+    /// returns `true`. Delivery resumes after the message.
     pub(super) fn drop_if_skipped(&mut self, message: &Message, window: &mut Window) -> bool {
         let letter = self.letters.get_mut(&message.stream);
         let Some(letter) = letter.filter(|it| message.next_place <= it.parked.resume_at) else {
@@ -203,7 +203,7 @@ impl DeadLetters {
         }
     }
 
-    /// Probes the letters that an earlier revision has failed to map. Returns whether there were any.
+    /// Retries dead letters that an earlier module revision failed to map. Returns whether there were any.
     pub(super) fn probe_unmapped(&mut self, revision: u64) -> bool {
         let mut has_started = false;
         for letter in self.letters.values_mut() {
@@ -216,8 +216,7 @@ impl DeadLetters {
         has_started
     }
 
-    /// Takes each retry one step further. `read` is how far the feed has been read. Returns whether
-    /// anything was done.
+    /// Advances each retry by one step. `read` is the feed position. Returns whether any advanced.
     pub(super) async fn replay(
         &mut self,
         journal: &dyn Journal,
@@ -228,7 +227,7 @@ impl DeadLetters {
         let mut has_worked = false;
         let mut finished = Vec::new();
         for (stream, letter) in &mut self.letters {
-            // After a failover the feed may not have passed the failed message again yet.
+            // After a failover, wait until the feed reaches the failed message again.
             let is_wanted = letter.parked.is_retrying || letter.is_probing;
             let is_due = is_wanted && letter.parked.position <= read;
             let has_room = letter.has_caught_up || window.has_reserve();

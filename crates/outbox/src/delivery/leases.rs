@@ -9,13 +9,13 @@ use tokio::time::Instant;
 use super::policy::Counts;
 use crate::message::Run;
 
-/// Acknowledgements that are remembered, because a call between nodes may be repeated.
+/// How many acknowledgements are remembered, to recognize retried calls.
 const REMEMBERED_ACKS: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) runs: Vec<Run>,
-    /// The policy's counts at grant time.
+    /// The `Policy` counters at grant time.
     pub(super) counts: Counts,
     pub(super) duration: Duration,
     until: Instant,
@@ -48,7 +48,7 @@ impl Leases {
         Some(lease.duration)
     }
 
-    /// Ends a lease that no consumer got, and returns its runs.
+    /// Ends a lease that no consumer received, and returns its messages.
     pub(super) fn release(&mut self, lease: u64) -> Vec<Run> {
         let lease = self.held.remove(&lease);
         lease.map(|lease| lease.runs).unwrap_or_default()
@@ -62,7 +62,7 @@ impl Leases {
         })
     }
 
-    /// Ends a lease. Returns `None` if stale, and no runs for a repeated request.
+    /// Ends a lease. Returns `None` if stale, and no messages for a repeated request.
     pub(super) fn acknowledge(
         &mut self,
         lease: u64,
@@ -83,7 +83,7 @@ impl Leases {
         self.held.values().map(|lease| lease.until).min()
     }
 
-    /// Ends the leases whose time is up, and returns them.
+    /// Removes and returns expired leases.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<Lease> {
         let expired = self.held.extract_if(|_, lease| lease.until <= now);
         expired.map(|(_, lease)| lease).collect()

@@ -18,12 +18,12 @@ use crate::calls::BreakerState;
 
 pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETRY_DELAY);
-/// The end of an outage can look like one round, and a relapse like another.
+/// How often other messages must succeed between a message's failures. An outage and a relapse could explain two.
 const ROUNDS_TO_PARK: u32 = 3;
 /// The tolerated probability that random sink failures park a message.
 const MAX_COINCIDENCE: f64 = 1e-9;
 const PROVISIONAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
-/// Longer for pull consumers, which each attempt may crash.
+/// Long, because each attempt may crash a pull consumer.
 const PROVISIONAL_PULL_DELAY: Duration = Duration::from_secs(600);
 /// The first expiry usually means a consumer restart, so the batch is redelivered whole.
 const EXPIRIES_TO_SPLIT: u32 = 2;
@@ -44,7 +44,8 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// The failure and strike counts that park a message. `None` if this failure implicates no single message.
+    /// The `reached` and `strikes` counts needed to park a message. `None` if this failure implicates no single
+    /// message.
     fn limits(self) -> Option<(u32, u32)> {
         match self {
             Self::Unreached | Self::BatchExpired { .. } => None,
@@ -73,7 +74,7 @@ pub(super) enum Verdict {
 pub(super) struct Counts {
     passed: u64,
     failed: u64,
-    /// The sink's random failures: the first failure and the strikes of each eventually accepted message.
+    /// Failures blamed on chance: each eventually accepted message's first failure and `strikes`.
     noise: u64,
 }
 
@@ -94,15 +95,15 @@ pub(super) struct Attempts {
     is_suspect: bool,
     /// How often another message was sent and accepted between two failures.
     rounds: u32,
-    /// Failures as a suspect, while the breaker was closed.
+    /// Failures while `is_suspect` was set and the breaker was closed.
     strikes: u32,
-    /// How often it was parked provisionally.
+    /// How often the message was parked provisionally.
     parkings: u32,
-    /// The counts when it was first sent.
+    /// The totals at the message's first attempt.
     before: Counts,
-    /// The counts after its last failure.
+    /// The totals after the message's last failure.
     last: Counts,
-    /// [`Policy::epoch`] at its last failure.
+    /// [`Policy::epoch`] at the message's last failure.
     epoch: u64,
 }
 
@@ -140,13 +141,13 @@ pub(super) struct Policy {
     counts: Counts,
     /// Changes with each success, and when an operator steps in.
     epoch: u64,
-    /// The messages that have failed in this epoch.
+    /// How many messages have failed in this `epoch`.
     failing: u32,
     /// [`Counts::failed`] when the latest successful request was sent.
     passed_after: u64,
     /// Counts consecutive sink failures.
     circuit: Circuit,
-    /// [`Counts::failed`] at the first of those failures.
+    /// [`Counts::failed`] when the current failure streak began.
     failing_since: u64,
     next_first_attempt: Option<Instant>,
     /// From `Retry-After`. The success of a request that was already in flight does not lift it.
@@ -205,7 +206,7 @@ impl Policy {
     /// Records an accepted message. `sent` holds the counts when its last attempt began.
     pub(super) fn passed(&mut self, attempts: &Attempts, sent: Counts, now: Instant) {
         self.counts.passed += 1;
-        // The first failure is rarely a strike, but counts too: strikes alone understate the failure rate.
+        // Count the first failure too: `strikes` rarely includes it, and would understate the failure rate.
         let noise = attempts.reached.min(attempts.strikes.saturating_add(1));
         self.counts.noise += u64::from(noise);
         self.passed_after = self.passed_after.max(sent.failed);
@@ -216,7 +217,7 @@ impl Policy {
         }
     }
 
-    /// An operator has resumed the subscription.
+    /// Called when an operator resumes the subscription.
     pub(super) fn reset(&mut self, now: Instant) {
         self.held_until = None;
         self.forget_failing();
@@ -242,7 +243,7 @@ impl Policy {
         }
     }
 
-    /// Judges a failure. `sent` are the counts when the attempt began, and `jitter` is from 0.5 to 1.
+    /// Decides whether to retry or park. `sent` holds the totals at send time; `jitter` is from 0.5 to 1.
     pub(super) fn failed(
         &mut self,
         attempts: &mut Attempts,
@@ -323,7 +324,7 @@ impl Policy {
         std::mem::replace(&mut attempts.last, self.counts).passed < self.counts.passed
     }
 
-    /// Whether the strikes are too many to explain by the sink's failure rate for other messages meanwhile.
+    /// Whether the message failed too often to be explained by the sink's random failure rate.
     fn is_beyond_chance(&self, attempts: &Attempts) -> bool {
         let failed = self.counts.noise - attempts.before.noise;
         let passed = self.counts.passed - attempts.before.passed;
@@ -339,7 +340,7 @@ impl Policy {
         self.circuit.fail(now, jitter);
     }
 
-    /// The time until a message that is parked provisionally is retried.
+    /// The retry delay for a provisionally parked message.
     pub(super) fn provisional_delay(&self, attempts: &Attempts) -> Duration {
         match self.is_pulled {
             true => PROVISIONAL_PULL_DELAY,

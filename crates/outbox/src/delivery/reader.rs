@@ -26,9 +26,9 @@ pub(super) struct Reader {
     shard: ShardId,
     pub(super) mapper: Mapper,
     cursor: FeedCursor,
-    /// Fetched from the feed, and not read yet.
+    /// Fetched from the feed, but not yet processed.
     fetched: VecDeque<Record>,
-    /// The position up to which the feed is read.
+    /// The last feed position processed.
     pub(super) read: u64,
     /// Events delivered before resharding, which are skipped.
     pub(super) delivered: Delivered,
@@ -53,7 +53,7 @@ impl Reader {
         }
     }
 
-    /// The position up to which the feed is fetched.
+    /// The last feed position fetched.
     pub(super) fn fetched_to(&self) -> u64 {
         self.cursor.position()
     }
@@ -73,7 +73,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The aggregates of the records that are fetched and not read yet.
+    /// The aggregates in `fetched`.
     pub(super) fn streams(&self) -> impl Iterator<Item = &StreamName> {
         self.fetched.iter().map(|record| &record.stream)
     }
@@ -86,7 +86,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Reads fetched records. Returns how many.
+    /// Moves fetched records into the window. Returns how many.
     pub(super) async fn read_feed(
         &mut self,
         window: &mut Window,
@@ -125,7 +125,7 @@ impl Reader {
         Ok(count)
     }
 
-    /// Fills empty lanes from their backlogs.
+    /// Refills aggregates' empty queues from the journal.
     pub(super) async fn read_backlogs(&mut self, window: &mut Window) -> Result<(), JournalError> {
         let mut count = 0;
         while count < RECORDS_PER_TURN

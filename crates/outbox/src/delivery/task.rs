@@ -33,7 +33,7 @@ pub(crate) enum Control {
     Extend(u64, Responder<u64>),
     Release(u64, Responder<()>),
     ListLetters(Responder<Vec<Parked>>),
-    /// With the letter's id, and whether to skip its message.
+    /// Holds the dead letter's id, and whether to skip its message.
     Retry(String, bool, Responder<Parked>),
     /// Store the progress now, if it has moved.
     Save(Responder<()>),
@@ -45,7 +45,7 @@ pub(crate) enum Control {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
-    /// The position up to which the feed has been read.
+    /// The last feed position processed.
     pub(crate) read: u64,
     /// Events read but unacknowledged.
     pub(crate) pending: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Progress {
     pub(crate) parked: u64,
     /// Why the worker cannot run.
     pub(crate) error: Option<String>,
-    /// The last failure of a message that is still retried.
+    /// The last error of a message still being retried.
     pub(crate) message_error: Option<String>,
 }
 

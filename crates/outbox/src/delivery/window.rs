@@ -1,11 +1,11 @@
 //! The bounded set of messages that were read and are not acknowledged yet, in one queue (*lane*)
 //! per aggregate.
 //!
-//! Once half of the window is used, a long or failing lane takes no more. Its later events stay in the
-//! journal as its *backlog*, which is read when the lane is empty.
+//! Once the window is half full, long or failing lanes stop growing. Their later events stay in the journal as a
+//! *backlog*, read when the lane empties.
 //!
-//! Invariant: a lane is in exactly one state: ready, delayed, defective, empty with a backlog, or taken. So only a
-//! lane's front is ever in flight, and an aggregate's messages are sent in order.
+//! Invariant: a lane is in exactly one state: ready, delayed, defective, empty with a backlog, or *taken* (in
+//! flight). So only a lane's front is ever in flight, and an aggregate's messages are sent in order.
 
 #[cfg(test)]
 mod tests;
@@ -24,13 +24,13 @@ use crate::model::Place;
 
 /// Feed reads stop at this size.
 const FULL: Size = Size::new(2048, 4 << 20);
-/// Below this size, any lane may grow.
+/// Below this window size, any aggregate's queue may grow.
 const HALF: Size = Size::new(1024, 2 << 20);
 /// The higher limit for backlog and dead-letter reads, so the feed cannot starve them.
 const RESERVE: Size = Size::new(3072, 6 << 20);
-/// A healthy lane's allowance beyond `HALF`.
+/// A healthy aggregate's queue limit once the window reaches `HALF`.
 const LANE_SHARE: Size = Size::new(64, 128 << 10);
-/// A batch ends before it exceeds this, unless it is one message. Kafka takes 1 MiB by default.
+/// The batch size limit, unless one message is larger. Kafka accepts 1 MiB by default.
 const MAX_BATCH_BYTES: usize = 512 << 10;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -59,7 +59,7 @@ impl Size {
     }
 }
 
-/// The events of an aggregate that the feed has passed, and that are not in its lane.
+/// An aggregate's events that were not queued, and must be reread from the journal.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backlog {
     pub(super) from: Place,
@@ -85,11 +85,11 @@ impl Backlog {
 struct Lane {
     queue: VecDeque<Arc<Message>>,
     size: Size,
-    /// How many messages at the front come from the retry of a dead letter.
+    /// How many leading messages come from a dead letter's retry.
     replayed: usize,
-    /// How many messages at the front go in batches of their own.
+    /// How many leading messages must be sent individually.
     alone: usize,
-    /// How many messages at the front were erased while the lane was taken.
+    /// How many leading messages were erased while this lane was in flight.
     erased: usize,
     /// The front message's attempts.
     attempts: Attempts,
@@ -106,7 +106,7 @@ pub(super) enum Queue {
 #[derive(Debug)]
 struct Ready {
     stream: StreamName,
-    /// Orders the lanes of both queues.
+    /// Arrival order across both ready queues.
     ticket: u64,
     since_us: i64,
 }
@@ -114,9 +114,9 @@ struct Ready {
 #[derive(Debug, Default)]
 pub(super) struct Window {
     lanes: HashMap<StreamName, Lane>,
-    /// By [`Queue`].
+    /// Indexed by [`Queue`].
     ready: [VecDeque<Ready>; 2],
-    /// Whether the last probe of each queue took its newest lane.
+    /// Per queue, whether the last circuit-breaker probe chose the newest lane.
     has_probed_newest: [bool; 2],
     tickets: u64,
     delayed: BinaryHeap<Reverse<(Instant, StreamName)>>,
@@ -141,7 +141,7 @@ impl Window {
         self.size.is_below(RESERVE)
     }
 
-    /// Messages, and the events in backlogs.
+    /// Counts queued messages and backlog events.
     pub(super) fn pending(&self) -> u64 {
         self.size.messages as u64 + self.backlog_events
     }
@@ -202,7 +202,7 @@ impl Window {
         }
     }
 
-    /// Starts the lane of a dead letter's retry. Messages must be pushed to it next.
+    /// Creates the lane for a dead letter's retry. The caller must then push messages.
     pub(super) fn open_lane(&mut self, stream: &StreamName, attempts: Attempts) {
         let lane = self.lanes.entry(stream.clone()).or_default();
         lane.alone = usize::from(attempts.count > 0);
@@ -241,8 +241,8 @@ impl Window {
         Some((stream, backlog))
     }
 
-    /// Every other probe goes to the newest of the lanes with the fewest attempts, which is the least likely to
-    /// share a fault with those that have failed. The others go in order, so that no lane starves.
+    /// Picks the lane for a circuit-breaker probe. Alternates between the newest of the least-tried lanes (least
+    /// likely to share the fault) and the oldest (so none starves).
     pub(super) fn choose_probe(&mut self, queue: Queue) {
         let is_newest = &mut self.has_probed_newest[queue as usize];
         *is_newest = !*is_newest;
@@ -260,8 +260,8 @@ impl Window {
         }
     }
 
-    /// Takes the fronts of ready lanes. Each must be given back by [`Self::release`],
-    /// [`Self::delay`] or [`Self::discard`].
+    /// Takes a batch from ready lanes. Each lane is in flight until [`Self::release`], [`Self::delay`] or
+    /// [`Self::discard`].
     pub(super) fn take(&mut self, queue: Queue, mut max_messages: usize) -> Vec<Run> {
         let ready = &mut self.ready[queue as usize];
         let (mut runs, mut taken) = (Vec::new(), Size::default());
@@ -288,12 +288,12 @@ impl Window {
         runs
     }
 
-    /// Takes a lane whose front cannot be sent.
+    /// Takes a lane whose first message is unsendable.
     pub(super) fn take_defective(&mut self) -> Option<Arc<Message>> {
         self.defective.pop()
     }
 
-    /// Removes the first messages of a taken lane. Returns the attempts of the first.
+    /// Removes an in-flight lane's first `count` messages. Returns the first one's attempts.
     pub(super) fn acknowledge(&mut self, stream: &StreamName, count: usize) -> Attempts {
         let Some(lane) = self.lanes.get_mut(stream) else {
             return Attempts::default();
@@ -319,14 +319,14 @@ impl Window {
         self.lanes.get_mut(stream).map(|lane| &mut lane.attempts)
     }
 
-    /// Makes a taken lane send its first `count` messages individually.
+    /// Makes an in-flight lane send its first `count` messages individually.
     pub(super) fn isolate(&mut self, stream: &StreamName, count: usize) {
         if let Some(lane) = self.lanes.get_mut(stream) {
             lane.alone = lane.alone.max(count);
         }
     }
 
-    /// Requeues a taken lane at the back, however old its events are.
+    /// Requeues an in-flight lane at the back, however old its events are.
     pub(super) fn release(&mut self, stream: StreamName) {
         self.enqueue(stream, Timestamp::now().as_microsecond());
     }
@@ -360,7 +360,7 @@ impl Window {
         }
     }
 
-    /// Requeues a taken lane at `until`. Trims it if other lanes need the room.
+    /// Requeues an in-flight lane at `until`. Trims it if other lanes need the room.
     pub(super) fn delay(&mut self, stream: StreamName, until: Instant) {
         if !self.size.is_below(HALF) {
             self.trim(&stream);
@@ -368,7 +368,7 @@ impl Window {
         self.delayed.push(Reverse((until, stream)));
     }
 
-    /// Moves a taken lane's tail to its backlog.
+    /// Moves an in-flight lane's tail to its backlog.
     fn trim(&mut self, stream: &StreamName) {
         let Some(lane) = self.lanes.get_mut(stream) else {
             return;
@@ -395,7 +395,7 @@ impl Window {
         self.push_backlog(stream, trimmed);
     }
 
-    /// Drops a taken lane, whose aggregate is parked.
+    /// Drops a parked aggregate's in-flight lane.
     pub(super) fn discard(&mut self, stream: &StreamName) {
         self.acknowledge(stream, usize::MAX);
         self.remove_backlog(stream);
@@ -411,7 +411,7 @@ impl Window {
         has_waited
     }
 
-    /// Takes a lane that is ready, delayed or defective. Returns `false` if it is none of these.
+    /// Dequeues a ready, delayed or defective lane. Returns `false` in any other state.
     fn take_waiting(&mut self, stream: &StreamName) -> bool {
         let waiting = |it: &Self| {
             it.delayed.len() + it.defective.len() + it.ready[0].len() + it.ready[1].len()
@@ -429,8 +429,8 @@ impl Window {
         self.lanes.keys()
     }
 
-    /// Drops an aggregate's messages before this position. A taken lane keeps them until it is released,
-    /// so that the message of the erasure cannot overtake them. A backlog stays: it is read as stubs.
+    /// Drops an aggregate's messages before `position`. An in-flight lane keeps them until released, so the
+    /// erasure's own message cannot overtake them. A backlog stays: it is read as stubs.
     pub(super) fn erase(&mut self, stream: &StreamName, position: u64) {
         let Some(lane) = self.lanes.get_mut(stream) else {
             return;
@@ -441,7 +441,7 @@ impl Window {
         }
     }
 
-    /// Releases a taken lane if its front is erased. Such a message is neither retried nor parked.
+    /// Releases an in-flight lane if its first message is erased. That message is neither retried nor parked.
     pub(super) fn release_if_erased(&mut self, stream: &StreamName) -> bool {
         let is_erased = self.lanes.get(stream).is_some_and(|lane| lane.erased > 0);
         if is_erased {

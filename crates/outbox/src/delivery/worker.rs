@@ -42,7 +42,7 @@ const PAUSE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration
 
 /// A background task's result.
 enum Finished {
-    /// With the policy's counts when the runs were sent.
+    /// `Counts` holds the policy's totals at send time.
     Sent(Queue, Vec<Run>, Vec<Delivery>, Counts),
     PauseRequested,
 }
@@ -57,7 +57,7 @@ pub(super) struct Worker<'a> {
     leases: Leases,
     tasks: JoinSet<Finished>,
     retries_in_flight: usize,
-    /// The aggregate that failed last, and why, while it is retried.
+    /// The last failed aggregate and its error, while still being retried.
     failing: Option<(StreamName, String)>,
     is_paused: bool,
     /// A pause was requested; nothing is sent meanwhile.
@@ -85,7 +85,7 @@ impl<'a> Worker<'a> {
         let read = checkpoint.unwrap_or(deps.assignment.start.after);
         let probe_at = Instant::now() + deps.breaker.provisional_delay();
         let letters = DeadLetters::new(deps.shard, parked.unwrap_or_default(), probe_at);
-        // An error and the lag's age stay until the worker runs.
+        // Leave `error` and `oldest_us` unchanged until the worker runs.
         deps.progress.send_modify(|progress| {
             (progress.read, progress.pending) = (read, 0);
             progress.parked = letters.count() as u64;
@@ -193,13 +193,14 @@ impl<'a> Worker<'a> {
     async fn fill_window(&mut self) -> Result<bool, WorkerError> {
         self.reader.read_backlogs(&mut self.window).await?;
         self.reader.fetch(&self.window).await?;
-        // Between fetching and reading, so that no dead letter holds back a tombstone.
+        // Runs between fetching and reading; otherwise a dead letter could block its aggregate's tombstone.
         self.drop_erased().await?;
         let (reader, window) = (&mut self.reader, &mut self.window);
         let read = reader.read_feed(window, &self.letters, &self.acknowledged);
         self.records_since_save += read.await?;
         let journal = &*self.deps.context.journal;
-        // A retry hands its aggregate back to the feed, which must skip nothing after that.
+        // Retries wait until `delivered` is passed: after a retry, the feed must skip none of that aggregate's
+        // events.
         let has_replayed = reader.read >= reader.delivered.end()
             && (self.letters)
                 .replay(journal, &mut reader.mapper, window, reader.read)
@@ -247,7 +248,7 @@ impl<'a> Worker<'a> {
         let sink = self.sink.clone().filter(|_| self.is_active())?;
         let limits = sink.limits();
         while self.tasks.len() < limits.batches_in_flight {
-            // Messages that hang the receiver must leave slots for the others.
+            // Retries may hang the receiver, so reserve capacity for first attempts.
             let may_retry = self.retries_in_flight < (limits.batches_in_flight / 2).max(1);
             let (queue, permit) = match self.admit(may_retry) {
                 Ok(admitted) => admitted,
@@ -286,7 +287,7 @@ impl<'a> Worker<'a> {
             return;
         };
         self.retries_in_flight -= usize::from(queue == Queue::Retries);
-        // Successes first: they are evidence about the failures of the same batch.
+        // Record successes first: the policy uses them to judge this batch's failures.
         let mut failures = Vec::new();
         for (run, delivery) in runs.iter().zip(deliveries) {
             let failed = self.acknowledge(run, delivery.acknowledged, sent);
@@ -323,7 +324,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Settles the first messages of a run. Returns the next one, whose lane is still taken.
+    /// Acknowledges the first `count` messages. Returns the next, if any; its lane then stays in flight.
     fn acknowledge<'r>(
         &mut self,
         run: &'r Run,
@@ -346,7 +347,7 @@ impl<'a> Worker<'a> {
         run.get(count)
     }
 
-    /// Requeues or parks a taken lane whose first `count` messages failed together.
+    /// Requeues or parks an aggregate whose first `count` messages failed together.
     fn fail(&mut self, message: &Message, count: usize, sent: Counts, failure: (Failure, &str)) {
         self.metrics.failed.increment(1);
         let (stream, reason, now) = (&message.stream, failure.1, Instant::now());
@@ -378,8 +379,8 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Parks a taken lane's aggregate, provisionally if `probe_at` is set. At the parking limit the lane stays, and a
-    /// final verdict pauses the subscription.
+    /// Parks the message's aggregate, provisionally if `probe_at` is set. At `MAX_PARKED`, retries later instead, and
+    /// pauses the subscription unless provisional.
     fn park(&mut self, message: &Message, reason: &str, probe_at: Option<Instant>) {
         let (subscription, shard, stream) = (&self.deps.name, self.deps.shard, &message.stream);
         let attempts = self.window.attempts(stream).copied().unwrap_or_default();

@@ -21,27 +21,27 @@ pub(super) struct Cursor {
     pub(super) ahead: BTreeMap<u64, (StreamName, Ahead)>,
 }
 
-/// Turns the cursors of one subscription into those of the new shards.
+/// Translates one subscription's cursors to the new shards.
 #[derive(Debug)]
 pub(super) struct Resharding {
     old: Vec<Cursor>,
     new: Vec<Cursor>,
     /// Whether each new shard has an undelivered event, which pins its checkpoint.
     owes: Vec<bool>,
-    /// The groups with an undelivered event, by new shard. With boundaries, a group may span old shards, so its later
-    /// events may already be delivered. Those are delivered again.
+    /// `(new shard, hash group)` pairs with an undelivered event. With boundaries, a group may span old shards, so its
+    /// later events may be delivered twice.
     owing_groups: BTreeSet<(usize, u64)>,
 }
 
 impl Resharding {
     /// `old` has a cursor for each old shard.
     pub(super) fn new(mut old: Vec<Cursor>, new_shards: u32) -> Self {
-        // A group's aggregates should share their old shard, and their group from any earlier resharding.
+        // Choose a modulus that separates both the old shards and any earlier resharding's hash groups.
         let mut groups = old.len() as u64;
         for cursor in &mut old {
             match least_common_multiple(groups, cursor.delivered.groups.max(1)) {
                 Some(finer) => groups = finer,
-                // This costs only duplicates.
+                // On overflow, forget what was delivered; this only causes duplicates.
                 None => cursor.delivered = Delivered::default(),
             }
         }
@@ -92,7 +92,7 @@ impl Resharding {
         }
     }
 
-    /// By new shard.
+    /// Each new shard's cursor.
     pub(super) fn finish(self) -> Vec<Cursor> {
         self.new
     }
@@ -113,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    /// The shard and position of each record, which is a hash and an event count.
+    /// The shard and position of each `(hash, event count)` record.
     fn place(records: &[(u64, u32)], shards: u32) -> Vec<(u32, u64)> {
         let mut next = vec![1; shards as usize];
         let place = |(hash, events): &(u64, u32)| {

@@ -15,16 +15,16 @@ use super::{CarryoverError, OldShard, replacement, stores};
 use crate::model::{Ahead, DEFINITION, Definition, PARKED, Parked, REGISTRY_SHARD, key};
 use crate::store::{Changes, Content, READ_RECORDS, StoreError, encode, generation_of, stream_of};
 
-/// Where a position of an old shard lies in a new one.
+/// A source position, translated to a standby shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Location {
-    /// The events up to the old position lie at or before this one, and all others after it.
+    /// Events up to the source position are at or before this position; later events are after it.
     pub position: u64,
     /// Whether the event at the old position is in this shard, at `position`.
     pub is_exact: bool,
 }
 
-/// A new shard's copy of an old shard's store.
+/// A standby shard's copy of its source shard's subscription store.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Mirror {
     /// 0 if nothing is stored.
@@ -33,13 +33,13 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// The generation that an old shard's stream holds, and the stream that mirrors it in a new shard.
+    /// Returns a source stream's store generation, and its name in standby shard `shard`.
     pub fn stream(old: &StreamName, shard: ShardId, shards: u32) -> Option<(u64, StreamName)> {
         let generation = generation_of(old)?;
         Some((generation, stream_of(generation, shard, shards)))
     }
 
-    /// Reads one generation. It blocks on the disk.
+    /// Reads one generation of the store. Blocking.
     pub fn read(
         journal: &dyn Journal,
         shard: ShardId,
@@ -64,8 +64,7 @@ impl Mirror {
         }
     }
 
-    /// Clears the reasons in the dead letters of erased aggregates. A purge that is under way would miss them in a
-    /// later generation.
+    /// Clears the reasons in erased aggregates' dead letters. A running purge would miss them once rewritten.
     pub fn redact(
         &mut self,
         is_erased: &dyn Fn(&StreamName) -> bool,
@@ -84,18 +83,18 @@ impl Mirror {
     }
 }
 
-/// Turns the mirrors of all new shards into their own stores.
+/// Turns each shard's `Mirror` into its own subscription store at promotion.
 #[derive(Debug)]
 pub struct Handover {
     definitions: BTreeMap<String, Definition>,
-    /// By subscription and new shard, with old positions.
+    /// Indexed by subscription, then standby shard. Holds source positions.
     cursors: Vec<Vec<Cursor>>,
     /// The mirrored generation of each new shard.
     generations: Vec<u64>,
 }
 
 impl Handover {
-    /// `mirrors` is by new shard.
+    /// `mirrors` is indexed by standby shard.
     pub fn new(mirrors: Vec<Mirror>, old_shards: u32) -> Result<Self, CarryoverError> {
         let definitions: BTreeMap<String, Definition> = match mirrors.get(REGISTRY_SHARD as usize) {
             Some(registry) => registry.content.all(DEFINITION)?,
@@ -104,7 +103,7 @@ impl Handover {
         let generations = mirrors.iter().map(|it| it.generation).collect();
         let mut cursors: Vec<Vec<Cursor>> = vec![Vec::new(); definitions.len()];
         for (shard, mirror) in (0_u32..).zip(mirrors) {
-            // The locations tell which events are missing.
+            // Assume all events exist; `translate` handles missing ones.
             let old = OldShard {
                 head: u64::MAX,
                 content: mirror.content,
@@ -121,7 +120,7 @@ impl Handover {
         })
     }
 
-    /// The old positions whose locations in a new shard are needed.
+    /// The source positions that `finish` needs translated for this shard.
     pub fn positions(&self, shard: ShardId) -> BTreeSet<u64> {
         let mut positions = BTreeSet::new();
         for cursor in self.cursors.iter().filter_map(|it| it.get(shard as usize)) {
@@ -165,7 +164,8 @@ impl Handover {
     }
 }
 
-/// Drops the dead letters and acknowledgements of events that are in another shard, or lost.
+/// Translates the cursor's positions. Drops dead letters and acknowledgements whose events are lost or in another
+/// shard.
 fn translate(cursor: &mut Cursor, shard: ShardId, locations: &BTreeMap<u64, Location>) {
     let locate = |old: u64| locations.get(&old).copied().unwrap_or_default();
     cursor.checkpoint = locate(cursor.checkpoint).position;

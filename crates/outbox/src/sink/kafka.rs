@@ -26,7 +26,7 @@ use super::connection::Connection;
 use super::{Delivery, DeliveryError, SetupError, Sink, SinkLimits, within};
 use crate::message::{Message, Run};
 
-/// After this time the metadata is read again, as Java's client does.
+/// The metadata refresh interval, as in the Java client.
 const METADATA_MAX_AGE: Duration = Duration::from_secs(300);
 /// Minimum time between metadata refreshes after failures.
 const METADATA_MIN_AGE: Duration = Duration::from_millis(500);
@@ -47,7 +47,7 @@ pub(super) struct Kafka {
 struct Metadata {
     /// The broker that supplied this metadata.
     source: Address,
-    /// By partition.
+    /// Indexed by partition.
     leaders: Vec<Option<Address>>,
     read: Instant,
     has_failed: AtomicBool,
@@ -64,7 +64,7 @@ impl Metadata {
 #[derive(Debug, Default)]
 struct Link {
     broker: Option<Broker>,
-    /// A request sent earlier may time out yet still be stored.
+    /// Send nothing before this: a throttled request may time out yet still be stored.
     throttled_until: Option<Instant>,
 }
 
@@ -161,7 +161,7 @@ impl Kafka {
         Ok(produced.errors)
     }
 
-    /// Sends a run record by record, up to the first failure.
+    /// Sends messages individually, stopping at the first failure.
     async fn produce_singly(&self, metadata: &Metadata, partition: usize, run: &Run) -> Delivery {
         let mut delivery = Delivery::of(0, Ok(()));
         for message in run {

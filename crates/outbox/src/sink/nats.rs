@@ -35,7 +35,7 @@ pub(super) struct Nats {
     settings: SinkSettings,
     /// The password, the token or the `.creds`.
     secret: Option<SecretFile>,
-    /// What follows the event's id in `Nats-Msg-Id`.
+    /// Appended to the event's id in `Nats-Msg-Id`.
     id_suffix: String,
     connection: Connection<Connected>,
 }
@@ -61,7 +61,7 @@ enum Health {
 }
 
 impl Health {
-    /// Returns whether it changed.
+    /// Returns whether the state changed.
     fn update(&mut self, event: Event) -> bool {
         let next = match event {
             Event::Connected => Self::Up,
@@ -207,7 +207,7 @@ impl Sink for Nats {
     }
 }
 
-/// As a token, a `.creds` file would send its private key to the server.
+/// Rejects a `.creds` file: used as a token, it would send its private key to the server.
 fn token(text: &str) -> Result<String, Expected> {
     let expected = "a token; name a `.creds` file in `credentials_file`";
     match creds(text) {

@@ -22,7 +22,7 @@ use super::sender::{Sender, retry_after};
 use super::{Delivery, DeliveryError, SetupError, Sink, SinkLimits, within};
 use crate::message::{MEDIA_TYPE, Message, Run};
 
-/// A response body is read for the reason of a failure, and so that the connection can be reused.
+/// Response bodies are read for failure reasons and connection reuse, up to this size.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const RESPONSE_BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -86,7 +86,7 @@ impl Webhook {
         request.body(Full::new(message.body.clone()))
     }
 
-    /// Once there is a connection, a missing answer may be the message's fault.
+    /// Failures after connecting count as `Failed`, since the message may be the cause.
     async fn send(
         &self,
         mut request: Request<Full<Bytes>>,

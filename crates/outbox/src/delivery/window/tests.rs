@@ -1,8 +1,8 @@
-//! The order of probes.
+//! Tests the order of circuit-breaker probes.
 
 use super::*;
 
-/// The indexes of lanes with these numbers of attempts, in the order in which they are probed.
+/// Creates lanes with these attempt counts, and returns their indexes in probe order.
 fn probed(queue: Queue, counts: &[u32]) -> Vec<u64> {
     let mut window = Window::default();
     for (position, count) in (0_u64..).zip(counts) {

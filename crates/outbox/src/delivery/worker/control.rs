@@ -88,7 +88,8 @@ impl Worker<'_> {
         self.deps.breaker.forget_failing();
         self.failing.take_if(|(failing, _)| *failing == stream);
         if skips {
-            // The letter may be gone before the checkpoint has passed its message.
+            // Record the skip: the dead letter may be removed before the checkpoint passes its
+            // message.
             (self.acknowledged).insert(&stream, parked.position, parked.skip_to);
         }
         self.save().await?;

@@ -1,5 +1,5 @@
-//! Drops what a worker holds of erased aggregates: fetched records, messages, dead letters and failure texts.
-//! Only the message of the erasure itself is still delivered.
+//! Drops erased aggregates' data from a worker: fetched records, messages, dead letters and errors. Only the
+//! erasure's own message is still delivered.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! The two requests that a producer makes of a Kafka broker.
 //!
-//! They use rskafka's protocol layer, not its client: the client sends a batch again whenever the response
-//! names a throttle time, although the broker has stored it.
+//! These use rskafka's protocol layer, because its client resends already stored batches whenever a
+//! response has a throttle time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug, Display};
@@ -217,7 +217,7 @@ impl Broker {
 }
 
 fn record_batch(messages: &[&Message]) -> RecordBatch {
-    // With the event's own time, retention could delete an old event as soon as it is stored.
+    // Use the current time: with an old event's own time, retention could delete it immediately.
     let now_ms = Timestamp::now().as_millisecond();
     let records = (0..).zip(messages).map(|(offset, it)| record(offset, it));
     RecordBatch {

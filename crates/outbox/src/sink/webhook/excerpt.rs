@@ -6,12 +6,12 @@ use std::cmp::Reverse;
 
 use http::{HeaderValue, Uri};
 
-/// With the status before it, this fits a dead letter's reason.
+/// Leaves room for the HTTP status in a dead letter's reason.
 const MAX_CHARS: usize = 200;
 const MASK: &str = "***";
 /// Masking a shorter text, such as the path `/` or the value `1`, would only garble the answer.
 const MIN_SECRET_BYTES: usize = 4;
-/// A shorter part of a path or query is taken for a word, not a token.
+/// Shorter path or query parts are assumed not to be secrets.
 const MIN_URL_TOKEN_BYTES: usize = 12;
 
 /// The parts of a request that may be secret.
