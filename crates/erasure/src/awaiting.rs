@@ -1,4 +1,4 @@
-//! Reads the erased streams of a shard that no purge record lists, a page at a time.
+//! Pages through a shard's erased streams that are not yet in a purge record.
 
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::Failure;
@@ -8,7 +8,7 @@ use phalanx_journal::{EffectRange, ErasedStream, Journal};
 /// Small enough that a page's names fit into one peer message.
 const PAGE_STREAMS: usize = 1024;
 
-/// One pass over those streams, in the order of their names.
+/// Iterates over streams awaiting a purge, in name order.
 #[derive(Debug)]
 pub(super) struct Awaiting<'a> {
     journal: &'a Journal,
@@ -39,7 +39,7 @@ impl<'a> Awaiting<'a> {
     }
 }
 
-/// Whether an effect of the stream is pending or parked. An erased stream gets no new one.
+/// Whether the stream has pending or parked effects. Erased streams get no new effects.
 pub(super) async fn has_effects(
     journal: &Journal,
     shard: ShardId,

@@ -20,11 +20,11 @@ use super::client::left;
 use super::leftovers::pages::{HeldClaim, OrphanedClaim};
 use super::protocol::Call;
 
-/// A batch reads no further page once it has found this many claims.
+/// A batch stops paging after finding this many claims.
 const BATCH_CLAIMS: usize = 256;
 const CONCURRENT_RELEASES: usize = 64;
 
-/// A place in the walk through all claims. The default is its start.
+/// A cursor over all claims. Defaults to the start.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ClaimCursor {
     shard: ShardId,
@@ -63,7 +63,7 @@ pub struct ReleaseBatch {
     pub next: Option<ClaimCursor>,
 }
 
-/// Releases the next batch of claims that erased aggregates hold. It starts no page after half of `within`.
+/// Releases the next batch of erased aggregates' claims. Stops paging after half of `within`.
 ///
 /// # Errors
 /// When a shard's leader cannot be reached or cannot store a release; other claims may have been released. Also
@@ -125,7 +125,7 @@ async fn next_page(
     Ok(try_join_all(calls).await?.concat())
 }
 
-/// The tombstone is the release's cause, so a restore that undoes the erasure or lacks it drops the release too.
+/// Names the tombstone as the release's cause, so a restore without the erasure drops the release too.
 async fn release(
     router: &Router,
     orphan: &OrphanedClaim,

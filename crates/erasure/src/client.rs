@@ -67,7 +67,7 @@ pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure
 pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Failure> {
     let deadline = Instant::now() + within;
     router.require_format(3, "this").await?;
-    // A hung member costs one timeout per group of shards.
+    // Split the time: a hung member costs one timeout per `CONCURRENT_SHARDS` shards.
     let groups = router.shards().div_ceil(CONCURRENT_SHARDS as u32).max(1);
     let timeout = ANSWER_TIMEOUT.min(left(deadline) / 2 / groups);
     let shards = gather(router, |reply| Call::Progress(timeout, reply), deadline).await?;
@@ -85,7 +85,7 @@ pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Fai
     Ok(total)
 }
 
-/// Whether all purge records of all shards are known to be carried out.
+/// Whether every shard's recorded purges are confirmed complete.
 pub async fn is_purged(router: &Router, within: Duration) -> bool {
     let deadline = Instant::now() + within;
     let check = |reply| Call::Check {

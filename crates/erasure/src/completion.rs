@@ -1,4 +1,4 @@
-//! Finds out which members, and whether the backup, may still hold what a shard's purge records remove.
+//! Checks whether any member or the backup may still hold a shard's purged data.
 //!
 //! Invariant: a member that has no log yet counts as purged only if it is outside the shard's Raft group after all
 //! have replied. Otherwise, entries from before the purge may be in flight to it.
@@ -18,8 +18,8 @@ use super::service::Service;
 /// The timeout for querying a member or the backup.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What the purge records up to `position` wait for. Runs on the shard's leader. The query also makes members
-/// clean up discarded replicas, which see no purge record.
+/// Lists what blocks the purges up to `position`. Runs on the shard's leader. Also makes members clean up
+/// discarded replicas, which never see a purge record.
 pub(super) async fn obstacles(
     service: &Service,
     shard: ShardId,
@@ -104,7 +104,7 @@ async fn backup_obstacles(
     };
     let behind = (purged.through < position).then_some(Obstacle::Backup);
     let timelines = purged.other_timelines.into_iter().map(Obstacle::Timeline);
-    // An older member could not decode the variant.
+    // Older members cannot decode `Obstacle::Standby`.
     let standby = |timeline| match service.router.accepts_format_now(5) {
         true => Obstacle::Standby(timeline),
         false => Obstacle::Backup,
@@ -117,7 +117,7 @@ async fn backup_obstacles(
         .collect()
 }
 
-/// This member's answer.
+/// This member's purge state.
 pub(super) async fn own_state(
     service: &Service,
     shard: ShardId,
@@ -129,7 +129,7 @@ pub(super) async fn own_state(
         return MemberState::OtherBackup;
     }
     let position = question.position;
-    // Read `has_log` first: a log that begins in between must not count as purged.
+    // Read `has_log` first: a log created during this check must not count as purged.
     let has_log = !matches!(service.journal.log_bounds(shard), Ok(None));
     let is_purged = service.journal.has_purged(shard, position)
         && are_views_purged(service, shard, position).await;

@@ -29,7 +29,7 @@ pub struct Leftovers {
     pub refused: BTreeSet<StreamName>,
     /// Erased aggregates that hold a claim, and have no effect left that could release it.
     pub claim_holders: BTreeSet<StreamName>,
-    /// The types of which an aggregate has been erased.
+    /// Types with at least one erased aggregate.
     erased_types: BTreeSet<String>,
 }
 
@@ -43,7 +43,7 @@ struct Progress {
     paused: Option<(Instant, Pass)>,
 }
 
-/// A walk through all logs, and then all claims.
+/// One scan of all logs, then all claims.
 #[derive(Debug, Default)]
 struct Pass {
     log_shard: ShardId,
@@ -126,7 +126,7 @@ impl Pass {
             router.ask(shard, |reply| Call::OfErased(held, reply), left(deadline))
         });
         let suspects = try_join_all(calls).await?.concat();
-        // An erasure's release may have arrived since the page was read.
+        // Recheck: a claim may have been released since the page was read.
         let call = |reply| Call::StillHeld(suspects, reply);
         let held = router.ask(self.claim_shard, call, left(deadline)).await?;
         self.found

@@ -76,7 +76,7 @@ pub enum Obstacle {
     Node(NodeId),
     /// The backup may still hold data, or cannot be reached.
     Backup,
-    /// The backup has the folder of this other timeline, which only an operator deletes.
+    /// The backup still holds this other timeline, which only an operator can delete.
     Timeline(u64),
     /// The standby with this timeline has not confirmed the purge. From data format 5 on.
     Standby(u64),
@@ -100,11 +100,10 @@ impl fmt::Display for Obstacle {
 pub struct Progress {
     /// Erased aggregates that wait for the next purge.
     pub erased: u64,
-    /// Aggregates of the running purge that no purge record lists yet.
+    /// Aggregates in the running purge, not yet in a purge record.
     pub due: u64,
-    /// Aggregates of the running purge whose effects have not settled. They are not part of `due`.
+    /// Aggregates in the running purge with unfinished effects. Not counted in `due`.
     pub blocked: u64,
-    /// The number of shards.
     pub shards: u32,
     /// Shards in which no purge is running.
     pub shards_purged: u32,

@@ -1,6 +1,7 @@
 //! Writes the purge records of a shard.
 //!
-//! Invariant: an aggregate is listed only after its effects have settled, and not before its schedules.
+//! Invariant: an aggregate enters a purge record only after its effects finish, and never before its
+//! scheduled commands.
 
 use phalanx_actors::format::erasure::MAX_PURGE_STREAMS;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
@@ -18,7 +19,7 @@ use super::service::Service;
 pub(super) struct Listing<'a> {
     service: &'a Service,
     leadership: &'a Leadership,
-    /// The purge records of other shards that list schedules of these streams.
+    /// Other shards' purge records that cover these streams' scheduled commands.
     dependencies: Vec<Position>,
     streams: Vec<StreamName>,
     /// The number of streams written so far.
@@ -40,7 +41,7 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// Adds all erased schedules. Their effects go to an erased target, and are dropped with them.
+    /// Adds all erased schedules without waiting for their effects, whose targets are erased too.
     pub(super) async fn add_schedules(&mut self) -> Result<(), Failure> {
         self.leadership.barrier().await?;
         let mut awaiting = Awaiting::new(&self.service.journal, self.leadership.shard());
@@ -54,7 +55,7 @@ impl<'a> Listing<'a> {
         Ok(())
     }
 
-    /// Adds the aggregates of a purge. Returns the number of those that still wait for their effects.
+    /// Adds the purge's aggregates. Returns how many were skipped for unfinished effects.
     pub(super) async fn add_aggregates(&mut self, request: &RequestState) -> Result<u64, Failure> {
         let (service, shard) = (self.service, self.leadership.shard());
         let (mut awaiting, mut blocked) = (Awaiting::new(&service.journal, shard), 0);

@@ -15,10 +15,10 @@ pub(super) const CONCURRENT_SHARDS: usize = 16;
 /// A request to a shard's leader.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
-    /// Start a purge. The answer is the number of aggregates that no purge record lists.
+    /// Starts a purge. Returns how many aggregates were awaiting one.
     Request(Reply<u64>),
     Locate(StreamName, Reply<Located>),
-    /// The answer lists the [`Obstacle`]s of the purge records up to `position`. Each member has `timeout`.
+    /// Lists the [`Obstacle`]s to purges up to `position`. `timeout` applies per member.
     Check {
         position: u64,
         timeout: Duration,
@@ -26,14 +26,14 @@ pub enum Call {
     },
     /// Carries the timeout for each member.
     Progress(Duration, Reply<ShardProgress>),
-    /// Erase and list the format 2 schedules of these targets. `age` is how long the caller has known of its
-    /// purge. Replies with the position of a purge record that covers them, if any may exist.
+    /// Erases and purges these targets' format 2 schedules. `age` is how long the caller has known of its purge.
+    /// Returns the covering purge record's position, if such schedules may exist.
     PurgeSchedules {
         targets: Vec<StreamName>,
         age: Duration,
         reply: Reply<Option<u64>>,
     },
-    // The search for leftovers. A leader of release 0.3.0 fails to decode these calls.
+    // This and the next three calls serve `LeftoverSearch`. Release 0.3.0 cannot decode them.
     Summarize(LogSummary, Reply<LogSummary>),
     Claims(Option<StreamName>, Reply<ClaimPage>),
     OfErased(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
@@ -47,13 +47,13 @@ impl ServiceCall for Call {
     type Codec = Bincode;
 }
 
-/// Where the purge of an aggregate stands in the log.
+/// An aggregate's purge state, according to the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Located {
     NotErased,
-    /// No purge record lists it, for these reasons.
+    /// Not yet in a purge record, for these reasons.
     Unlisted(Vec<Obstacle>),
-    /// The purge record that lists it, and those of its schedules in other shards.
+    /// The aggregate's purge record, plus other shards' records for its schedules.
     Listed(Vec<Position>),
 }
 
@@ -71,7 +71,7 @@ pub struct ShardProgress {
 pub(super) struct Question {
     /// Covers the purge records up to this position.
     pub(super) position: u64,
-    /// The store that the leader purges.
+    /// The backup that the leader purges.
     pub(super) backup_url: Option<String>,
     pub(super) reply: Reply<MemberState>,
 }
@@ -86,11 +86,11 @@ impl ServiceCall for Question {
 pub(super) enum MemberState {
     /// The member may still hold the erased data.
     Unpurged,
-    /// Its replica and its views are purged.
+    /// The member's replica and views are purged.
     Purged,
     /// The member has neither the data nor the shard's log.
     NoReplica,
-    /// It has a backup that the leader does not purge.
+    /// The member has a backup that the leader does not purge.
     OtherBackup,
 }
 

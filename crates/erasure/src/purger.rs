@@ -24,9 +24,9 @@ use super::request::{self, RequestCommand, RequestState};
 use super::service::{COMMAND_TIMEOUT, Service};
 use super::{client, schedules};
 
-/// Between two attempts to list aggregates whose effects had not settled.
+/// Backoff while aggregates wait for their effects to finish.
 const LISTING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
-/// Between two polls of the members and the backup.
+/// Backoff for polling the members and the backup.
 const CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Paces the retries of one step.
@@ -58,7 +58,7 @@ impl Attempts {
 struct Run {
     request: RequestState,
     known_since: Instant,
-    /// See [`schedules::erase_all`]; `None` until that is done.
+    /// The result of [`schedules::erase_all`], once it has run.
     dependencies: Option<Vec<Position>>,
     is_listed: bool,
     listings: Attempts,
@@ -70,9 +70,9 @@ struct Run {
 #[derive(Debug, Clone, Copy)]
 enum Oldest {
     Unknown,
-    /// None was found among this many unlisted streams.
+    /// None found among this many streams awaiting a purge.
     NoneAmong(u64),
-    /// Its time, in microseconds since the Unix epoch.
+    /// The erasure time, in Unix microseconds.
     At(i64),
 }
 
@@ -137,7 +137,7 @@ pub(super) async fn run(service: &Service, leadership: &Leadership) {
 }
 
 impl Purger<'_> {
-    /// A running purge has unlisted streams or a purge record, so its request need not be read otherwise.
+    /// Need not load the request: a running purge always has awaiting streams or a purge record.
     fn is_idle(&self) -> bool {
         let journal = &self.service.journal;
         journal.purge_progress(self.shard).awaiting == 0
@@ -191,7 +191,7 @@ impl Purger<'_> {
             request::send(service, shard, RequestCommand::End { through }).await?;
             crash_point!("erasure::ended");
             phalanx_base::info!(shard, "the purge is complete");
-            // The same state may be requested again before the next step.
+            // Reset now: `read_request` would not notice an identical new request.
             self.run = Run::new(self.run.request);
         }
         Ok(())

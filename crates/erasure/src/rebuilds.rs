@@ -18,7 +18,7 @@ use super::{Obstacle, ViewStores};
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// By view, the members among `waiting_for` that must still rebuild it. Those that do not answer are left out.
+/// For each view, the members in `waiting_for` that must still rebuild it. Omits unresponsive members.
 pub async fn views_to_rebuild(
     router: &Router,
     waiting_for: &[Obstacle],

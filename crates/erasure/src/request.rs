@@ -1,7 +1,8 @@
 //! A shard's running purge, as a hidden aggregate in that shard. Format 3.
 //!
-//! It lets the next leader resume a requested purge, and defines which erasures are part of it. The
-//! status does not rely on it: a member may come back with old data after a purge has ended.
+//! This aggregate lets the next leader resume a requested purge, and defines which erasures are
+//! part of it. The status does not rely on it: a member may come back with old data after a purge
+//! has ended.
 
 use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
@@ -37,7 +38,8 @@ impl RequestState {
         self.since_us.is_some()
     }
 
-    /// Whether a stream is part of the running purge. Only a purge erases a schedule.
+    /// Whether a stream is part of the running purge. Erased schedules always are, since only
+    /// purges erase them.
     pub(super) fn includes(&self, erased: &ErasedStream) -> bool {
         let is_schedule = erased.stream.aggregate_type() == SCHEDULE_TYPE;
         self.is_running() && (erased.position <= self.through || is_schedule)

@@ -1,8 +1,8 @@
 //! Erases the schedules of erased aggregates, which hold the bodies of commands and their outcomes.
 //!
-//! A format 3 schedule is in its target's shard, and is found by id prefix. A format 2 schedule may be in any
-//! shard, and a boundary separates a target from its schedules, so every leader is called. Leaders with such
-//! schedules return their purge record, on which the target's record depends.
+//! A format 3 schedule is found by id prefix, normally in its target's shard. Format 2 schedules and boundaries break
+//! that placement, so every leader is called. Leaders with such schedules return their purge record, on which the
+//! target's record depends.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -81,8 +81,8 @@ impl Scan {
     }
 }
 
-/// Erases the schedules of the aggregates in a purge, of which this leader has known since `since`. Returns the
-/// purge records of other shards that list some of them.
+/// Erases the purged aggregates' schedules, and returns other shards' purge records for them. `since` is when this
+/// leader learned of the purge.
 pub(super) async fn erase_all(
     service: &Service,
     leadership: &Leadership,
@@ -131,7 +131,8 @@ pub(super) async fn purge_foreign(
     let (shard, requested) = (leadership.shard(), Instant::now().checked_sub(age));
     let mut schedules = {
         let mut kept = service.scan(shard)?.lock().await;
-        // Drop a scan older than the purge: a node that has not seen the format gate open still creates such schedules.
+        // Drop a scan older than the purge: a node unaware of the format upgrade may have created more format 2
+        // schedules.
         kept.take_if(|scan| Some(scan.began) < requested);
         let scan = kept.get_or_insert_with(Scan::new);
         service.has_scans.notify_one();

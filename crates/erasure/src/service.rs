@@ -36,7 +36,6 @@ use super::{Obstacle, ViewStores, completion, purger};
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The erasure service's dependencies.
 #[derive(Debug)]
 pub struct ErasureDeps {
     pub router: Router,
@@ -48,7 +47,7 @@ pub struct ErasureDeps {
     pub purge_memory: Option<PurgeMemory>,
 }
 
-/// Drops what the node holds only in memory. It is called whenever the node confirms a shard's purge at a position.
+/// Drops erased data held only in memory. Called whenever the node confirms a shard's purge.
 pub struct PurgeMemory(pub Box<dyn Fn(ShardId, u64) + Send + Sync>);
 
 impl std::fmt::Debug for PurgeMemory {
@@ -57,7 +56,7 @@ impl std::fmt::Debug for PurgeMemory {
     }
 }
 
-/// What all shards' purgers share.
+/// State shared by all shards' purgers.
 #[derive(Debug)]
 pub(super) struct Service {
     pub(super) router: Router,
@@ -70,7 +69,7 @@ pub(super) struct Service {
     pub(super) interval_us: i64,
     /// Each purger has a clone, so that they wake together.
     pub(super) ticks: AlignedInterval,
-    /// The router holds it only weakly.
+    /// Keeps the service alive: the router's reference is weak.
     rebuilds: Option<Arc<Rebuilds>>,
     scans: Vec<Mutex<Option<Scan>>>,
     /// Notified when a scan is cached.
@@ -123,7 +122,7 @@ impl Service {
         (self.scans.get(index)).ok_or_else(|| internal("there is no such shard"))
     }
 
-    /// Frees the memory of the scans that are no longer in use.
+    /// Frees unused schedule scans.
     async fn expire_scans(self: Arc<Self>) {
         loop {
             self.has_scans.notified().await;
@@ -168,7 +167,7 @@ impl Service {
         }
     }
 
-    /// Stores nothing in a shard that has nothing to purge.
+    /// Starts a purge if needed. Returns how many aggregates await one.
     async fn request(&self, shard: ShardId) -> Result<u64, Failure> {
         let mut awaiting = Awaiting::new(&self.journal, shard);
         let (mut newest, mut aggregates) = (None, 0);
@@ -218,7 +217,7 @@ impl Service {
         }))
     }
 
-    /// The purge records are checked last, so that a stream which is listed meanwhile is not missed.
+    /// Checks purge records last, so a stream added to one meanwhile is not missed.
     async fn progress(&self, shard: ShardId, timeout: Duration) -> Result<ShardProgress, Failure> {
         let request = request::load(self, shard).await?;
         let mut progress = ShardProgress::default();

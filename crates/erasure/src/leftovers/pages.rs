@@ -1,4 +1,4 @@
-//! What a shard's leader reads for a search of leftovers. The types travel in bincode: never reorder their fields.
+//! A shard leader's paged reads for `LeftoverSearch`. The types are sent in bincode: never reorder their fields.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::awaiting::has_effects;
 
-/// The most refusals that are remembered of a shard, and the number of claim holders at which a search ends.
+/// Limits the refused erasures remembered per shard. A search also stops at this many claim holders.
 pub(super) const MAX_NAMED: usize = 20;
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_CLAIMS: usize = 256;
@@ -57,7 +57,6 @@ pub struct ClaimPage {
     pub(crate) next: Option<StreamName>,
 }
 
-/// Reads one shard.
 pub(crate) struct Pages<'a> {
     pub(crate) journal: &'a Journal,
     pub(crate) shard: ShardId,
@@ -110,14 +109,14 @@ impl Pages<'_> {
         Ok(ClaimPage { held, next })
     }
 
-    /// Keeps the claims whose owners, all in this shard, are erased and have no pending effects.
+    /// Filters for claims whose owners are erased and have no pending effects. Owners must be in this shard.
     pub(crate) async fn of_erased(&self, all: Vec<HeldClaim>) -> Result<Vec<HeldClaim>, Failure> {
         let orphans = self.orphaned(all).await?;
         let settled = orphans.into_iter().filter(|it| !it.has_effects);
         Ok(settled.map(|it| it.held).collect())
     }
 
-    /// Keeps the claims whose owners, all in this shard, are erased.
+    /// Filters for claims whose owners are erased. Owners must be in this shard.
     pub(crate) async fn orphaned(
         &self,
         all: Vec<HeldClaim>,
