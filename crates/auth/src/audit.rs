@@ -1,8 +1,7 @@
 //! The audit trail of operator actions, kept in the hidden aggregate type `_audit`.
 //!
-//! The trail is cut into streams `_audit/0`, `_audit/1`, ... of [`SEGMENT_ENTRIES`] each, because a
-//! new leader folds a stream from its start. A segment is begun only when the one before is full, so
-//! an entry's number says where it is.
+//! The trail is split into streams `_audit/0`, `_audit/1`, ... of [`SEGMENT_ENTRIES`] each, to bound
+//! a new leader's replay. Segments are filled in order, so an entry's number determines its stream.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -8,7 +8,7 @@ use super::Authenticator;
 use super::caller::{Caller, Credential};
 use super::pattern::Claims;
 
-/// The names of roles, and the token's own claims. It is stored as JSON: never rename its fields.
+/// Role names and token claims. Stored as JSON: never rename its fields.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Authority {
     roles: Vec<String>,
@@ -29,7 +29,7 @@ impl Caller {
         }
     }
 
-    /// Whether all of its roles may schedule.
+    /// Whether all the caller's roles may schedule commands.
     pub fn may_schedule_freely(&self) -> bool {
         self.roles.iter().all(|role| role.may_schedule)
     }
@@ -52,7 +52,7 @@ impl Authenticator {
         caller.ok().map(Arc::new)
     }
 
-    /// The callers of a principal's API tokens.
+    /// One `Caller` per API token of this principal.
     pub fn token_callers(&self, principal: &str) -> Vec<Arc<Caller>> {
         let snapshot = self.snapshot();
         let callers = snapshot.tokens.values();

@@ -93,16 +93,16 @@ pub struct Caller {
     claims: Claims,
     binding: Arc<Binding>,
     view_claims: Vec<ViewClaim>,
-    /// The token's own caller, if this one is derived from it.
+    /// The token's original `Caller`, if this one came from `with_claim`.
     token: Option<Weak<Self>>,
-    /// For each view claim, the derived caller with the newest reading.
+    /// Per view claim, a derived `Caller` with the newest cached values.
     derived: Mutex<BTreeMap<String, Arc<Self>>>,
     is_personal: bool,
-    /// Built at the first read of a state.
+    /// Built on the first aggregate state read.
     pub(super) identity: OnceLock<Arc<Identity>>,
     pub(super) expires: Option<Timestamp>,
     pub(super) credential: Credential,
-    /// The issuer's roles claim, if the token lacks it. It explains a 403.
+    /// The name of the roles claim, if the token lacks it. Explains a 403.
     pub missing_roles_claim: Option<String>,
     usage: Arc<Usage>,
 }
@@ -181,22 +181,22 @@ impl Caller {
         reason.to_string()
     }
 
-    /// Whether one of its roles has a permission with a placeholder.
+    /// Whether any of the caller's permissions has a placeholder.
     pub(crate) fn is_personal(&self) -> bool {
         self.is_personal
     }
 
-    /// The highest limit of open streams that one of its roles sets.
+    /// The highest open-stream limit among the caller's roles.
     pub(crate) fn max_streams(&self) -> Option<u32> {
         self.roles.iter().filter_map(|role| role.max_streams).max()
     }
 
-    /// Whether one of its roles allows this.
+    /// Whether the caller's roles allow `need`.
     pub fn may(&self, need: Need<'_>) -> bool {
         self.binding.grants.iter().any(|grant| grant.allows(need))
     }
 
-    /// Whether one of its roles allows a command or a transaction with these fields.
+    /// Whether the caller may send a command or transaction with these fields.
     pub fn may_send(&self, need: Need<'_>, fields: &Fields) -> bool {
         let holds = |condition: &Condition<Scope>| {
             let text = fields.get(&condition.name);
@@ -207,30 +207,30 @@ impl Caller {
         alternatives.any(|conditions| conditions.iter().all(holds))
     }
 
-    /// Whether it has the permission `*`.
+    /// Whether the caller has the permission `*`.
     pub fn may_everything(&self) -> bool {
         self.binding.grants.contains(&Grant::Everything)
     }
 
-    /// Whether it may read the state of some aggregate.
+    /// Whether the caller may read at least one aggregate.
     pub fn may_read_any(&self) -> bool {
         let mut grants = self.binding.grants.iter();
         grants.any(|grant| matches!(grant, Grant::Everything | Grant::Read(_)))
     }
 
-    /// Whether it may erase some aggregate.
+    /// Whether the caller may erase at least one aggregate.
     pub fn may_erase_any(&self) -> bool {
         let mut grants = self.binding.grants.iter();
         grants.any(|grant| matches!(grant, Grant::Everything | Grant::Erase(_)))
     }
 
-    /// Whether it may deploy some module.
+    /// Whether the caller may deploy at least one module.
     pub fn may_deploy_any(&self) -> bool {
         let mut grants = self.binding.grants.iter();
         grants.any(|grant| matches!(grant, Grant::Everything | Grant::Deploy(_)))
     }
 
-    /// The fields of a command or a transaction on which its roles have conditions.
+    /// The command or transaction fields that the caller's roles restrict.
     pub fn restricted_fields(&self, need: Need<'_>) -> Vec<&str> {
         let grants = self.binding.grants.iter();
         let alternatives = grants.filter_map(|grant| grant.conditions(need));
@@ -240,7 +240,7 @@ impl Caller {
         names
     }
 
-    /// The aggregates of a type whose history it may read.
+    /// The ids of type `kind` whose history the caller may read.
     pub fn history_ids(&self, kind: &str) -> Scope {
         self.ids(kind, |grant| match grant {
             Grant::History(parts) => Some(parts),
@@ -248,7 +248,7 @@ impl Caller {
         })
     }
 
-    /// The aggregates of a type whose events it may follow.
+    /// The ids of type `kind` whose events the caller may follow.
     pub fn event_ids(&self, kind: &str) -> Scope {
         self.ids(kind, |grant| match grant {
             Grant::Events(parts) => Some(parts),
@@ -269,7 +269,7 @@ impl Caller {
             .collect()
     }
 
-    /// Whether it may list aggregates of a type. A permission for a single id gives no list.
+    /// Whether the caller may list aggregates of a type. A single-id permission is not enough.
     pub fn may_list(&self, kind: &str) -> bool {
         self.grants().any(|grant| match grant {
             Grant::Everything => true,
@@ -304,8 +304,7 @@ impl Caller {
         })
     }
 
-    /// Counts a request against the highest rate limit that one of its roles sets. The error is that
-    /// limit and the time to wait.
+    /// Counts a request against `rate_limit`. The error holds the limit and the time to wait.
     pub fn admit(&self) -> Result<(), (u32, Duration)> {
         let Some(rate) = self.rate_limit() else {
             return Ok(());
@@ -321,13 +320,13 @@ impl Caller {
         }
     }
 
-    /// Refunds the rate-limit charge of a replayed request, and returns whether it did.
+    /// Refunds the rate-limit charge of an idempotent replay, and returns whether it did.
     pub fn refund_replay(&self) -> bool {
         let refund = |rate| self.usage.refund(rate, now_ns());
         self.rate_limit().is_some_and(refund)
     }
 
-    /// The highest rate limit that one of its roles sets.
+    /// The highest rate limit among the caller's roles.
     pub fn rate_limit(&self) -> Option<u32> {
         self.roles.iter().filter_map(|role| role.rate_limit).max()
     }

@@ -1,4 +1,4 @@
-//! The names that permissions can refer to, to warn of misspelt ones and of missing conditions.
+//! The names that permissions can refer to. Used to warn about typos and missing conditions.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -192,7 +192,7 @@ impl Catalog {
         (!is_known).then(|| format!("{what} `{member}` of `{name}`"))
     }
 
-    /// The commands or transactions that a grant names and that have all fields of its conditions.
+    /// The commands or transactions that match a grant and have every field in its conditions.
     fn allowed(&self, grant: &Grant) -> Vec<&Body> {
         let may_be = |part: &Pattern, name: &str| part.constant().is_none_or(|own| own == name);
         let is_named = |body: &Body| match (grant, body.kind) {

@@ -1,8 +1,8 @@
 //! Reads the fields of a command's body for the conditions of a grant.
 //!
 //! Invariant: the command's parser either reads the same value for a field or rejects the body. So only fields in the
-//! command's schema count, because the parser may ignore others. It rejects a field sent under both its name and an
-//! alias.
+//! command's schema count, because the parser may ignore others. The parser rejects a field sent under both its name
+//! and an alias.
 
 use std::fmt;
 
@@ -12,12 +12,12 @@ use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-/// The fields that a body has, each with its text if it is a string, a whole number or a boolean.
+/// A body's fields, with the text of each string, integer or boolean.
 #[derive(Debug)]
 pub struct Fields(Vec<(String, Option<String>)>);
 
 impl Fields {
-    /// `schema` is that of the command. `None` unless the body is a JSON object with each field at most once.
+    /// Parses a body using the command's `schema`. `None` unless it is a JSON object without duplicate fields.
     pub fn read(schema: &Value, body: &[u8]) -> Option<Self> {
         let text = variant::as_utf8(body);
         let mut json = serde_json::Deserializer::from_slice(&text);
@@ -32,7 +32,7 @@ impl Fields {
     }
 }
 
-/// The fields in a command's schema, also if the command wraps a struct.
+/// The fields in a command's schema, even if the command wraps a struct.
 pub(super) fn declared(schema: &Value) -> Option<&Map<String, Value>> {
     let wrapped = || {
         let pointer = schema.get("$ref")?.as_str()?.strip_prefix('#')?;

@@ -1,4 +1,4 @@
-//! What an aggregate type's `present` learns of a caller.
+//! The caller identity passed to an aggregate type's `present`.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::caller::{Caller, Credential};
 use super::policy::Role;
 
 impl Caller {
-    /// Its principal, its roles and its token's claims.
+    /// The caller's principal, roles and token claims.
     pub fn identity(&self) -> Arc<Identity> {
         Arc::clone(
             self.identity
@@ -22,7 +22,7 @@ impl Caller {
         for role in roles {
             identity = identity.role(&role.name);
         }
-        // A claim from a view is read only when a permission needs it, so it would come and go.
+        // Omit view claims: they are loaded on demand, so would appear inconsistently.
         for (name, values) in self.claims() {
             if self.view_claim(name).is_none() {
                 identity = identity.claim(name, values);
@@ -33,7 +33,8 @@ impl Caller {
 }
 
 impl Authenticator {
-    /// [`Caller::identity`] under the current policy. A stream outlasts the loss of a role that adds no permission.
+    /// [`Caller::identity`] under the current policy. It can change during an open stream, which survives losing a
+    /// redundant role.
     pub fn current_identity(&self, caller: &Caller) -> Arc<Identity> {
         let snapshot = self.snapshot();
         match &caller.credential {

@@ -71,7 +71,7 @@ pub enum KeysError {
         expected: &'static str,
     },
     #[error(
-        "the discovery document is that of another issuer, {0:?}; if tokens have that `iss`, make \
+        "the discovery document belongs to another issuer, {0:?}; if tokens have that `iss`, make \
          it the `url`, and put the address of the keys into `jwks_url`"
     )]
     OtherIssuer(String),
@@ -95,7 +95,7 @@ enum FetchState {
     Failed,
 }
 
-/// One `[[auth.issuers]]` block with its present keys.
+/// One `[[auth.issuers]]` block with its current keys.
 #[derive(Debug)]
 pub(super) struct Issuer {
     pub(super) settings: IssuerSettings,
@@ -184,7 +184,7 @@ impl Issuer {
         }
     }
 
-    /// One line for each role of the block that the policy lacks, and each skipped key of its file.
+    /// Warns of this issuer's roles that the policy lacks, and of skipped keys in `jwks_file`.
     pub(super) fn warnings(&self, policy: &Policy) -> Vec<String> {
         let settings = &self.settings;
         let allowed = settings.allowed_roles.iter().flatten();
@@ -286,7 +286,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Stored keys are used only after a failed fetch, because one may have been withdrawn since.
+    /// Loads keys cached on disk. Only used after a failed fetch, since they may have been withdrawn.
     async fn restore(&self, cache: &KeyCache) {
         if self.issuer.keys.read().is_some() {
             return;

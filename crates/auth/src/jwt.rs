@@ -39,7 +39,7 @@ pub(super) async fn verify(token: &str, issuers: &[Issuer]) -> Result<Verified, 
     let name = required(&claims, "iss")?.as_str();
     let name = name.ok_or_else(|| invalid("iss", "a text"))?;
     let mut denial = Denial::Issuer;
-    // One issuer may have several blocks, for several audiences.
+    // An issuer may be configured several times, for different audiences.
     for issuer in issuers.iter().filter(|issuer| issuer.is_named(name)) {
         let refused = match check_audience(&claims, &issuer.settings) {
             Ok(()) => match verify_for(token, issuer).await {
@@ -53,7 +53,7 @@ pub(super) async fn verify(token: &str, issuers: &[Issuer]) -> Result<Verified, 
     Err(denial)
 }
 
-/// Ranks denials, so that the issuer block that came closest to accepting a token gives the reason.
+/// Ranks denials, to report the one closest to accepting the token.
 fn relevance(denial: &Denial) -> u8 {
     match denial {
         Denial::Issuer => 0,
@@ -120,7 +120,8 @@ fn verify_with_known_keys(
 /// Checks the signature and the times.
 fn verified_claims(token: &str, key: &Key, algorithm: Algorithm) -> Result<Value, Denial> {
     let mut validation = Validation::new(algorithm);
-    // The library supports only `aud`, and reports a malformed required claim as missing.
+    // We check these ourselves: the library supports only `aud`, and reports malformed claims as
+    // missing.
     validation.validate_aud = false;
     validation.required_spec_claims.clear();
     validation.validate_nbf = true;
@@ -161,10 +162,11 @@ fn principal(claims: &Value, settings: &IssuerSettings) -> Result<String, Denial
     };
     let principal = format!("{}{subject}", settings.principal_prefix);
     if subject.is_empty() || !is_fit_for_principal(&principal) {
-        let expected = "a text of 1 to 255 bytes, with its prefix, and without control characters";
+        let expected = "a text of 1 to 255 bytes (including the prefix) without control characters";
         return Err(invalid(name, expected));
     }
-    // Anybody can sign up with somebody else's address. Some providers write the flag as text.
+    // Refuse unverified addresses, which anyone can register. Some providers send the flag as a
+    // string.
     let verified = &claims["email_verified"];
     if name == "email" && (verified.as_bool() == Some(false) || verified.as_str() == Some("false"))
     {

@@ -302,8 +302,8 @@ impl Authenticator {
         Some(left.min(EXPIRY_POLL_INTERVAL))
     }
 
-    /// Policy warnings, one per line. Names unknown to this build are not errors, because the policy may be ahead of an
-    /// upgrade.
+    /// Policy warnings, one per line. Names unknown to this binary are not errors, because the policy may be ahead of
+    /// an upgrade.
     pub fn warnings(&self, catalog: &Catalog) -> Vec<String> {
         let snapshot = self.snapshot();
         let policy = &snapshot.policy;
@@ -357,7 +357,7 @@ impl Authenticator {
             ["loaded", "refused"].map(|outcome| counter!(POLICY_LOADS, "outcome" => outcome));
         let mut watch = self.watch.clone();
         self.announce();
-        // A development node warns after each deployment.
+        // `phalanx dev` warns after each deployment instead.
         if self.deployer.is_none() {
             self.warn(&catalog());
         }

@@ -37,7 +37,7 @@ impl<'a> Selector<'a> {
             Grant::Subscription(name) => (Space::Subscriptions, None, name),
             _ => return None,
         };
-        // A bare claim lists ids that its issuer granted deliberately.
+        // Skip a pattern that is just one claim: the issuer granted those ids deliberately.
         let lists_ids = pattern.is_one_claim() && matches!(space, Space::Ids | Space::Column("id"));
         (pattern.has_placeholder() && !lists_ids).then_some(Self {
             space,
@@ -53,8 +53,8 @@ impl<'a> Selector<'a> {
     }
 }
 
-/// The pattern with each view claim replaced by its view's name. Claims of one view are access levels over the same
-/// values.
+/// Replaces each view claim with its view's name, so they compare equal: one view's claims are access levels over
+/// the same values.
 fn with_view_names(policy: &Policy, pattern: &Pattern) -> String {
     policy
         .claims
@@ -67,7 +67,7 @@ fn with_view_names(policy: &Policy, pattern: &Pattern) -> String {
         })
 }
 
-/// One line for each pair of overlapping patterns, with the first permissions that have them.
+/// One warning per pair of overlapping patterns, naming the first permissions that use them.
 pub(super) fn find(policy: &Policy) -> Vec<String> {
     let mut earlier: Vec<(Selector<'_>, String)> = Vec::new();
     let mut found: BTreeMap<[String; 2], String> = BTreeMap::new();

@@ -45,7 +45,7 @@ pub(super) struct Pattern {
 #[derive(Debug, PartialEq, Eq)]
 enum Symbol<'a> {
     Character(char),
-    /// With the character that ends its value.
+    /// A placeholder, and the separator that follows it.
     Placeholder(&'a Piece, Option<char>),
 }
 
@@ -76,7 +76,7 @@ pub(super) enum PatternError {
 
 /// The claims expand a pattern to more values than allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the token's claims give `{pattern}` more than {MAX_VALUES} values")]
+#[error("the token's claims expand `{pattern}` to more than {MAX_VALUES} values")]
 pub struct TooManyValues {
     pattern: String,
 }

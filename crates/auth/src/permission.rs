@@ -96,7 +96,7 @@ pub(super) struct Condition<P = Pattern> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Grant<P = Pattern> {
     Everything,
-    /// With a body that meets all of the conditions.
+    /// Allows a command whose body meets all conditions.
     Command([P; 3], Vec<Condition<P>>),
     /// Conditional like `Command`. Covers every command that the transaction sends.
     Transaction(P, Vec<Condition<P>>),
@@ -320,7 +320,7 @@ impl Grant {
         self.patterns().iter().any(|it| it.names_claim(name))
     }
 
-    /// Patterns are bound independently, so two that use the same list claim may match different elements.
+    /// Each pattern is bound independently, so two uses of one list claim may match different elements.
     pub(super) fn bind(&self, subject: &str, claims: &Claims) -> Result<Grant<Scope>, BindError> {
         self.bind_with(|pattern| pattern.bind(subject, claims))
     }

@@ -95,7 +95,7 @@ pub(super) struct Role {
     pub(super) rate_limit: Option<u32>,
     /// Open streams, for each principal and node.
     pub(super) max_streams: Option<u32>,
-    /// Whether its commands and erasures may have `at` or `delay`.
+    /// Whether the role's commands and erasures may have `at` or `delay`.
     pub(super) may_schedule: bool,
 }
 
@@ -428,7 +428,7 @@ impl Reader<'_> {
         let is = |text: &str| digest(text.as_bytes()) == token.sha256;
         let remedy = "replace it with one from `phalanx token new`";
         if is(EXAMPLE_TOKEN) {
-            let what = "is always refused, because its `sha256` is that of a published example";
+            let what = "is always refused, because its `sha256` matches a published example";
             return self.warn(span, format!("the token of {name:?} {what}; {remedy}"));
         }
         let own = token.roles.iter().chain([name]).map(String::as_str);

@@ -18,7 +18,7 @@ static PROVIDER: CryptoProvider = CryptoProvider {
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-/// Providers are process-wide, so one that the embedding program has chosen stays.
+/// Installs the process-wide provider, unless the embedding application already has one.
 pub(super) fn install() {
     if CryptoProvider::try_get_default().is_none() {
         let _already_installed = PROVIDER.install_default();

@@ -2,7 +2,7 @@
 //!
 //! A ticket is a random key and the id of the node that issued it. That node keeps the token in memory,
 //! encrypted with the key, and forgets the key. A redeemed token is authenticated like any other, so a ticket
-//! ends with its token. Invariant: without the ticket, what a node keeps or sends to a member reveals no token.
+//! never outlives its token. Invariant: a node's stored or forwarded data reveals no token without the ticket.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::policy::{digest, hex};
 use super::usage::{Exhausted, Holder, Permit, Pools, Resource};
 
-/// A ticket. It has no `Debug`, so that it cannot be logged.
+/// Deliberately lacks `Debug`, so it cannot be logged.
 pub struct StreamTicket {
     /// The node that issued it.
     pub node: u64,
@@ -25,9 +25,8 @@ pub struct StreamTicket {
 }
 
 impl StreamTicket {
-    /// What the text of a ticket starts with.
     pub const PREFIX: &'static str = "pst_";
-    /// How long a ticket opens streams.
+    /// How long a ticket is valid.
     pub const LIFETIME: Duration = Duration::from_secs(60);
 
     pub fn generate(node: u64) -> Self {

@@ -1,7 +1,7 @@
-//! Keeps one principal from using up what all callers of a node share.
+//! Stops one principal from exhausting a node's shared resources.
 //!
-//! Slots and rates follow one rule: the more a principal holds, the more must stay free for others. So a busy principal
-//! gets most of an idle node, and one that holds nothing is never refused here.
+//! Concurrency and rate limits follow one rule: the more a principal holds, the more must stay free for others. So a
+//! busy principal gets most of an idle node, and one that holds nothing is never refused here.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use phalanx_base::settings::{Settings, max_waiting_pulls};
 use phalanx_base::util::rate_limit::Bucket;
 
-/// Replays per second that are free under any rate limit: a batch of the largest size.
+/// Idempotent replays per second that are exempt from any rate limit: one maximum-size batch.
 const MIN_FREE_REPLAYS: u32 = 1000;
-/// Unexpired stream tickets of a node.
+/// The limit of unexpired stream tickets per node.
 const MAX_TICKETS: usize = 10_000;
 
-/// What callers share.
+/// A limited resource shared by callers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resource {
     Streams,
@@ -41,7 +41,7 @@ impl Resource {
     }
 }
 
-/// What one principal uses on this node, with all of its tokens.
+/// One principal's usage on this node, across all its tokens.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     requests: Bucket,
@@ -82,15 +82,15 @@ impl Usage {
 pub struct Holder<'a> {
     pub(super) principal: &'a str,
     pub(super) usage: &'a Arc<Usage>,
-    /// Whether its grants name `{subject}` or a claim, which marks it as one customer among many.
+    /// Whether the caller's grants use `{subject}` or a claim, marking it as one customer among many.
     pub(super) is_personal: bool,
     /// Overrides the fair share of streams.
     pub(super) max_streams: Option<u32>,
 }
 
 impl Holder<'_> {
-    /// The capacity that must stay free when the caller takes one more than `held`. On an idle node, a customer gets a
-    /// third, and any other caller four fifths.
+    /// The capacity that must stay free when the caller takes one more than `held`. On an idle node, an `is_personal`
+    /// caller gets a third, and any other caller four fifths.
     fn reserve(self, held: usize) -> usize {
         match self.is_personal {
             true => held.saturating_mul(2),
@@ -116,8 +116,7 @@ struct Pool {
     used: AtomicUsize,
 }
 
-/// How much of each resource the node has, and how much callers hold. Except for tickets, a resource's
-/// owner enforces its total.
+/// Each resource's capacity and usage. Except for tickets, the hard total is enforced elsewhere.
 #[derive(Debug)]
 pub struct Pools([Arc<Pool>; RESOURCES]);
 
@@ -178,7 +177,7 @@ impl Drop for Permit {
     }
 }
 
-/// A rate limit that all callers share. A principal counts as holding what it took in about the last second.
+/// A rate limit shared by all callers. Fair shares are based on roughly the last second's usage.
 #[derive(Debug, Default)]
 pub struct SharedRate {
     bucket: Bucket,
@@ -203,7 +202,7 @@ impl DecayingCount {
 }
 
 impl SharedRate {
-    /// Takes a token, or returns the maximum wait. `holder` is `None` without `[auth]`.
+    /// Admits one request, or returns the maximum wait. `holder` is `None` without `[auth]`.
     pub fn take(&self, rate: u32, holder: Option<Holder<'_>>, now_ns: u64) -> Result<(), Duration> {
         let Some(holder) = holder else {
             return self.bucket.take(rate, now_ns);

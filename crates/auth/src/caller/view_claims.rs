@@ -1,7 +1,7 @@
 //! A caller's claims from views.
 //!
-//! The caller cached for a token holds no view claim values. A request that needs one continues with a derived caller,
-//! so other requests never wait for a view or fail with it.
+//! A token's cached `Caller` holds no view claim values. Requests that need them use a derived `Caller`, so a slow or
+//! failing view affects no other request.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -117,7 +117,7 @@ impl Caller {
             false => Binding::new(&self.roles, &self.principal, &claims).map(Arc::new),
         };
         let Ok(binding) = binding else {
-            // The recursion ends: dropping this claim's values expands no pattern further.
+            // Recurses only once: without this claim's values, binding cannot exceed the limit.
             return self.with_claim(name, ClaimState::TooMany);
         };
         Arc::new(Self {
@@ -137,7 +137,7 @@ impl Caller {
         })
     }
 
-    /// `None` once the policy is reloaded, or a JWT has left the cache.
+    /// The token's original `Caller`; `None` after a policy reload or JWT cache eviction.
     fn token_caller(self: &Arc<Self>) -> Option<Arc<Self>> {
         match &self.token {
             Some(token) => token.upgrade(),
@@ -145,7 +145,7 @@ impl Caller {
         }
     }
 
-    /// Caches a reading for the token's next requests, unless a newer one is cached.
+    /// Caches claim values for the token's next requests, unless newer ones are cached.
     pub fn remember(self: &Arc<Self>, name: &str, reading: &Arc<Reading>) {
         let Some(token) = self.token_caller() else {
             return;
@@ -159,7 +159,7 @@ impl Caller {
         }
     }
 
-    /// The same caller with the reading that was [remembered](Self::remember), if that is usable.
+    /// This caller with the [cached](Self::remember) claim values, if usable.
     pub fn recall(
         self: &Arc<Self>,
         name: &str,

@@ -20,13 +20,13 @@ const DIRECTORY: &str = "issuer-keys";
 /// Serializes writes: settings blocks for the same issuer share a file.
 static WRITING: Mutex<()> = Mutex::new(());
 
-/// The file of one issuer.
+/// One issuer's cache file.
 pub(super) struct KeyCache {
     pub(super) file: PathBuf,
 }
 
 impl KeyCache {
-    /// The name depends on where the keys come from, so those of a replaced source are never used.
+    /// The file name hashes the keys' source, so a former source's keys are never used.
     pub(super) fn new(data_dir: &Path, settings: &IssuerSettings) -> Self {
         let source = format!("{}\n{}", settings.name(), settings.jwks_url.trim());
         let name = format!("{}.json", hex(&digest(source.as_bytes())));

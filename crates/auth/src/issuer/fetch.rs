@@ -19,11 +19,10 @@ use serde::Deserialize;
 use super::key_set::KeySet;
 use super::{KeysError, non_empty};
 
-/// For the discovery document and the key set together.
+/// Covers fetching both the discovery document and the key set.
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_DOCUMENT_BYTES: usize = 1024 * 1024;
 
-/// The client for one issuer.
 #[derive(Debug)]
 pub(super) struct Fetcher {
     client: HttpClient<Empty<Bytes>>,
@@ -128,7 +127,7 @@ impl Fetcher {
             .header(ACCEPT, "application/jwk-set+json, application/json")
             .header(USER_AGENT, concat!("phalanx/", env!("CARGO_PKG_VERSION")))
             .body(Empty::new())?;
-        // A request in a tunnel reaches the issuer, which must not get the proxy's login.
+        // A tunnelled request reaches the issuer, which must not see the proxy's credentials.
         let is_read_by_proxy = request.uri().scheme() == Some(&Scheme::HTTP);
         let headers = request.headers_mut();
         if let Some(token) = &self.token {

@@ -70,7 +70,6 @@ impl fmt::Display for Skipped {
     }
 }
 
-/// What an issuer publishes.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct KeySet {
     pub(super) keys: Vec<Arc<Key>>,
@@ -168,7 +167,7 @@ fn is_for_signatures(jwk: &Value) -> Result<bool, KeyDefect> {
     Ok(verifies && text(jwk, "use")?.is_none_or(|usage| usage == "sig"))
 }
 
-/// Serializers write an absent member as null or as empty text.
+/// Treats null and `""` as absent, as some serializers write them.
 fn text<'v>(jwk: &'v Value, name: &'static str) -> Result<Option<&'v str>, KeyDefect> {
     match &jwk[name] {
         Value::Null => Ok(None),
