@@ -370,7 +370,7 @@ fn check_credit(balance_cents: i64, amount_cents: i64) -> Result<(), AccountReje
     }
 }
 
-/// Computes the interest on a balance, which may be 0.
+/// Computes the interest, which may round to 0.
 fn interest(
     balance_cents: i64,
     rate_percent: RatePercent,

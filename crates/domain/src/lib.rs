@@ -39,8 +39,8 @@ pub use workshop_day::{
     WorkshopDay, WorkshopDayCommand, WorkshopDayEvent, WorkshopDayRejection, WorkshopDayState,
 };
 
-/// Declared by every sample. Its rate is far above what one node serves, so that the limit shows up
-/// neither in a benchmark nor in an incident.
+/// Declared by every sample. Its rate limit far exceeds a node's capacity, so it never throttles benchmarks
+/// or incident response.
 const OPERATOR: Justification = Justification {
     name: "operator",
     description: "An operator inspects one aggregate, or benchmarks the node.",

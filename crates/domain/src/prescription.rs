@@ -125,7 +125,7 @@ impl Aggregate for Prescription {
     }
 }
 
-/// The state machine: whether a command may be given in a status. `None`: it was never drafted.
+/// Whether `command` is allowed in `status`; `None` means never drafted.
 fn is_legal(status: Option<PrescriptionStatus>, command: &PrescriptionCommand) -> bool {
     use PrescriptionStatus as Status;
     match command {

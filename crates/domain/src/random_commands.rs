@@ -9,7 +9,7 @@ use phalanx_actors::format::codec;
 use phalanx_actors::{Aggregate, Context};
 use proptest::prelude::ProptestConfig;
 
-/// The settings of every property here: a failure is printed and leaves no file behind.
+/// Shared proptest settings: failures are printed, not saved.
 pub(crate) fn config() -> ProptestConfig {
     ProptestConfig {
         failure_persistence: None,

@@ -277,7 +277,7 @@ impl TransferEvent {
 }
 
 impl TransferStatus {
-    /// As it is written in JSON.
+    /// The status's JSON name.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Started => "started",

@@ -1,4 +1,5 @@
-//! The read models of the sample aggregates. All but `account_totals` are scoped, so no purge replays them.
+//! The read models of the sample aggregates. All but `account_totals` have per-aggregate rows, so purges need
+//! not rebuild them.
 //!
 //! The names of views and columns are part of the HTTP contract. Invariant: a row agrees with the fold of its
 //! aggregate's events.

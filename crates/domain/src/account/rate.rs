@@ -42,7 +42,7 @@ impl RatePercent {
     /// goes towards positive infinity. `None` when the result does not fit into 64 bits.
     #[must_use]
     pub fn interest_cents(self, balance_cents: i64) -> Option<i64> {
-        // Below 2^63 * 10^18 * 2 < 2^124, and the divisor is at most 2 * 10^19.
+        // No overflow: `doubled` < 2^63 * 10^18 * 2 < 2^124, and the divisor is at most 2 * 10^19.
         let doubled = 2 * i128::from(balance_cents) * i128::from(self.coefficient);
         let divisor = 100 * 10_i128.pow(self.decimals);
         i64::try_from((doubled + divisor).div_euclid(2 * divisor)).ok()

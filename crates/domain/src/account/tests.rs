@@ -470,7 +470,7 @@ fn a_late_payment_earns_the_interest_that_it_would_have_earned() {
     let paid = deposited(5_055);
     let found: WhatIf<Account> = what_if(three_months(), [(2, paid)]);
     assert_eq!(found.actual.balance_cents, 16_476);
-    // 151.05 with the payment; 171.05 gives 1.71, 192.76 gives 1.93, 214.69 gives 2.15.
+    // The payment makes 151.05. Interest: 1.71 on 171.05, 1.93 on 192.76, 2.15 on 214.69.
     assert_eq!(found.hypothetical.balance_cents, 21_684);
     assert_eq!(
         serde_json::to_value(found.difference()).unwrap(),
@@ -484,7 +484,7 @@ fn a_hypothetical_balance_may_be_below_zero_and_owes_interest() {
         amount_cents: 30_050,
     };
     let found: WhatIf<Account> = what_if(three_months(), [(2, taken)]);
-    // -200.00; -180.00 owes 1.80, -161.80 owes 1.62, -143.42 owes 1.43.
+    // From -200.00, interest owed: 1.80 on -180.00, 1.62 on -161.80, 1.43 on -143.42.
     assert_eq!(found.hypothetical.balance_cents, -14_485);
 }
 

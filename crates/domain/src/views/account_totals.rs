@@ -64,8 +64,8 @@ fn handle(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Ha
     }
 }
 
-/// Takes an account out of its total. It was closed, but its share need not be 0: the erasure may have hidden its
-/// last withdrawal before this view read it.
+/// Subtracts an erased account from its total. Though closed, its balance here may be nonzero: the erasure may
+/// have hidden its last withdrawal from this view.
 fn forget(meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
     let Some(share) = rows.get(SHARES, meta.aggregate_id)? else {
         return Ok(());
