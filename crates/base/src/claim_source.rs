@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Maximum values per claim or expanded pattern.
 pub const MAX_VALUES: usize = 256;
 
-/// A claim from a view. It travels between nodes as JSON.
+/// Where a policy reads a caller's claim from. Sent between nodes as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClaimSource {
@@ -35,7 +35,7 @@ pub enum UnfitView {
 }
 
 impl ClaimSource {
-    /// Checks the declaration of its view.
+    /// Checks that `view` can supply this claim.
     pub fn check(&self, view: Option<&ProjectionDefinition>) -> Result<(), UnfitView> {
         if view.is_some_and(ProjectionDefinition::is_on_demand) {
             return Err(UnfitView::OnDemand);

@@ -29,26 +29,27 @@ use crate::util::files::{open_and_restore, replace_with_backup};
 /// The aggregate type of gap records. They count positions but hold no events.
 pub const GAP_TYPE: &str = "_timeline";
 
-/// Id prefix of gaps that replace records a restore left out.
+/// Id prefix of gaps that replace records omitted by a restore.
 const LEFT_OUT_PREFIX: &str = "left-out-";
 const FILE: &str = "timeline";
 /// Id prefix of gaps that follow imported events.
 const IMPORT_PREFIX: &str = "import-";
 /// Id prefix of gaps in a timeline with undone erasures. A timestamp follows.
 const UNDO_PREFIX: &str = "undo-";
-/// Ends the name of a drill's timeline. Release 0.3.0 cannot parse it, so it neither serves nor joins a drill.
+/// Marks a timeline from `restore --drill`. Release 0.3.0 cannot parse the suffix, so it neither serves nor joins a
+/// drill.
 const DRILL_SUFFIX: &str = "-drill";
 /// Positions per shard that an abandoned timeline may have used beyond its last known one.
 const MIN_GAP: u64 = 1 << 31;
-/// The minimum length of a gap before a timeline's start, so each contains a multiple of this.
+/// The minimum gap before a timeline's start, so probing at multiples of this finds every such gap.
 const PROBE_STEP: u64 = 1 << 30;
 
-/// A timeline as the data directory and the handshake name it.
+/// A timeline's name, as stored on disk and sent in the handshake.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct TimelineName {
     pub start: u64,
-    /// Its cluster writes no backup.
+    /// Set by `restore --drill`; the cluster writes no backup.
     pub is_drill: bool,
 }
 
@@ -89,7 +90,7 @@ struct Inner {
     role: SharedRole,
 }
 
-/// A data directory that names no timeline. It may adopt any for as long as it has no history.
+/// A data directory without a stored timeline. It can adopt any timeline until it has a history.
 struct Undecided {
     data_dir: PathBuf,
     is_blank: Box<dyn Fn() -> bool + Send>,
@@ -127,12 +128,12 @@ impl Timeline {
         self.0.start.load(Ordering::Acquire)
     }
 
-    /// Whether it comes from `restore --drill`.
+    /// Whether this timeline comes from `restore --drill`.
     pub fn is_drill(&self) -> bool {
         self.0.is_drill.load(Ordering::Acquire)
     }
 
-    /// Set once the timeline is high enough to be a standby's. Only a standby has empty logs there.
+    /// Set once the timeline's start is at least `STANDBY_GAP`. On such a timeline, only a standby has empty logs.
     #[doc(hidden)]
     pub fn may_be_standby(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.0.may_be_standby)
@@ -200,8 +201,7 @@ pub fn choose_start(highest: u64) -> u64 {
     highest + MIN_GAP + rand::random_range(1..PROBE_STEP)
 }
 
-/// The records that take a shard from `last_position` to just before `start`, which must come from
-/// [`choose_start`].
+/// Gap records for the positions between `last_position` and `start`, which must come from [`choose_start`].
 pub fn gap_records(
     last_position: u64,
     start: u64,
@@ -234,8 +234,8 @@ pub fn undo_gap_records(
     )
 }
 
-/// For one of [`undo_gap_records`]: the time of the newest erasure that a restore has undone. Later restores
-/// of this timeline do not apply other timelines' erasures up to that time.
+/// The time of the newest erasure undone by a restore, if `record` is from [`undo_gap_records`]. Later restores of
+/// this timeline skip other timelines' erasures up to that time.
 pub fn undone_until_us(record: &Record) -> Option<i64> {
     let id = is_gap(record).then(|| record.stream.id())?;
     let (time_us, _) = id.strip_prefix(UNDO_PREFIX)?.split_once('.')?;
@@ -301,8 +301,7 @@ pub fn ends_import(record: &Record) -> bool {
     is_gap(record) && record.stream.id().starts_with(IMPORT_PREFIX)
 }
 
-/// Whether a record is one of [`left_out_records`]. Unlike that of other gaps, its last position once
-/// named an event.
+/// Whether a record is one of [`left_out_records`]. Only these gaps end at a position that once held an event.
 pub fn is_left_out(record: &Record) -> bool {
     is_gap(record) && record.stream.id().starts_with(LEFT_OUT_PREFIX)
 }
@@ -321,8 +320,8 @@ pub async fn record_at(
         .next())
 }
 
-/// The last position of the gap that this record is a part of. A standby's gap has hundreds of records, and the id of
-/// each names the position after all of them.
+/// The last position of the gap containing `record`. A standby's gap spans hundreds of records; each record's id
+/// includes the first position after the gap.
 fn end_of_gap(record: &Record) -> u64 {
     let own_suffix = format!("-{}", record.first_position);
     let name = record.stream.id().strip_suffix(&own_suffix);

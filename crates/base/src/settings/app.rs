@@ -30,7 +30,7 @@ const VARIABLE_PREFIX: &str = "PHALANX__APP__";
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct AppSettings(Map<String, Value>);
 
-/// `[app]` does not fit the type that the program reads it as. The message names the key, never its value.
+/// `[app]` does not match the requested type. The message names the key, never its value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{key}` {problem}")]
 pub struct AppSettingsError {
@@ -39,8 +39,7 @@ pub struct AppSettingsError {
 }
 
 impl AppSettings {
-    /// Reads the section as a `T`. Where `T` has a number, a boolean or a list, the text of a variable is
-    /// read as one.
+    /// Deserializes the section. Environment values are parsed as numbers, booleans or lists where `T` requires.
     ///
     /// # Errors
     /// A key is missing or has another type, or `T` refuses it.
@@ -58,7 +57,7 @@ impl AppSettings {
         }
     }
 
-    /// Sets a key, as a test does in place of a file. Dots separate nested sections.
+    /// Sets a key, typically in a test. Dots separate nested sections.
     pub fn set(&mut self, key: &str, value: impl Into<Value>) {
         insert(&mut self.0, key, value.into());
     }
@@ -128,7 +127,7 @@ fn explain(error: &figment::Error, found: Option<&Value>) -> AppSettingsError {
     AppSettingsError { key, problem }
 }
 
-/// Masks values, which a type's own error may quote.
+/// Masks setting values in a deserialization error message.
 fn hide(message: String, found: Option<&Value>) -> String {
     let hide_each = |message, value| hide(message, Some(value));
     match found {
@@ -147,7 +146,7 @@ pub(super) struct AppLayer {
 }
 
 impl AppLayer {
-    /// Takes the section out of a file's entries. A problem goes to `layer`.
+    /// Moves `[app]` out of `entries`, recording problems in `layer`.
     pub(super) fn take_section(&mut self, entries: &mut Vec<(String, Tree)>, layer: &mut Layer) {
         let Some(index) = entries.iter().position(|(name, _)| name == SECTION) else {
             return;
@@ -163,7 +162,7 @@ impl AppLayer {
         }
     }
 
-    /// `key` is `None` within a list, which has one origin.
+    /// Converts a tree to JSON, recording origins. `key` is `None` for list items, which share the list's origin.
     fn value(&mut self, key: Option<&str>, Tree { origin, node }: Tree) -> Value {
         let value = match node {
             Node::Section(entries) => {
@@ -180,8 +179,8 @@ impl AppLayer {
         value
     }
 
-    /// Takes the section's variables out of the environment. An empty one counts as unset, because that is
-    /// what an unset `${SECRET}` leaves.
+    /// Moves `PHALANX__APP__*` out of `variables`. Empty values count as unset, because an unset `${SECRET}` expands
+    /// to nothing.
     pub(super) fn take_variables(
         &mut self,
         variables: &mut Vec<(OsString, OsString)>,

@@ -27,7 +27,7 @@ pub(crate) struct Layer {
     /// The keys whose values were refused.
     pub(super) refused: BTreeSet<String>,
     pub(super) problems: Vec<Problem>,
-    /// What is probably a mistake, but does not keep the node from starting.
+    /// Probable mistakes that do not prevent startup.
     pub(super) warnings: Vec<String>,
 }
 
@@ -240,7 +240,7 @@ fn bad_value(key: &str, value: &Value, error: &figment::Error, schema: &Schema) 
     }
 }
 
-/// Sections are merged; any other value of `from` replaces that of `into`.
+/// Merges sections recursively. For other values, `from` overwrites `into`.
 pub(super) fn merge(into: &mut Dict, from: Dict) {
     for (name, value) in from {
         match (into.get_mut(&name), value) {

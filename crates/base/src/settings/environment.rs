@@ -58,14 +58,14 @@ pub(crate) fn read(
     layer
 }
 
-/// The keys of the store that a variable names.
+/// The setting keys of `[stores.NAME]`, given a `PHALANX__STORES__NAME__*` variable.
 fn store_keys(variable: &str) -> Option<[String; 2]> {
     let rest = variable.strip_prefix("PHALANX")?.trim_start_matches('_');
     let (name, _) = rest.strip_prefix("STORES__")?.rsplit_once("__")?;
     Some(["url", "nodes"].map(|key| format!("stores.{}.{key}", name.to_lowercase())))
 }
 
-/// The key of the boundary that a variable names.
+/// The setting key for a `PHALANX__CLUSTER__BOUNDARIES__NAME` variable.
 fn boundary_key(variable: &str) -> Option<String> {
     let name = variable.strip_prefix("PHALANX__CLUSTER__BOUNDARIES__")?;
     Some(format!("cluster.boundaries.{}", name.to_lowercase()))
@@ -103,7 +103,7 @@ fn take(key: &str, value: OsString, origin: Origin, schema: &Schema, layer: &mut
 
 /// Parses a variable's text as the key's value.
 fn parse(key: &str, text: &str, schema: &Schema) -> toml_edit::Value {
-    // Paths are cleaned later, with those of the file.
+    // `paths::resolve` unquotes paths later.
     if paths::KEYS.contains(&key) {
         return text.into();
     }
@@ -132,7 +132,7 @@ pub(crate) fn unquoted(text: &str) -> &str {
     let text = text.trim();
     let inside = |quote: char| {
         let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;
-        // `"a","b"` is two quoted texts, `"["a"]"` one.
+        // Strip the outer quotes of `"["a"]"`, but not of `"a","b"`.
         (!inner.contains(quote) || inner.starts_with('[')).then_some(inner)
     };
     inside('"').or_else(|| inside('\'')).unwrap_or(text)
@@ -161,7 +161,7 @@ fn key_meant_by(variable: &str, schema: &Schema, keys: &[String]) -> Option<Stri
     }
 }
 
-/// The key that a misspelt variable probably means. A list is one value here.
+/// The member of `keys` that a misspelt variable probably means.
 fn nearest_key(variable: &str, schema: &Schema, keys: &[String]) -> String {
     let written = variable
         .trim_start_matches(VARIABLE_PREFIX)

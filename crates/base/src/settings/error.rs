@@ -45,7 +45,7 @@ pub enum SettingsError {
         line: usize,
         /// Column of the first mistake in characters, from 1.
         column: usize,
-        /// The key that is set in this line, if one is.
+        /// The key on that line, if any.
         key: Option<String>,
         /// What the parser expected.
         message: String,

@@ -1,4 +1,5 @@
-//! Settings that the released structs have no field for, and how they share sections with them.
+//! Settings that cannot be added to `Settings` without breaking its public API. Both types can share a file
+//! section.
 //!
 //! Invariant: each key belongs to either [`Settings`] or [`ExtraSettings`], never to both.
 
@@ -54,7 +55,7 @@ pub struct ExtraSettings {
 }
 
 impl ExtraSettings {
-    /// The key and the value of each store's address, which may hold a password.
+    /// Each store's setting key and URL, which may hold a password.
     #[doc(hidden)]
     pub fn store_urls<'a>(&'a self, settings: &'a Settings) -> Vec<(String, &'a str)> {
         let default = (
@@ -69,7 +70,7 @@ impl ExtraSettings {
     }
 }
 
-/// The values of both, nested as in the file.
+/// Merges `settings` and `extra` into one dictionary, nested as in the file.
 pub(super) fn to_values(
     settings: &Settings,
     extra: &ExtraSettings,

@@ -13,7 +13,7 @@ use super::origin::Origin;
 use super::schema;
 use super::tree::{self, Node, Tree};
 
-/// The entries of the root of a file.
+/// Parses a file into its top-level entries.
 pub(crate) fn read(path: &Path) -> Result<Vec<(String, Tree)>, SettingsError> {
     let text = fs::read_to_string(path).map_err(|source| match source.kind() {
         io::ErrorKind::NotFound => SettingsError::Missing {

@@ -67,8 +67,8 @@ impl LoadedSettings {
         Self::load_with(path, std::env::vars_os())?.fit_to_cgroup()
     }
 
-    /// The same as [`Self::load`] with the given variables in place of those of the process, and without its
-    /// memory limit.
+    /// Like [`Self::load`], but reads `variables` instead of the environment, and ignores the cgroup's memory
+    /// limit.
     ///
     /// # Errors
     /// The same as [`Self::load`].
@@ -110,7 +110,7 @@ impl LoadedSettings {
         Ok(self)
     }
 
-    /// One line on the defaults that were lowered to fit the memory limit, if any were.
+    /// A log line listing any defaults lowered to fit the memory limit.
     #[doc(hidden)]
     pub fn memory_note(&self) -> Option<&str> {
         self.memory_note.as_deref()
@@ -175,16 +175,16 @@ impl LoadedSettings {
 }
 
 impl Settings {
-    /// Like [`LoadedSettings::load`], for a program that passes on only the field `settings`.
+    /// Like [`LoadedSettings::load`], for applications that do not pass `extra` to the node.
     ///
     /// # Errors
-    /// As there, and when a key of [`ExtraSettings`] differs from its default, because the node would
-    /// ignore it.
+    /// As for `LoadedSettings::load`, and when a key of [`ExtraSettings`] differs from its default, because the
+    /// node would ignore it.
     pub fn load(path: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
         Self::load_with(path, std::env::vars_os())?.fit_to_cgroup()
     }
 
-    /// Like [`Settings::load`], with these variables instead of the process's environment, and without its
+    /// Like [`Settings::load`], but reads `variables` instead of the environment, and ignores the cgroup's
     /// memory limit.
     ///
     /// # Errors
@@ -227,7 +227,7 @@ impl Settings {
 }
 
 impl ExtraSettings {
-    /// Checks the rules on values that a program set itself.
+    /// Validates settings that were built in code.
     #[doc(hidden)]
     pub fn validate(&self) -> Result<(), SettingsError> {
         refuse_in_program(rules::extra_violations(self))

@@ -8,7 +8,8 @@ const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 /// A node's memory with empty caches: code, stacks, and non-configurable buffers.
 const BASE_BYTES: f64 = (48 * MIB) as f64;
-/// The part of the limit that is planned. The rest is for the allocator's slack, connections and the page cache.
+/// The budgeted share of the memory limit. The remainder covers allocator overhead, connections and the page
+/// cache.
 const PLANNED_SHARE: f64 = 0.75;
 
 /// Log messages from [`fit`].
@@ -16,7 +17,7 @@ const PLANNED_SHARE: f64 = 0.75;
 pub(super) struct Fitted {
     /// The defaults that were lowered.
     pub(super) note: Option<String>,
-    /// The caches and buffers can still outgrow the limit.
+    /// Set if caches and buffers can still exceed the limit.
     pub(super) warning: Option<String>,
 }
 
@@ -47,7 +48,7 @@ fn sizes(settings: &mut Settings) -> [Size<'_>; 10] {
         // A state in memory is larger than its encoding.
         ("actors.max_resident_bytes", &mut actors.max_resident_bytes, 2, 2 * MIB),
         ("actors.state_cache_bytes", &mut actors.state_cache_bytes, 1, 2 * MIB),
-        // Once for bodies, and once for states on their way to readers.
+        // Weight 2: the limit applies separately to request bodies and to states being sent.
         ("actors.max_in_flight_bytes", &mut actors.max_in_flight_bytes, 2, least_bodies),
         ("http.max_buffered_bytes", &mut http.max_buffered_bytes, 1, least_bodies),
         ("journal.block_cache_bytes", &mut journal.block_cache_bytes, 1, 4 * MIB),
@@ -55,7 +56,7 @@ fn sizes(settings: &mut Settings) -> [Size<'_>; 10] {
         ("journal.write_buffer_bytes", &mut journal.write_buffer_bytes, 3, 2 * MIB),
         ("journal.index_write_buffer_bytes", &mut journal.index_write_buffer_bytes, 3, MIB),
         ("journal.log_cache_bytes_per_shard", &mut journal.log_cache_bytes_per_shard, shards, 64 * KIB),
-        // A row in each of a few projections.
+        // The limit is per projection; the weight assumes a few projections.
         ("projections.cache_rows", &mut projections.cache_rows, 2 * KIB, 1000),
     ]
     .map(|(key, value, weight, floor)| Size { key, value, weight, floor })

@@ -42,7 +42,7 @@ impl Violation {
         Self { keys, rule }
     }
 
-    /// Whether one of its keys, or the list that holds it, is in the set.
+    /// Whether `refused` contains any of this rule's keys, or a key's enclosing list.
     pub(super) fn touches(&self, refused: &BTreeSet<String>) -> bool {
         self.keys.iter().any(|key| {
             let list = key.split('[').next().unwrap_or(key);
@@ -168,7 +168,7 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     found
 }
 
-/// The same for the extra settings.
+/// Every rule that the extra settings break.
 pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
     let mut found = Vec::new();
     ranges(extra, &mut found);
@@ -405,7 +405,7 @@ fn admission(settings: &Settings, found: &mut Vec<Violation>) {
     if bytes.1 < body.1 {
         found.push(pair(
             bytes,
-            "must admit one body of the largest size, at least",
+            "must fit the largest request body, so be at least",
             body,
         ));
     }

@@ -39,7 +39,6 @@ pub(crate) enum Shape {
 }
 
 impl Schema {
-    /// Reads the keys off the settings types.
     pub(super) fn new() -> Result<Self, SettingsError> {
         let defaults = Settings::default();
         let mut example = defaults.clone();
@@ -96,7 +95,7 @@ impl Schema {
         keys
     }
 
-    /// The default of a key as TOML writes it; none for keys of a block.
+    /// A key's default in TOML syntax; `None` for keys inside `[[blocks]]`.
     pub(super) fn default_text(&self, key: &str) -> Option<String> {
         value_at(&self.defaults, key).map(|value| tree::to_toml(value).to_string())
     }
@@ -181,7 +180,6 @@ pub(crate) fn join(section: &str, name: &str) -> String {
     }
 }
 
-/// The settings as nested values.
 pub(crate) fn to_dict(settings: &Settings, extra: &ExtraSettings) -> Result<Dict, SettingsError> {
     extra::to_values(settings, extra).map_err(SettingsError::BrokenDefaults)
 }

@@ -15,7 +15,6 @@ pub(crate) struct Tree {
     pub(super) node: Node,
 }
 
-/// The content of a [`Tree`].
 #[derive(Debug)]
 pub(crate) enum Node {
     Leaf(Value),

@@ -94,8 +94,7 @@ const QUIET: &str = "openraft=error,ractor=warn,rskafka=off,async_nats=off";
 /// The fallback when `log.level` has only module directives, so fatal errors still appear.
 const BASE_LEVEL: &str = "error";
 
-/// Released top-level modules whose log lines now have another target. A `log.level` that names the
-/// first also selects the second.
+/// Renamed log targets, as (old, new). A `log.level` directive for the old target also applies to the new.
 const MOVED_TARGETS: [(&str, &str); 7] = [
     ("phalanx::cluster", "phalanx::net"),
     ("phalanx::failpoints", "phalanx::util::failpoints"),
@@ -160,8 +159,7 @@ fn cap() -> FilterFn<impl Fn(&Metadata<'_>) -> bool> {
         .with_max_level_hint(LevelFilter::TRACE)
 }
 
-/// Repeats the directives of `level` that name a moved module under its current path, each
-/// followed by a comma.
+/// Translates directives for old `MOVED_TARGETS` to the new targets. Each result ends with a comma.
 fn moved_directives(level: &str) -> String {
     let mut moved = String::new();
     for directive in level.split(',') {

@@ -13,12 +13,12 @@ const BUILD_INFO: &str = "phalanx_build_info";
 /// How often buffered histogram samples are folded into buckets.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Upper bounds of durations, in seconds.
+/// Histogram buckets for durations.
 const SECONDS: [f64; 14] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0,
 ];
 
-/// Upper bounds of counts.
+/// Histogram buckets for counts.
 const COUNTS: [f64; 11] = [
     1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0,
 ];
@@ -46,7 +46,8 @@ fn build() -> Result<PrometheusHandle, String> {
         .map_err(|error| error.to_string())
 }
 
-/// Describes the process metrics and names the build. `protocol` is the newest version that it speaks.
+/// Describes the process metrics and sets `BUILD_INFO`. `protocol` is the newest supported cluster
+/// protocol.
 #[doc(hidden)]
 pub fn describe_process(protocol: u32) {
     metrics_process::Collector::default().describe();
@@ -61,7 +62,7 @@ pub fn measure_process() {
     metrics_process::Collector::default().collect();
 }
 
-/// Folds samples until the task is aborted.
+/// Periodically moves buffered histogram samples into buckets.
 pub async fn upkeep(handle: PrometheusHandle) {
     let mut rounds = tokio::time::interval(UPKEEP_INTERVAL);
     loop {

@@ -25,7 +25,7 @@ pub fn without_panic_log<T>(run: impl FnOnce() -> T) -> T {
 
 /// From now on, panics of this process are logged, unless the caller is a test.
 ///
-/// A hook serves all tests of a binary, and the runner's report of a failure does not include the log.
+/// In tests, the process-wide hook would hide every panic message from the test runner's report.
 pub(crate) fn log() {
     if is_test() {
         return;
@@ -34,7 +34,7 @@ pub(crate) fn log() {
     std::panic::set_hook(Box::new(move |info| log_panic(info, &throttle)));
 }
 
-/// Cargo sets this variable for everything it runs, but tests run off the `main` thread.
+/// Both `cargo run` and `cargo test` set this variable, but only tests run outside the `main` thread.
 fn is_test() -> bool {
     std::env::var_os("CARGO_MANIFEST_DIR").is_some()
         && std::thread::current().name() != Some("main")

@@ -1,4 +1,4 @@
-//! The log macros of the layers. They are those of `tracing`, with a target below `phalanx`.
+//! Wrappers for the `tracing` macros that log under `phalanx::*` targets.
 //!
 //! Users' filters name `phalanx::journal`, while `tracing` would take the crate's name, `phalanx_journal`.
 //! The layers above this crate do not depend on `tracing`, so they cannot log under any other target.

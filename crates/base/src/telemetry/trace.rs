@@ -44,7 +44,7 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// Reads a `traceparent` of version 00, to which the HTTP layer normalises those of clients.
+    /// Parses a version 00 `traceparent`. The HTTP layer normalises clients' headers to that version.
     pub fn parse(traceparent: &str) -> Option<Self> {
         let (trace, rest) = traceparent.strip_prefix("00-")?.split_once('-')?;
         let (span, flags) = rest.split_once('-')?;
@@ -99,7 +99,7 @@ impl Tracer {
         }
     }
 
-    /// Starts a span, or without a parent a trace. `None` if the trace is not sampled.
+    /// Starts a span, in a new trace if `parent` is `None`. Returns `None` if the trace is not sampled.
     pub fn start(
         &self,
         kind: SpanKind,
@@ -112,7 +112,7 @@ impl Tracer {
             let parent = SpanContext::new(trace, span, flags, is_remote, TraceState::default());
             context = context.with_remote_span_context(parent);
         }
-        // No sampler looks at the name, so only a sampled span pays for one.
+        // Samplers ignore the name, so format it only for sampled spans.
         let builder = SpanBuilder::default().with_kind(kind);
         let mut span = self.tracer.build_with_context(builder, &context);
         if !span.is_recording() {
@@ -161,8 +161,8 @@ impl Span {
     }
 }
 
-/// Describes the node. The settings win over `OTEL_SERVICE_NAME` and `OTEL_RESOURCE_ATTRIBUTES`, and
-/// those over our defaults.
+/// Describes the node. Precedence: settings, then `OTEL_SERVICE_NAME` and `OTEL_RESOURCE_ATTRIBUTES`,
+/// then defaults.
 fn resource(settings: &Settings, export: &Export) -> Resource {
     let mut resource = Resource::builder_empty().with_attributes([
         KeyValue::new("service.name", "phalanx"),

@@ -13,11 +13,11 @@ use metrics::{counter, describe_counter};
 
 use crate::util::log_throttle::LogThrottle;
 
-/// Failures of own routes, by prefix, and of tasks: `panic`, `timeout`, a task's `error`, or a thread
-/// `blocked` for over 500 ms. See `docs/applications.md`. Labels: `name`, `reason`.
+/// Failures of the application's routes (by prefix) and tasks: `panic`, `timeout`, a task's `error`,
+/// or a thread `blocked` for over 500 ms. See `docs/applications.md`. Labels: `name`, `reason`.
 const FAILURES: &str = "phalanx_app_failures_total";
 
-/// A longer poll is reported: the node's own work, heartbeats included, shares the threads.
+/// Longer polls are reported, because they block threads that also run the node's heartbeats.
 const MAX_POLL_TIME: Duration = Duration::from_millis(500);
 
 /// What went wrong in an application's code.
@@ -77,7 +77,7 @@ impl Monitor {
             }
             polled.map_or_else(
                 |_| {
-                    self.report(Failure::Panic, place, &"see the line `panicked`");
+                    self.report(Failure::Panic, place, &"see the `panicked` log line");
                     Poll::Ready(None)
                 },
                 |polled| polled.map(Some),

@@ -13,7 +13,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::settings::TracingSettings;
 
-/// The largest integer of the specification. As milliseconds it stands for "no timeout".
+/// The largest integer that OpenTelemetry specifies. Also used for "no timeout".
 const MAX_INTEGER: u32 = i32::MAX.unsigned_abs();
 
 /// Variables with only one supported value.
@@ -47,7 +47,7 @@ pub struct Export {
     pub(crate) schedule_delay: Duration,
     pub timeout: Duration,
     pub headers: HeaderMap,
-    /// The file that a variable names in place of `tracing.ca_file`.
+    /// The CA file from `OTEL_*_CERTIFICATE`, unless `tracing.ca_file` is set.
     pub ca_file: Option<PathBuf>,
 }
 
@@ -122,7 +122,7 @@ impl Reader {
         self.parsed(name, &expected, |it| it.parse().ok().filter(is_in_range))
     }
 
-    /// An option of the exporter, whose variable for traces overrides the general one.
+    /// Reads an exporter option. Its `TRACES_` variable overrides the general one.
     fn of_exporter<T>(
         &mut self,
         option: &str,
@@ -132,7 +132,7 @@ impl Reader {
         read(self, &format!("OTEL_EXPORTER_OTLP_TRACES_{option}")).or(general)
     }
 
-    /// The value, unless the setting `key` takes its place.
+    /// Reads variable `name`, unless the setting `key` overrides it.
     fn unless_set(&mut self, name: &str, key: &str, is_set: bool) -> Option<String> {
         let value = self.take(name)?;
         if is_set {

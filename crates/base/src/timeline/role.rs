@@ -1,6 +1,7 @@
 //! A node's cached view of whether its cluster serves, is a standby or is sealed.
 //!
-//! It may be stale, and only shapes the node's answers. The shards' phases decide what is stored.
+//! It may be stale, and affects only responses. The phase in each shard's log decides which writes
+//! are accepted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -13,10 +14,11 @@ use tokio::sync::watch;
 
 use super::Timeline;
 
-/// The positions that a standby leaves for its source's future events, below its own timeline.
+/// Positions reserved for the source cluster's future events, before a standby's own timeline
+/// starts.
 pub const STANDBY_GAP: u64 = 1 << 40;
 
-/// What a cluster does for clients.
+/// Whether a cluster serves clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
     #[default]
@@ -29,11 +31,11 @@ pub enum Mode {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterRole {
     pub mode: Mode,
-    /// Whether this came from the log, now or before a restart.
+    /// Whether the role was read from the log, possibly before a restart.
     pub is_confirmed: bool,
     /// On a standby, the source's timeline.
     pub source: Option<u64>,
-    /// Whether a standby's first copy is complete.
+    /// Whether a standby has finished its initial catch-up.
     pub has_caught_up: bool,
     /// A standby has everything that the source had committed by this time.
     pub current_as_of_us: i64,
@@ -43,7 +45,7 @@ pub struct ClusterRole {
 #[derive(Debug)]
 pub(super) struct SharedRole {
     current: RwLock<Arc<ClusterRole>>,
-    /// The mode of `current`, which every request reads.
+    /// A lock-free copy of `current.mode`, read by every request.
     mode: AtomicU8,
     changes: watch::Sender<Mode>,
     reads_paused_until: RwLock<Option<Instant>>,
@@ -100,7 +102,7 @@ impl Timeline {
         *self.0.role.reads_paused_until.write() = Some(Instant::now() + length);
     }
 
-    /// Whether a standby's first copy is complete, and its reads are not paused.
+    /// Whether a standby has finished its initial catch-up, and reads are not paused.
     #[doc(hidden)]
     pub fn is_standby_readable(&self) -> bool {
         self.role().has_caught_up && *self.0.role.reads_paused_until.read() <= Some(Instant::now())

@@ -11,7 +11,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// No pause is longer than `max`, even if `min` is.
+    /// If `min` exceeds `max`, every pause is `max`.
     pub const fn new(min: Duration, max: Duration) -> Self {
         Self {
             min,

@@ -1,6 +1,6 @@
 //! Runs blocking work for a task without losing its panic.
 
-/// Runs `work` on a blocking thread. A panic continues in the caller, whose supervisor then sees it.
+/// Runs `work` on a blocking thread. Panics propagate to the caller and its supervisor.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     // Boxing avoids monomorphizing Tokio's task code per closure.
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);

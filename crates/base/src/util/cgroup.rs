@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::{fs, io};
 
-/// Fixed buffers have their full size from this limit on.
+/// Below this memory limit, non-configurable buffers are scaled down.
 const AMPLE_BYTES: u64 = 2 << 30;
 
-/// The lowest limit of the group and its ancestors, in bytes, as it was at the first call.
+/// The lowest memory limit of this cgroup and its ancestors, in bytes. Read once.
 pub(crate) fn memory_limit() -> Option<u64> {
     static LIMIT: OnceLock<Option<u64>> = OnceLock::new();
     *LIMIT.get_or_init(|| {
@@ -16,14 +16,14 @@ pub(crate) fn memory_limit() -> Option<u64> {
     })
 }
 
-/// The size of a buffer that has no setting: `bytes`, or less in proportion to a low limit.
+/// Scales a buffer size down proportionally if the memory limit is below `AMPLE_BYTES`.
 pub fn scaled(bytes: usize) -> usize {
     let limit = memory_limit().unwrap_or(AMPLE_BYTES).min(AMPLE_BYTES);
     (bytes as f64 * limit as f64 / AMPLE_BYTES as f64) as usize
 }
 
-/// Under a low limit, turns transparent huge pages off for the process. The allocator asks for them, and then
-/// each 2 MiB in which it has touched a byte counts in full: some 100 MiB more in a small node.
+/// Disables transparent huge pages under a low memory limit. The allocator requests them, and touching one byte
+/// then costs 2 MiB: about 100 MiB extra on a small node.
 pub fn avoid_huge_pages() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if memory_limit().is_some_and(|limit| limit < AMPLE_BYTES) {
@@ -51,7 +51,7 @@ fn lowest_limit(groups: &str, mount: &Path) -> Option<u64> {
             }
         }
     }
-    // For no limit, version 2 says `max`, and version 1 a number near 2^63.
+    // "Unlimited" is `max` in cgroup v2, and nearly 2^63 in v1.
     let limit = |file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
     let lowest = files.iter().filter_map(limit).min();
     lowest.filter(|bytes| *bytes < 1 << 62)

@@ -8,12 +8,12 @@ use super::Backoff;
 
 /// Failures in a row that open a circuit.
 pub const FAILURES_TO_OPEN: u32 = 5;
-/// The interval between first attempts while a breaker is open. They probe best, because failed requests may themselves
-/// be faulty.
+/// How often an open breaker admits a new request. New requests are better probes than retries, which may themselves be
+/// faulty.
 pub const FIRST_ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
-/// The default is closed. It reads no clock, and `jitter` scales the pause before the next probe.
+/// A circuit breaker, initially closed. Callers pass the time, and a `jitter` factor for the pause between probes.
 #[derive(Debug, Default)]
 pub struct Circuit {
     failures: u32,
@@ -26,7 +26,7 @@ impl Circuit {
         self.failures > 0
     }
 
-    /// `Some` while it is open.
+    /// When to probe next; `None` while the circuit is closed.
     pub fn next_probe(&self) -> Option<Instant> {
         self.next_probe
     }
@@ -38,7 +38,7 @@ impl Circuit {
         }
     }
 
-    /// Schedules any pending probe by `latest`.
+    /// Moves any pending probe to no later than `latest`.
     pub fn probe_by(&mut self, latest: Instant) {
         self.next_probe = self.next_probe.map(|at| at.min(latest));
     }

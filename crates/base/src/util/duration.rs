@@ -13,7 +13,7 @@ const UNITS: [(&str, u32); 5] = [
     ("d", 86_400_000),
 ];
 
-/// A hundred years. A longer command-line value is cut to this, so that no deadline overflows.
+/// Command-line durations are capped at a hundred years, so that no deadline overflows.
 const MAX_ARGUMENT: Duration = Duration::from_hours(36_500 * 24);
 
 /// Parses a number with a unit (`250ms`, `1.5s`, `30d`), a combination of units (`1d12h`), or ISO 8601
@@ -44,7 +44,7 @@ pub fn parse_argument(text: &str) -> Result<Duration, &'static str> {
 fn number_with_unit(text: &str) -> Option<Duration> {
     let split = |(suffix, unit_ms): (&str, u32)| Some((text.strip_suffix(suffix)?, unit_ms));
     let (number, unit_ms) = UNITS.into_iter().find_map(split)?;
-    // Whole numbers stay exact, which a large one would not as a float.
+    // Try an integer first: large floats lose precision.
     if let Ok(count) = number.parse() {
         return Duration::from_millis(count).checked_mul(unit_ms);
     }

@@ -43,7 +43,7 @@ pub struct Armed {
     _scenario: fail::FailScenario<'static>,
 }
 
-/// Crash points are set, and this build has none.
+/// `FAILPOINTS` is set, but this binary lacks the `failpoints` feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the variable {VARIABLE} is set, but this build has no crash points; build it with \
@@ -55,7 +55,7 @@ pub struct NotCompiledIn;
 /// Arms the crash points in `FAILPOINTS`.
 ///
 /// # Errors
-/// When it is set and this build has no crash points: whoever set it would wait for them in vain.
+/// The variable is set but the `failpoints` feature is off, so nothing would fire.
 pub fn arm() -> Result<Armed, NotCompiledIn> {
     may_fire(
         std::env::var_os(VARIABLE).as_deref(),

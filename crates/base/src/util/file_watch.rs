@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A change counts once it has lasted this long, so that a half-written file is not taken.
+/// New contents must be stable this long, to skip half-written files.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
 
 /// The files, and a hash of what they held when a change was last reported.

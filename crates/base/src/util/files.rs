@@ -52,7 +52,8 @@ fn backup_of(path: &Path) -> PathBuf {
     path.with_extension("spare")
 }
 
-/// Like [`replace_synced`], and also writes the spare, without syncing it: startup repairs it.
+/// Like [`replace_synced`], but also writes the `.spare` copy. That copy needs no sync, because startup
+/// repairs it.
 pub fn replace_with_backup(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_synced(path, bytes)?;
     fs::write(backup_of(path), bytes)
@@ -77,7 +78,7 @@ pub fn read_or_backup<T, E>(
 /// Reads a file or its spare, and repairs whichever differs; `None` if the file is missing.
 ///
 /// # Errors
-/// [`io::ErrorKind::InvalidData`], with what `open` says of the file, when neither is whole.
+/// [`io::ErrorKind::InvalidData`] with the error from `open`, if both copies are damaged.
 pub fn open_and_restore<T, E: Display>(
     path: &Path,
     open: impl Fn(&[u8]) -> Result<T, E>,

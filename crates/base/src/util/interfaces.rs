@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 
-/// Whether no interface has the address's IP, or none can use it yet. It sends nothing, and leaves the port alone.
+/// Whether the IP address is absent from all interfaces, or not usable yet. Sends nothing, and ignores the port.
 pub fn is_missing(mut address: SocketAddr) -> bool {
     address.set_port(0);
     UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)

@@ -8,7 +8,7 @@ use std::path::{self, Path, PathBuf};
 /// Limits symbolic link resolution, to break loops.
 const MAX_LINKS: u32 = 16;
 
-/// The mount point above `path` that is listed and not mounted. The path need not exist.
+/// An unmounted `/etc/fstab` mount point above `path`. The path need not exist.
 pub fn unmounted_above(path: &Path) -> Option<PathBuf> {
     let listed = mount_points(&fs::read("/etc/fstab").ok()?);
     let mounted = mount_points(&fs::read("/proc/self/mounts").ok()?);
@@ -17,7 +17,7 @@ pub fn unmounted_above(path: &Path) -> Option<PathBuf> {
     listed.find(|point| path.starts_with(point) && !mounted.contains(point))
 }
 
-/// The second field of each line of a table in the format of fstab, except for the root and for swap.
+/// The mount points in an fstab-format table, except root and swap.
 fn mount_points(table: &[u8]) -> Vec<PathBuf> {
     let point = |line: &[u8]| {
         let fields = line.split(u8::is_ascii_whitespace);
@@ -50,7 +50,7 @@ fn unescape(mut field: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Like [`fs::canonicalize`], also for what does not exist yet, such as a link's target on the volume.
+/// Like [`fs::canonicalize`], but accepts missing paths, such as a link target on an unmounted volume.
 fn resolve(path: &Path, links_left: u32) -> PathBuf {
     if let Ok(resolved) = fs::canonicalize(path) {
         return resolved;

@@ -1,5 +1,5 @@
-//! Gives what root wrote into a data directory to the node's user, so that `sudo phalanx restore` leaves files
-//! that the service can open.
+//! Transfers root-owned files in a data directory to the node's user, so that `sudo phalanx restore` leaves
+//! files that the service can open.
 //!
 //! The command stays root while it runs, because the backup or its keys may be readable by root alone.
 
@@ -21,8 +21,8 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// The owner of the directory, or of the nearest one above it that exists; if that is root, the owner of its
-    /// format file. `None` unless this process is root and the owner is not.
+    /// The owner of the directory or its nearest existing ancestor. If that is root, uses the format file's
+    /// owner. `None` unless this process is root and the owner is not.
     pub fn of(data_dir: &Path) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             return None;

@@ -10,8 +10,8 @@ pub fn now_ns() -> u64 {
     u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A token bucket that holds one second's worth, as one number: the moment at which it would be
-/// full again (the "generic cell rate algorithm").
+/// A token bucket with one second of capacity. It stores only the time at which it is full again
+/// (the "generic cell rate algorithm").
 #[derive(Debug, Default)]
 pub struct Bucket(AtomicU64);
 
@@ -38,7 +38,7 @@ impl Bucket {
         taken.map(drop).map_err(|_| Duration::from_nanos(wait))
     }
 
-    /// Takes tokens whether they are there or not. The bucket gives none until the debt is refilled.
+    /// Takes tokens unconditionally. The bucket then grants none until any debt is repaid.
     pub fn overdraw(&self, rate: u32, tokens: u64, now_ns: u64) {
         let taken = tokens.saturating_mul(token_ns(rate));
         let later = |full_at: u64| Some(full_at.max(now_ns).saturating_add(taken));

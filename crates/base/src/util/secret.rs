@@ -24,7 +24,7 @@ pub enum SecretError {
     Malformed { file: PathBuf, expected: Expected },
 }
 
-/// What a file should have held: the rest of the sentence "FILE must hold ...". It never quotes the file.
+/// The expected format, completing the message "FILE must hold ...". It never quotes the file.
 #[derive(Debug)]
 pub struct Expected(pub String);
 

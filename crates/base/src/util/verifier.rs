@@ -28,7 +28,7 @@ enum Server {
 pub struct Verifier {
     server: Server,
     roots: RootCertStore,
-    /// The roots that a server may show as its own certificate.
+    /// Trusted roots, which a self-signed server may present as its own certificate.
     certificates: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -44,7 +44,7 @@ impl Verifier {
         Self::new(Server::Postgres { checks_name }, certificates)
     }
 
-    /// Accepts only what the CA has signed. The name is left to the members' handshake, which can explain a refusal.
+    /// Accepts only CA-signed certificates. The node handshake checks the name, because it can explain a refusal.
     pub fn member(roots: RootCertStore) -> Self {
         Self {
             roots,
@@ -63,7 +63,7 @@ impl Verifier {
         }
     }
 
-    /// Whether it was given no certificate, or one that cannot be parsed.
+    /// Whether there are no roots, or any root failed to parse.
     pub fn lacks_roots(&self) -> bool {
         self.roots.is_empty() || self.roots.len() < self.certificates.len()
     }

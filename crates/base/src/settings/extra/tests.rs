@@ -1,5 +1,5 @@
-//! Unit tests see two more keys: `actors.test_limit` in a released section, and
-//! `test_section.test_limit` in a new one.
+//! Uses two test-only keys: `actors.test_limit` in a section of `Settings`, and
+//! `test_section.test_limit` in a new section.
 
 use super::*;
 use crate::settings::schema::collect_values;

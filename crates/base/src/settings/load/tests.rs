@@ -1,4 +1,4 @@
-//! Files and variables as people write them, right and wrong.
+//! Tests loading valid and invalid files and environment variables.
 
 use std::path::PathBuf;
 

@@ -9,7 +9,6 @@ use super::Violation;
 use super::sinks::is_proxy;
 use crate::settings::{IssuerSettings, Settings};
 
-/// Adds every broken rule of the two sections.
 pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     let tls = &settings.http.tls;
     let (certificate, key) = ("http.tls.certificate_file", "http.tls.private_key_file");
@@ -30,7 +29,7 @@ pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-/// Each rule of a block: its key, whether it holds, and its text.
+/// An issuer's rules, as (key, is satisfied, error message).
 fn issuer_rules(issuer: &IssuerSettings) -> Vec<(&'static str, bool, &'static str)> {
     let (url, jwks_url) = (issuer.url.trim(), issuer.jwks_url.trim());
     let proxy = issuer.proxy_url();
@@ -100,7 +99,7 @@ fn issuer_rules(issuer: &IssuerSettings) -> Vec<(&'static str, bool, &'static st
     ]
 }
 
-/// Whether nobody on the network can alter what is fetched from a URL: it is HTTPS, or loopback.
+/// Whether a URL is safe from tampering in transit: HTTPS or loopback.
 pub fn is_protected_url(url: &str) -> bool {
     let Ok(uri) = url.parse::<Uri>() else {
         return false;

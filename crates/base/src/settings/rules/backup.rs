@@ -52,7 +52,7 @@ pub(super) fn check(backup: &BackupSettings, found: &mut Vec<Violation>) {
     }
 }
 
-/// The source's store has the rules of `[backup]`, under other keys.
+/// Validates `[standby]`, reusing the `[backup]` rules with renamed keys.
 pub(super) fn check_standby(standby: &StandbySettings, found: &mut Vec<Violation>) {
     let mut of_store = Vec::new();
     check(&standby.store(), &mut of_store);

@@ -10,7 +10,6 @@ use super::{Violation, is_name};
 use crate::settings::{ClusterSettings, Peer, Settings};
 use crate::util::interfaces;
 
-/// Adds every broken rule of the section.
 pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     let cluster = &settings.cluster;
     let name = &cluster.name;
@@ -25,7 +24,7 @@ pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     peers(settings, found);
 }
 
-/// Adds every broken rule of `[cluster.boundaries]`. A type need not be deployed yet.
+/// Validates `[cluster.boundaries]`. The listed aggregate types need not be deployed yet.
 pub(crate) fn check_boundaries(boundaries: &Boundaries, found: &mut Vec<Violation>) {
     const FORM: &str = "1 to 64 characters of a-z 0-9 _, not starting with _";
     let is_valid = |text: &str| {
@@ -97,7 +96,7 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
     let mut addresses =
         HashMap::from([(settings.cluster.advertised_address(), own_key.to_owned())]);
     for (index, peer) in settings.cluster.peers.iter().enumerate() {
-        // Skip this node's own entry. Its id with another address suggests a forgotten `node.id`.
+        // Skip this node's own entry. The same id with another address fails below: `node.id` was probably forgotten.
         if peer.id == settings.node.id && peer.address == settings.cluster.advertised_address() {
             continue;
         }
@@ -126,7 +125,7 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
 pub struct LoopbackMember {
     pub key: &'static str,
     pub message: String,
-    /// The node announces loopback to a peer whose IP address is not of this machine.
+    /// Whether the node advertises loopback although a peer's IP address belongs to another machine.
     pub is_certain: bool,
 }
 
@@ -168,7 +167,7 @@ fn is_loopback(address: &str) -> bool {
     top_label.is_some_and(|label| label.eq_ignore_ascii_case("localhost"))
 }
 
-/// Members are told apart by id and by address.
+/// Reports a duplicate member id or address.
 fn unique<T: Eq + Hash + std::fmt::Debug>(
     seen: &mut HashMap<T, String>,
     value: T,
@@ -208,7 +207,7 @@ pub fn is_host_port(text: &str) -> bool {
                 && host.parse() != Ok(Ipv4Addr::UNSPECIFIED)
         }
     };
-    // `u16::from_str` would also take a leading plus.
+    // `u16::from_str` would also accept a leading plus.
     host_fits
         && port.chars().all(|digit| digit.is_ascii_digit())
         && port.parse::<u16>().is_ok_and(|port| port > 0)

@@ -6,7 +6,7 @@ use http::{HeaderName, HeaderValue, Uri};
 use super::{Violation, is_host_port};
 use crate::settings::{ExtraSettings, Settings, SinkKind, SinkSettings};
 
-/// Keys that every kind takes.
+/// Keys valid for every kind of sink.
 const COMMON_KEYS: &[&str] = &["kind", "ca_file", "timeout_ms"];
 
 pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
@@ -14,7 +14,7 @@ pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
         let keys = Value::serialize(sink).ok().and_then(Value::into_dict);
         let keys: Vec<String> = keys.unwrap_or_default().into_keys().collect();
         let mut broken = |key: &str, rule: &str| {
-            // Report a missing key at another key of this sink.
+            // A missing key has no line number, so fall back to the sink's other keys.
             let places = std::iter::once(key).chain(keys.iter().map(String::as_str));
             let places: Vec<String> = places.map(|key| format!("sinks.{name}.{key}")).collect();
             let places: Vec<&str> = places.iter().map(String::as_str).collect();
@@ -97,7 +97,7 @@ pub(super) fn check_endpoints(extra: &ExtraSettings, found: &mut Vec<Violation>)
     }
 }
 
-/// Each rule's key, whether it holds, and its text. Unset keys pass.
+/// A sink's rules, as (key, is satisfied, error message). Unset keys pass.
 fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] {
     let in_topic = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
     let is_token = |token: &str| {
@@ -108,7 +108,7 @@ fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] 
         (
             "url",
             sink.url.is_empty() || is_url(sink.url.trim(), &["http", "https"]),
-            "must be an http:// or https:// URL without a user or password; a login is `Authorization` in `headers_file`",
+            "must be an http:// or https:// URL without a user or password; to log in, set `Authorization` in `headers_file`",
         ),
         (
             "content_type",
@@ -118,7 +118,7 @@ fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] 
         (
             "proxy",
             sink.proxy_url().is_none_or(|url| is_proxy(&url)),
-            "must be http://host:port, without a user or password; a login is `Proxy-Authorization` in `headers_file`",
+            "must be http://host:port, without a user or password; to log in, set `Proxy-Authorization` in `headers_file`",
         ),
         (
             "brokers",
@@ -179,7 +179,7 @@ fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] 
 }
 
 fn is_media_type(text: &str) -> bool {
-    // Both parts are tokens, as the name of a header is.
+    // Type and subtype have the same syntax as header names.
     let is_token = |part: &str| part.parse::<HeaderName>().is_ok();
     let essence = text.split(';').next().unwrap_or_default().trim_end();
     let parts = essence.split_once('/');

@@ -31,7 +31,7 @@ pub(super) fn check(extra: &ExtraSettings, found: &mut Vec<Violation>) {
     }
 }
 
-/// Where the sections contradict each other or the other settings.
+/// Finds stores that share a database or conflict with `node.roles`.
 pub(crate) fn conflicts(settings: &Settings, extra: &ExtraSettings) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut databases = BTreeMap::new();

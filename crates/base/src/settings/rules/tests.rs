@@ -3,7 +3,7 @@
 use super::*;
 use crate::settings::Peer;
 
-/// The first key of each rule that a change of the defaults breaks.
+/// Applies `change` to the defaults, and returns each violation's first key.
 fn broken_by(change: impl FnOnce(&mut Settings)) -> Vec<String> {
     let mut settings = Settings::default();
     change(&mut settings);

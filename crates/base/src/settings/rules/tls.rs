@@ -5,7 +5,6 @@
 use super::Violation;
 use crate::settings::Settings;
 
-/// Adds every broken rule of the section.
 pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     let files = settings.transport.tls.files();
     let (missing, given): (Vec<_>, Vec<_>) = files

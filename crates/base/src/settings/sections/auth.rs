@@ -44,7 +44,7 @@ pub struct IssuerSettings {
     ///
     /// Default `sub`.
     pub principal_claim: String,
-    /// Prefix for that claim in the principal, which keeps the subjects of different issuers apart.
+    /// Prepended to the value of `principal_claim`, to keep different issuers' subjects apart.
     ///
     /// Default "".
     pub principal_prefix: String,
@@ -52,7 +52,7 @@ pub struct IssuerSettings {
     ///
     /// Default `roles`.
     pub roles_claim: String,
-    /// Whether a roles claim that is one text holds several names with spaces between, as `scope` does.
+    /// Whether a string-valued roles claim is split at spaces, like OAuth's `scope`.
     ///
     /// Default true.
     pub split_roles: bool,
@@ -95,7 +95,7 @@ impl IssuerSettings {
     /// The keys that a block must have.
     pub(crate) const REQUIRED_KEYS: [&str; 2] = ["url", "audience"];
 
-    /// `url` without the trailing slash, in which providers differ.
+    /// `url` without its trailing slash, which only some providers include.
     #[doc(hidden)]
     pub fn name(&self) -> &str {
         self.url.trim().trim_end_matches('/')
@@ -120,7 +120,7 @@ impl IssuerSettings {
         ]
     }
 
-    /// A block with an entry in each list, from which the known keys are read.
+    /// An issuer with every list non-empty, used to derive the known keys.
     pub(crate) fn example() -> Self {
         Self {
             allowed_roles: Some(vec![String::new()]),

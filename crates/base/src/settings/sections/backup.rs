@@ -9,24 +9,26 @@ use serde::{Deserialize, Serialize};
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct BackupSettings {
-    /// The store: `file:///directory` or `s3://bucket/prefix`. Empty by default, for no backup.
+    /// The store: `file:///directory` or `s3://bucket/prefix`. Empty (the default) disables backups.
     pub url: String,
     /// Interval between uploads of a shard's new events, in seconds. Default 10, range 1 to 86400.
     pub interval_s: u64,
     /// The S3 keys, in the format of `~/.aws/credentials`. Read for each request. S3 needs this or
     /// `web_identity_token_file`.
     pub credentials_file: PathBuf,
-    /// The URL of an S3 server. Empty by default, for Amazon's in `region`.
+    /// The URL of an S3 server. If empty (the default), uses Amazon S3 in `region`.
     pub endpoint: String,
     /// The bucket's region. Default `us-east-1`.
     pub region: String,
-    /// The CAs to trust for `endpoint` and `sts_endpoint`, in PEM. Empty by default, for the system's.
+    /// The CAs to trust for `endpoint` and `sts_endpoint`, in PEM. If empty (the default), uses the system's
+    /// CAs.
     pub ca_file: PathBuf,
     /// An OpenID Connect token that is exchanged for temporary S3 keys. Empty by default.
     pub web_identity_token_file: PathBuf,
     /// The role that the token assumes. Required with `web_identity_token_file`.
     pub role_arn: String,
-    /// Where the token is exchanged. Empty by default, for `endpoint`, or without one Amazon's STS in `region`.
+    /// The STS URL for the token exchange. If empty (the default), uses `endpoint`, or else Amazon's STS in
+    /// `region`.
     pub sts_endpoint: String,
 }
 

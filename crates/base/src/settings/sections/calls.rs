@@ -1,10 +1,11 @@
-//! Sections `[calls.NAME]` and `[endpoints.NAME]`: the limits of calls, and where those of modules go.
+//! Sections `[calls.NAME]` and `[endpoints.NAME]`: limits on outbound calls, and the services that modules
+//! may call.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The settings of the call that the program or a module has under the section's name.
+/// `[calls.NAME]`: the limits of one call, defined in Rust or in a module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -17,8 +18,8 @@ pub struct CallSettings {
     ///
     /// Default 32, range 1 to 65536.
     pub max_in_flight: usize,
-    /// Age at which a call without an outcome is parked, in seconds. Keep it below the time for which the
-    /// provider remembers a key.
+    /// Age at which a call without an outcome is parked, in seconds. Keep it below the provider's
+    /// retention of idempotency keys.
     ///
     /// Default 82800 (23 hours), range 1 to 31536000.
     pub give_up_after_s: u64,
@@ -39,7 +40,7 @@ impl Default for CallSettings {
 #[serde(default)]
 #[non_exhaustive]
 pub struct EndpointSettings {
-    /// The `http` or `https` URL that every request stays below. Required.
+    /// The base URL (`http` or `https`) to which requests are confined. Required.
     pub url: String,
     /// A file with secret headers, one `Name: value` a line. `Proxy-Authorization` goes only to the proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +54,7 @@ pub struct EndpointSettings {
 }
 
 impl EndpointSettings {
-    /// The settings of a webhook that connects in the same way.
+    /// This endpoint's connection settings as `SinkSettings`.
     #[doc(hidden)]
     #[must_use]
     pub fn as_sink(&self) -> super::sinks::SinkSettings {

@@ -86,7 +86,7 @@ impl ClusterSettings {
 /// How many pulls of subscriptions may wait on a node at once.
 #[must_use]
 pub fn max_waiting_pulls(shards: u32) -> usize {
-    /// Calls that the waiting pulls may have in flight, one per shard each.
+    /// The total call budget. Each waiting pull needs one call per shard.
     const MAX_PULL_CALLS: usize = 2048;
     (MAX_PULL_CALLS / shards.max(1) as usize).max(2)
 }
@@ -114,7 +114,8 @@ impl Default for ClusterSettings {
 #[serde(default)]
 #[non_exhaustive]
 pub struct ExtraClusterSettings {
-    /// The values of `node.zone` in which leaders should be, the best first. The value of most members applies.
+    /// The preferred zones (`node.zone`) for leaders, best first. If members disagree, the most common value
+    /// applies.
     ///
     /// Default none: all zones are equal.
     pub leader_zones: Vec<String>,

@@ -12,7 +12,7 @@ pub struct ErasureSettings {
     ///
     /// Default 604800 (seven days), range 1 to 31536000.
     pub purge_interval_s: u64,
-    /// Rate at which a purge goes through the backup, and through the log of a busy node, in bytes per second.
+    /// Rate limit for purging the backup and a busy node's log, in bytes per second.
     ///
     /// Default 33554432, range 65536 to 10737418240.
     pub bytes_per_second: u64,

@@ -4,12 +4,13 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The settings of the inbox of the section's name, in the program or in a module.
+/// `[inboxes.NAME]`: the settings of one inbox, defined in Rust or in a module.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct InboxSettings {
-    /// How senders sign. Only an inbox of the program may have secrets without it, for Standard Webhooks.
+    /// The signature scheme. Required for a module's inbox with secrets; Rust inboxes default to Standard
+    /// Webhooks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signature: Option<SignatureScheme>,
     /// Files that each hold a secret. A request that is signed with one of them needs no token.

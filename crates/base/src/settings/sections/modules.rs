@@ -8,14 +8,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[serde(default)]
 #[non_exhaustive]
 pub struct ModuleSettings {
-    /// Whether this node takes deployments. `None`, which is written `"auto"`, means: with `[auth]`, or on
+    /// Whether this node accepts deployments. `None` (written `"auto"`) accepts them only with `[auth]` or on
     /// loopback.
     ///
     /// Default `"auto"`.
     #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
     pub allow_deploy: Option<bool>,
-    /// Whether `NodeBuilder::samples` adds the samples. Without them,
-    /// modules can take their names.
+    /// Whether `NodeBuilder::samples` registers the sample types. If false, modules may use their names.
     ///
     /// Default true.
     pub samples: bool,
@@ -35,7 +34,7 @@ pub struct ModuleSettings {
     ///
     /// Default 4194304, range 1024 to 67108864.
     pub max_source_bytes: usize,
-    /// The most aggregates of each type that a new version replays before it is activated, within four seconds. The
+    /// Maximum aggregates per type that a new module version replays before activation, within four seconds. The
     /// others are checked afterwards.
     ///
     /// Default 1000000, range 0 to 1000000.
@@ -43,7 +42,7 @@ pub struct ModuleSettings {
 }
 
 impl ModuleSettings {
-    /// What `engines` means on this machine.
+    /// `engines`, with 0 resolved from the core count.
     #[doc(hidden)]
     #[must_use]
     pub fn engine_count(&self) -> usize {
@@ -91,7 +90,7 @@ fn read_auto<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<bool>,
             Ok(Some(value))
         }
 
-        /// A variable of the environment arrives as text.
+        /// Environment variables arrive as strings.
         fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
             match text {
                 "auto" => Ok(None),

@@ -113,15 +113,15 @@ impl Default for ProjectionSettings {
 pub struct ExtraProjectionSettings {
     /// How many projectors run handlers at once; 0 for one per core.
     pub workers: usize,
-    /// How many rows one grouping may cover.
+    /// Maximum number of rows that a grouping query may match.
     pub max_group_rows: u64,
-    /// The memory for the rows of all rebuilds of a store; 0 turns bulk loads off.
+    /// Memory for buffered rows, shared by a store's view rebuilds; 0 disables bulk loads.
     pub rebuild_buffer_bytes: usize,
 }
 
 impl ExtraProjectionSettings {
-    /// `rebuild_buffer_bytes`, whose default shrinks under a low memory limit. It is outside the memory plan, which
-    /// would take it from the caches even while nothing is rebuilt.
+    /// `rebuild_buffer_bytes`, whose default shrinks under a low memory limit. `memory::fit` does not budget for
+    /// it, since that would shrink the caches even when no rebuild runs.
     #[doc(hidden)]
     #[must_use]
     pub fn fitted_rebuild_buffer_bytes(&self) -> usize {

@@ -22,9 +22,9 @@ pub struct RaftSettings {
     /// Default 400, range 20 to 60000. Larger tolerates pauses and slow networks; smaller replaces a silent
     /// leader sooner.
     pub election_timeout_min_ms: u64,
-    /// Maximum of that extra wait, in milliseconds; it must exceed `election_timeout_min_ms`. It is also the
-    /// leader's lease: how long it answers fresh reads from memory after hearing from a quorum. Use the same
-    /// value on every member. The first start after lowering it waits for the difference.
+    /// Maximum extra wait before an election, in milliseconds; it must exceed `election_timeout_min_ms`. It
+    /// is also the leader's lease: how long it answers fresh reads from memory after hearing from a quorum.
+    /// Use the same value on every member. The first start after lowering it waits for the difference.
     ///
     /// Default 600, range 20 to 120000. A wider gap to the minimum makes split votes rarer; a narrower one
     /// limits the time without a leader.

@@ -6,18 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::BackupSettings;
 
-/// Makes empty nodes form a standby. All its members need the same values.
+/// Makes empty nodes form a standby cluster. All members need the same values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct StandbySettings {
-    /// The source's `backup.url`, with write access. Empty by default, for no standby.
+    /// The source cluster's `backup.url`; write access is needed. Empty (the default) disables
+    /// standby mode.
     pub from: String,
-    /// The name under which the standby registers there. Default `standby`.
+    /// The name under which the standby registers in the source's backup. Default `standby`.
     pub name: String,
-    /// The timeline to follow. Default -1, for the backup's only one.
+    /// The timeline to follow. The default, -1, selects the backup's only timeline.
     pub timeline: i64,
-    /// Whether to copy transactions whose aggregates this cluster's layout separates. Default false.
+    /// Whether to copy transactions whose aggregates fall into different shards here. Default false.
     pub split_transactions: bool,
     /// Interval between polls of the store, in milliseconds. Default 1000, range 10 to 60000.
     pub poll_interval_ms: u64,
@@ -44,7 +45,7 @@ impl StandbySettings {
         !self.from.trim().is_empty()
     }
 
-    /// Puts this section's keys into a message about [`Self::store`].
+    /// Rewrites `backup.*` keys as `standby.*` in a message about [`Self::store`].
     #[doc(hidden)]
     #[must_use]
     pub fn rename_keys(message: &impl ToString) -> String {
@@ -55,7 +56,7 @@ impl StandbySettings {
         })
     }
 
-    /// The settings of the source's store.
+    /// Settings for accessing the source cluster's backup.
     #[doc(hidden)]
     #[must_use]
     pub fn store(&self) -> BackupSettings {

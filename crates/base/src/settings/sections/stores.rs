@@ -1,10 +1,10 @@
-//! Sections `[stores.NAME]`: where the views that name a store are kept.
+//! Sections `[stores.NAME]`: additional databases for views.
 
 use serde::{Deserialize, Serialize};
 
 use super::projections::StoreText;
 
-/// The settings of the store with the section's name.
+/// One `[stores.NAME]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -12,7 +12,7 @@ pub struct StoreSettings {
     /// `sqlite` for the file `views-NAME.sqlite` in the data directory, or the URL of a PostgreSQL database that no
     /// other store uses. The password is never shown.
     pub url: StoreText,
-    /// The nodes that keep the store, among those with the role `query`; empty for all of them.
+    /// The `query` nodes that host this store; empty means all of them.
     pub nodes: Vec<u64>,
 }
 

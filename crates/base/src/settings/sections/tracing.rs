@@ -11,17 +11,18 @@ use serde::{Deserialize, Serialize};
 pub struct TracingSettings {
     /// Whether spans are recorded and exported. Default `false`.
     pub enabled: bool,
-    /// The base URL of the collector's OTLP/HTTP receiver. Empty by default, for
+    /// The base URL of the collector's OTLP/HTTP receiver. If empty (the default), uses
     /// `OTEL_EXPORTER_OTLP_ENDPOINT` or else `http://localhost:4318`.
     pub endpoint: String,
     /// One in this many requests without a `traceparent` starts a trace; 0 for none. Default 1,
     /// range 0 to 1000000.
     pub sample_one_in: u32,
-    /// The `service.name` of the spans. Empty by default, for `OTEL_SERVICE_NAME` or else `phalanx`.
+    /// The `service.name` of the spans. If empty (the default), uses `OTEL_SERVICE_NAME` or else
+    /// `phalanx`.
     pub service_name: String,
-    /// Headers for the collector, one `Name: value` per line. Empty by default, for none.
+    /// Headers for the collector, one `Name: value` per line. Default: none.
     pub headers_file: PathBuf,
-    /// The CAs to trust for `endpoint`, in PEM. Empty by default, for the system's.
+    /// The CAs to trust for `endpoint`, in PEM. If empty (the default), uses the system's CAs.
     pub ca_file: PathBuf,
 }
 

@@ -20,7 +20,7 @@ pub enum BackupUrlError {
     #[error("must name an absolute directory in UTF-8, with three slashes: file:///var/backups")]
     Directory,
     #[error(
-        "must start with a bucket name of a-z 0-9 . _ -; keys belong in backup.credentials_file"
+        "must start with a bucket name of a-z 0-9 . _ -; put S3 keys in backup.credentials_file"
     )]
     Bucket,
     #[error("takes no query; see backup.endpoint and backup.region")]

@@ -2,7 +2,7 @@
 
 use http::HeaderName;
 
-/// Headers that mean something else, or hold what must never be stored.
+/// Headers that have another meaning or carry credentials.
 pub(crate) const RESERVED: [&str; 12] = [
     "authorization",
     "proxy-authorization",
@@ -21,7 +21,7 @@ pub(crate) const RESERVED: [&str; 12] = [
 /// Parses the header name; `None` if empty.
 ///
 /// # Errors
-/// Why it cannot be the one that names the caller.
+/// The name is invalid or reserved.
 pub fn principal_header(name: &str) -> Result<Option<HeaderName>, &'static str> {
     if name.is_empty() {
         return Ok(None);

@@ -65,7 +65,7 @@ impl PublicUrl {
         path
     }
 
-    /// The origin of the pages that are served there; `None` if no URL is set.
+    /// The URL's web origin; `None` if no URL is set.
     #[doc(hidden)]
     pub fn origin(&self) -> Option<WebOrigin> {
         let (scheme, rest) = self.0.split_once("://")?;
@@ -80,7 +80,7 @@ impl PublicUrl {
     }
 }
 
-/// An aggregate id as a path segment. Of the characters of ids, only `|` is not allowed there (RFC 3986).
+/// Escapes an aggregate id for a URL path. Only `|` needs escaping (RFC 3986).
 pub fn id_in_url(id: &str) -> Cow<'_, str> {
     if id.contains('|') {
         id.replace('|', "%7C").into()

@@ -38,7 +38,7 @@ impl StoreAddress {
     /// Reads the text of the setting.
     ///
     /// # Errors
-    /// What is wrong with it, in words that show none of it.
+    /// The text is invalid. The message never quotes it.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if text == "sqlite" {
             return Ok(Self::Sqlite);
@@ -63,7 +63,8 @@ impl StoreAddress {
         }
     }
 
-    /// Where to look up the password for each connection, unless the setting or `PGPASSWORD` has one.
+    /// The password file to read for each connection; `None` if the URL or `PGPASSWORD` supplies a
+    /// password.
     #[doc(hidden)]
     pub fn password_file(text: &str) -> Option<PasswordFile> {
         if text == "sqlite" {
@@ -81,7 +82,7 @@ impl StoreAddress {
         PostgresUrl::parse(text).map_or_else(|_| Vec::new(), |url| url.warnings)
     }
 
-    /// The text of the setting as it may be shown: without the password.
+    /// The address with its password masked.
     #[must_use]
     pub fn shown(text: &str) -> String {
         if Self::parse(text).is_err() {

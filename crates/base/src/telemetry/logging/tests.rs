@@ -14,7 +14,6 @@ const JSON: Style = Style {
     colours: false,
 };
 
-/// Collects what is logged.
 #[derive(Debug, Clone, Default)]
 struct Memory(Arc<Mutex<Vec<u8>>>);
 

@@ -36,7 +36,7 @@ const APPLIED: [&str; 6] = [
 /// Parameters that only go into the choice of the TLS mode.
 const TLS_MODE: [&str; 4] = ["requiressl", "ssl", "sslaccept", "sslmode"];
 
-/// Parameters that tune or label another client, and promise nothing about the connection.
+/// Tuning and labelling parameters of other clients, which are safe to ignore.
 const IGNORED: [&str; 20] = [
     "client_encoding",
     "connection_limit",
@@ -225,8 +225,8 @@ impl PostgresUrl {
         Ok(url.with_tls(mode, parameters.roots()))
     }
 
-    /// Sets the TLS mode and roots. A verifying mode then either has explicit roots, the only ones `tls_relay` trusts,
-    /// or is `verify-full` against the system's.
+    /// Sets the TLS mode and roots. Given explicit roots, `tls_relay` trusts only those. Without them, any verifying
+    /// mode becomes `verify-full` against the system's roots.
     fn with_tls(mut self, mode: PgSslMode, roots: Roots) -> Self {
         use PgSslMode::{Disable, Require, VerifyCa, VerifyFull};
         let mode = match (mode, &roots) {
@@ -263,7 +263,7 @@ enum Roots {
     Pem(String),
 }
 
-/// Known names with their decoded values. Those of the query follow the URL's other parts, and override them.
+/// Decoded (name, value) pairs. Query parameters come last, so they override the URL's other parts.
 struct Parameters<'a>(Vec<(&'a str, String)>);
 
 impl<'a> Parameters<'a> {
@@ -303,7 +303,8 @@ impl<'a> Parameters<'a> {
         self.get(name, Some(variable)).filter(|v| !v.is_empty())
     }
 
-    /// sqlx takes `options` only from a URL. The empty password keeps it from reading a password file.
+    /// Passes `PASSED_ON` to sqlx as a URL, the only way it accepts `options`. The empty password stops sqlx from
+    /// reading a password file.
     fn passed_on(&self) -> Result<PgConnectOptions, &'static str> {
         let mut url = "postgres:///?password=".to_owned();
         for (name, value) in &self.0 {

@@ -13,7 +13,7 @@ use sqlx::postgres::PgConnectOptions;
 /// The socket directory of Linux distributions, which libpq looks up as `localhost`.
 const DEFAULT_SOCKET_DIRECTORY: &str = "/var/run/postgresql";
 
-/// Where to look, and for which connection.
+/// The password files to search, and the connection to match.
 #[derive(Debug, Clone)]
 pub struct PasswordFile {
     /// The named file, then the one in the home directory.
@@ -109,7 +109,7 @@ impl PasswordFile {
         let mut origin = format!("line {number} of {}", path.display());
         // libpq stops at an unescaped `:`, but earlier releases did not, and files may rely on that.
         if field.matches(':').count() > field.matches("\\:").count() {
-            origin += ", including the `:` in it and what follows";
+            origin += ", with an unescaped `:` read as part of the password";
         }
         Ok(Password {
             text: unescape(field),
@@ -118,7 +118,7 @@ impl PasswordFile {
     }
 }
 
-/// The rest of a line whose first field is `*` or this value. Colons of the value need no escape.
+/// Strips the first field if it is `*` or `value`. Colons within `value` need no escaping.
 fn skip_field<'a>(line: &'a str, value: &str) -> Option<&'a str> {
     if let Some(rest) = line.strip_prefix("*:") {
         return Some(rest);
