@@ -128,8 +128,8 @@ impl Journal {
         Self::open_with(options, None, storage, clock)
     }
 
-    /// As [`Self::open`]. A new directory gets these `boundaries`, and a formatted one must have them. With `None`,
-    /// it keeps those that it has.
+    /// Like [`Self::open`], but stores `boundaries` in a new directory, or checks them against an existing one.
+    /// `None` skips the check.
     #[doc(hidden)]
     pub fn open_with(
         options: &JournalOptions,
@@ -340,7 +340,7 @@ impl Journal {
         }
     }
 
-    /// A function that says whether the first `shards` logs are still empty. It does not keep the journal open.
+    /// Returns a closure that checks whether the first `shards` logs are empty, without keeping the journal open.
     pub fn blank_check(&self, shards: u32) -> impl Fn() -> bool + Send + use<> {
         let journal = Arc::downgrade(&self.0);
         move || {
@@ -355,7 +355,7 @@ impl Journal {
         self.is_damaged(shard) && self.0.shared.replicated(shard).is_ok()
     }
 
-    /// Refuses a shard, so that it can be [discarded](Self::discard).
+    /// Takes a shard out of service, so that it can be [discarded](Self::discard).
     pub fn refuse(&self, shard: ShardId, reason: &str) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.refuse(state.corrupt("the local replica", reason));
@@ -399,7 +399,8 @@ impl Journal {
         };
         let mut log = state.log.lock();
         if state.health().is_err() {
-            // Nothing more is indexed. A group that keeps voting must still be able to evict its log cache.
+            // Skip indexing for a damaged shard. If it still votes, advance `applied` so that its log cache can
+            // evict entries.
             if state.log_health().is_ok() {
                 log.applied = Some(applied);
             }
@@ -472,7 +473,7 @@ impl Journal {
     /// group stops cleanly.
     pub fn group_failed(&self, shard: ShardId, error: &JournalError) {
         let JournalError::Io(source) = error else {
-            // The read has already refused the shard, unless this is its only replica.
+            // Reads leave a shard's only replica in service, but Raft cannot continue, so refuse it here.
             if let Some(state) = self.0.shared.shard(shard)
                 && state.is_only_replica.load(Ordering::Relaxed)
             {
@@ -512,14 +513,14 @@ impl Journal {
         Ok(self.0.shared.readable(shard)?.log.lock().last_position())
     }
 
-    /// Whether free space is under the reserve: commands must be refused until it is back.
+    /// Whether free space is below the reserve, so commands must be refused.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.0.shared.is_full()
     }
 
-    /// Whether replication to this replica should pause until space is freed: the shard can do without it, and
-    /// others need the remaining reserve.
+    /// Whether to pause replication to this replica: it is replaceable, and other shards need the remaining disk
+    /// reserve.
     #[must_use]
     pub fn must_spare(&self, shard: ShardId) -> bool {
         let shared = &self.0.shared;
@@ -546,14 +547,14 @@ impl Journal {
         }
     }
 
-    /// The time of the clock that the journal was opened with.
+    /// The wall time of the journal's clock.
     #[must_use]
     pub fn time_of_day(&self) -> Timestamp {
         self.0.shared.clock.time_of_day()
     }
 
-    /// Sets how far the local wall clock leads the slowest member's, by which idempotency keys expire. None
-    /// expires while the node `awaits` a member's time.
+    /// Sets how far the local clock is ahead of the slowest member's, which governs idempotency key expiry.
+    /// `awaits` suspends expiry while a member's time is unknown.
     pub fn set_clock_lead(&self, lead: Duration, awaits: bool) {
         self.0.shared.clock.set_lead(lead, awaits);
     }
@@ -564,7 +565,7 @@ impl Journal {
         self.0.shared.writer.sync_lasts()
     }
 
-    /// Checks free space, which a threaded writer does by itself.
+    /// Checks free space. Only needed without a writer thread.
     pub fn look_for_space(&self) {
         self.0.shared.writer.look_for_space(&self.0.shared);
     }

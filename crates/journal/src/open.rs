@@ -47,9 +47,9 @@ use super::write::shard::{LogEnd, LogState, Shard};
 use super::write::shared::Shared;
 use super::write::writer::Writer;
 
-/// Entries at the end of each log that are read back when a journal is opened.
+/// How many of each log's last entries are verified at startup.
 const VERIFIED_TAIL: u64 = 16;
-/// Runs at the end of each log whose index rows are verified at startup.
+/// How many of each log's last rows are checked against the index at startup.
 const VERIFIED_RUNS: usize = 64;
 
 /// An open disk and its metadata.
@@ -63,7 +63,6 @@ pub(crate) struct Opened {
     pub(crate) directory: Option<Directory>,
 }
 
-/// Opens a data directory with RocksDB in it.
 pub(crate) fn open_rocks(
     options: &JournalOptions,
     boundaries: Option<&Boundaries>,
@@ -89,8 +88,8 @@ fn open_or_set_aside(
 ) -> Result<RocksDisk, OpenError> {
     let open = |directory: &Directory| {
         let mark = directory.mark_file()?;
-        // A killed process may have left the newest slot unsynced. Sync it before the other is overwritten, so
-        // that one survives a power loss.
+        // A killed process may have left the high-water mark's newest slot unsynced. Sync it before the other
+        // is overwritten, so that one survives a power loss.
         mark.sync_data()
             .map_err(|error| io(&options.data_dir, error))?;
         RocksDisk::open(options, directory.database(), mark, clock)
@@ -117,7 +116,6 @@ fn open_or_set_aside(
     open(directory)
 }
 
-/// Opens a simulated disk.
 pub(crate) fn open_memory(
     options: &JournalOptions,
     boundaries: Option<&Boundaries>,
@@ -202,7 +200,7 @@ fn load_shard(disk: &dyn Disk, id: ShardId, mark: ShardMark) -> Result<Shard, Op
     let shard = Shard::new(id, LogState::default(), 0);
     match error.report(&shard) {
         JournalError::Corrupt { .. } => Ok(shard),
-        // The shard may be intact, so no repair would run, and it would stay unavailable until a restart.
+        // Fail startup: an I/O error triggers no repair, so the shard would stay unavailable until a restart.
         JournalError::Io(source) => Err(OpenError::Unreadable { shard: id, source }),
     }
 }
@@ -221,7 +219,7 @@ pub(crate) fn check_shard(
     let votes = vote.as_ref().map_or(0, |row| row.number);
     if votes < mark.votes {
         let reason = format!(
-            "vote {votes} is the last one, but {} was synced",
+            "the last stored vote is number {votes}, but {} was synced",
             mark.votes
         );
         return Err(damage("the write-ahead log (votes)", reason));
@@ -242,7 +240,7 @@ pub(crate) fn check_shard(
         return Err(damage("the log", reason));
     }
     let first = first_index.unwrap_or(end);
-    // The read begins one entry early where it can, so that the first one's positions are checked.
+    // Each entry after the first is also checked against its predecessor's positions.
     let tail_from = end.saturating_sub(VERIFIED_TAIL).max(first);
     let tail = read_rows(disk, id, tail_from..end, usize::MAX)?;
     let applied = read_applied(disk, id)?;
@@ -363,7 +361,7 @@ fn check_applied(
     let position = at.first().map_or(0, |positioned| positioned.last_position);
     if position != applied.position {
         let found = applied.position;
-        let reason = format!("position {found} is indexed where the log says {position}");
+        let reason = format!("the index has position {found}, but the log has {position}");
         return Err(damage("the applied mark", reason));
     }
     let mut records = Vec::new();
@@ -382,7 +380,7 @@ fn check_applied(
     check_indexed(disk, id, &records)
 }
 
-/// The last runs must have their stream rows.
+/// Checks that the newest records are indexed.
 fn check_indexed(disk: &dyn Disk, id: ShardId, records: &[AppliedRecord]) -> Result<(), ReadError> {
     let mut key = Vec::new();
     let runs: Vec<_> = index::runs(records).collect();

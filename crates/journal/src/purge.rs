@@ -42,12 +42,13 @@ impl Journal {
         self.0.purger.lock().step(&self.0.shared, max_bytes)
     }
 
-    /// Waits until [`Journal::purge_step`] may have new work. For one waiter.
+    /// Waits until [`Journal::purge_step`] may have new work. Supports only one waiter.
     pub async fn purge_wanted(&self) {
         self.0.shared.purge_wanted.notified().await;
     }
 
-    /// Whether no file of this journal holds what the shard's purge records up to `position` remove.
+    /// Whether the shard's purges up to `position` are complete, leaving no erased data in this journal's
+    /// files.
     ///
     /// True for a shard without a log, unless a discarded replica has left rows in the files. This call starts
     /// their clean-up, because a node without a replica sees no purge record.
@@ -71,7 +72,7 @@ impl Journal {
     }
 }
 
-/// The purge of one journal. Reclaiming holds its lock too, or it could copy an old row over a stub.
+/// A journal's purge state. `Journal::reclaim` locks it too, to avoid copying an old row over a redacted one.
 #[derive(Debug, Default)]
 pub(crate) struct Purger {
     /// Writes that are queued and not yet synced.
@@ -81,9 +82,9 @@ pub(crate) struct Purger {
     unsaved_bytes: usize,
     /// Shards whose scan has failed. They are skipped until the others are done.
     failed: BTreeSet<ShardId>,
-    /// Whether the files hold no garbage from overwrites. Unknown after a start.
+    /// Whether the files are known to hold no overwritten rows. False at startup.
     is_tidy: bool,
-    /// While the disk is cleaned up: each replica, and the position that it is purged through afterwards.
+    /// During a clean-up, each replica with the `purged` position to store on completion.
     cleaning: Option<Vec<(ReplicaEpoch, u64)>>,
 }
 
@@ -255,7 +256,7 @@ impl Purger {
         let key = erasure_rows::progress_key(epoch.shard);
         batch.put(Table::Meta, &key, [&row[..]]);
         let (journal, writes) = (Arc::downgrade(shared), Arc::clone(&self.writes));
-        // A refused write changes nothing, and the writer reports a failed one.
+        // Ignore errors: a refused write changes nothing, and the writer reports disk failures.
         let done = move |written: Result<(), StorageFailure>| {
             if written.is_ok()
                 && let Some(shared) = journal.upgrade()
@@ -281,7 +282,8 @@ impl Purger {
     }
 }
 
-/// The scan that a shard needs. A new scan waits for the previous one's clean-up, which could otherwise starve.
+/// The scan to resume or start, if any. A new scan waits for the previous scan's clean-up, so that clean-ups
+/// cannot starve.
 fn due_scan(shard: &Shard, progress: ProgressRow) -> Option<ScanCursor> {
     progress.scan.or_else(|| {
         let until = shard.erasures.last_purge()?;

@@ -1,5 +1,5 @@
-//! Lists the blob files of the log with their garbage, and reads the keys in one. RocksDB has no
-//! call for the latter.
+//! Lists the log's blob files and their garbage sizes. Also parses their keys, which RocksDB does not
+//! expose.
 //!
 //! A blob file is a header, records and a footer. A record is `key length u64, value length u64,
 //! expiry u64, masked crc32c of these u32, masked crc32c of the rest u32, key, value`, little-endian.
@@ -33,7 +33,7 @@ pub(super) struct BlobRecord {
 }
 
 impl BlobRecord {
-    /// Whether this is the record's value, and not a later version of its row.
+    /// Whether `value` is the version of the row that this record stores.
     pub(super) fn holds(&self, value: &[u8]) -> bool {
         masked(crc32c::crc32c_append(crc32c::crc32c(&self.key), value)) == self.checksum
     }
@@ -83,7 +83,7 @@ impl BlobFile {
     }
 }
 
-/// The length of the value, if the header is intact and that of a log row.
+/// The value's length, if the header is intact and describes a log row.
 fn value_bytes(header: &[u8; RECORD_HEADER_BYTES]) -> Option<u64> {
     let (lengths, checksums) = header.split_first_chunk::<24>()?;
     let (key_bytes, rest) = lengths.split_first_chunk::<8>()?;

@@ -29,7 +29,7 @@ use crate::format::rows;
 const UNUSED_KEY: &[u8] = b"none";
 /// Sorts after every key that begins with a shard.
 const LAST_KEY: [u8; 5] = [u8::MAX; 5];
-/// Blob files are compacted together while the free space is this multiple of their live bytes.
+/// Blob files are batched while free space is at least this multiple of their live bytes.
 const ROOM_PER_COPY: u64 = 16;
 /// The most bytes that are copied before their old files are deleted.
 const MAX_COPIED_BYTES: u64 = 1 << 30;
@@ -57,10 +57,10 @@ struct KeyRange {
 /// What follows once the queued ranges are compacted.
 #[derive(Debug)]
 enum Stage {
-    /// Holds the table files that compaction must replace.
+    /// Check that compaction has replaced these table files.
     Tables(BTreeSet<String>),
     Blobs(Blobs),
-    /// Holds the number of the newest file that may contain old versions.
+    /// Wait until obsolete files up to this file number are deleted.
     Deletion(u64),
 }
 
@@ -82,10 +82,10 @@ struct Blobs {
 #[error("a compaction has left the file {0} in place; db/LOG has the cause")]
 struct Survivor(String);
 
-/// One clean-up that is under way.
 #[derive(Debug)]
 pub(super) struct CleanUp {
-    /// The reclaimer's epoch at the start. A discard makes new garbage, and a shutdown aborts compactions.
+    /// The reclaimer's epoch when this clean-up began. A change invalidates it: discards add garbage, and shutdown
+    /// aborts compactions.
     epoch: u64,
     /// The newest write-ahead log's number at the start.
     last_log: u64,
@@ -206,7 +206,7 @@ impl Blobs {
             }
             (self.copied, self.copied_bytes) = (Vec::new(), 0);
         }
-        // Reclaiming may have deleted some.
+        // The reclaimer may have deleted some pending files.
         let live: BTreeSet<u64> = files.iter().map(|file| file.number).collect();
         self.pending.retain(|number| live.contains(number));
         let next = self.pending.front().and_then(find);
@@ -220,7 +220,7 @@ impl Blobs {
         };
         Ok(Some(match self.begin(context, file, ends)? {
             None => PurgeStep::Progress { bytes: 0 },
-            // Files that are copied already need not wait for this one, and deleting them makes room.
+            // This file is blocked. Compact the already copied files now, which frees space.
             Some(_) if !self.spans.is_empty() => self.queue_compactions(ranges),
             Some(obstacle) => {
                 self.pending.rotate_left(1);
@@ -246,7 +246,7 @@ impl Blobs {
         let is_settled = |record: &BlobRecord| reclaim::is_settled(record, ends);
         let (settled, unsettled): (Vec<_>, Vec<_>) = records.into_iter().partition(is_settled);
         for record in &unsettled {
-            // A row that may still be truncated cannot be copied, and keeps its file.
+            // A row that Raft may still truncate cannot be copied, so its file cannot be deleted yet.
             if context.reclaimer.current(context.db, record)?.is_some() {
                 let reason = "a replica has entries that are not applied";
                 return Ok(Some(PurgeStep::Waiting { reason }));
@@ -351,10 +351,10 @@ impl Context<'_> {
             let reason = "obsolete files are still in use";
             return Ok(PurgeStep::Waiting { reason });
         }
-        // Only a refused shard could need torn files, and none is refused.
+        // `.torn` files matter only for recovering a damaged shard, and all shards are healthy here.
         for torn in files.iter().filter(|path| has_extension(path, "torn")) {
             fs::remove_file(torn).map_err(DiskError::io)?;
-            phalanx_base::info!(file = %torn.display(), "the purge deleted the rest of a torn write");
+            phalanx_base::info!(file = %torn.display(), "the purge deleted the saved tail of a torn write");
         }
         let synced = File::open(self.db.path()).and_then(|dir| dir.sync_all());
         synced.map_err(DiskError::io)?;
@@ -387,7 +387,8 @@ fn overlapping(mut files: Vec<&LiveFile>) -> Vec<Vec<&LiveFile>> {
     groups
 }
 
-/// Covers a group of the log's files with ranges of about equal size. All levels count, because they hold different keys.
+/// Splits overlapping log files into key ranges of similar size. Counts files of all levels, since each level holds
+/// different keys.
 fn split_group(files: &[&LiveFile], room_bytes: u64) -> Vec<KeyRange> {
     let start = files.iter().map(|file| key_range(file).0).min();
     let limit = (room_bytes / ROOM_PER_COPY).min(MAX_RANGE_BYTES);
@@ -439,7 +440,7 @@ fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|found| found == extension)
 }
 
-/// The number of a file of this kind. RocksDB numbers all kinds from one counter.
+/// The file's number, if it has this extension. All RocksDB file types share one counter.
 fn number(path: &Path, extension: &str) -> Option<u64> {
     let stem = path
         .file_stem()

@@ -23,7 +23,7 @@ const MARKER_PREFIX: &str = "DAMAGED-";
 /// The damaged table files of one database.
 #[derive(Debug)]
 pub(super) struct DamagedTables {
-    /// By name, with the shard whose discard deletes the file.
+    /// Maps each file name to the shard whose discard would delete the file.
     files: Mutex<BTreeMap<String, Option<ShardId>>>,
     /// Whether the log's table files are split by shard.
     is_split: bool,
@@ -46,8 +46,8 @@ impl DamagedTables {
         found.map(|(name, _)| name.clone())
     }
 
-    /// Records the file that a read error names. Only a file that a discard can delete gets a marker; others
-    /// would keep it forever.
+    /// Records the file that a read error names. Writes a marker only if a discard can delete the file; otherwise
+    /// compaction would pause forever.
     pub(super) fn note_read(&self, db: &DB, reason: &str) {
         let name = wal::named_file(reason).filter(|name| name.ends_with(".sst"));
         let Some(name) = name.filter(|name| !self.files.lock().contains_key(name)) else {
@@ -79,7 +79,7 @@ impl DamagedTables {
                 let owner = self.owner(db, &file);
                 self.files.lock().insert(name.clone(), owner);
             } else {
-                // The next start tries again.
+                // If removal fails, the next start retries.
                 drop(fs::remove_file(marker(db, name)));
                 self.files.lock().remove(name);
             }

@@ -61,7 +61,7 @@ pub(super) fn note_damage(database: &Path, table: Table, reason: &str) {
     }
 }
 
-/// The derived table that owns the file which an error message names.
+/// The derived table owning the file named in `message`.
 pub(super) fn owner_of_named_file(db: &DB, message: &str) -> Option<Table> {
     let name = wal::named_file(message)?;
     let files = db.live_files().ok()?;

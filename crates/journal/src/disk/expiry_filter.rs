@@ -14,7 +14,6 @@ use crate::format::rows::{self, DedupRow};
 
 const NAME: &CStr = c"phalanx.expiry.1";
 
-/// Makes an [`ExpiryFilter`] for each compaction.
 pub(super) struct ExpiryFilterFactory(pub(super) Arc<dyn Clock>);
 
 impl CompactionFilterFactory for ExpiryFilterFactory {
@@ -50,7 +49,7 @@ impl CompactionFilter for ExpiryFilter {
     }
 }
 
-/// Whether a row of the index is that of an expired key.
+/// Whether an index row holds an expired idempotency key.
 pub(super) fn is_expired(key: &[u8], value: &[u8], now_us: i64) -> bool {
     rows::is_dedup_key(key) && DedupRow::open(value).is_ok_and(|row| row.expires_us <= now_us)
 }

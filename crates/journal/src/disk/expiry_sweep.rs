@@ -31,7 +31,7 @@ pub(super) fn step(
     };
     let next = [to, &[0]].concat();
     let expired = count_expired(disk, from, &next, now_us)?;
-    // A compaction above the last level leaves a deletion in place of an expired key.
+    // Count tombstones too: above the last level, compaction replaces expired keys with them.
     let ending = files.iter().filter(|file| key_range(file).1 == to);
     let dead = expired + ending.map(|file| file.num_deletions).sum::<u64>();
     let mut inputs = files.iter().filter(|file| overlaps(file, from, to));

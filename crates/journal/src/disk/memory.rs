@@ -60,7 +60,7 @@ struct State {
     lazy: Vec<Vec<OwnedChange>>,
     marks: [Vec<u8>; SLOTS],
     durable_marks: [Vec<u8>; SLOTS],
-    /// Counts crashes; handles from before one are dead.
+    /// Incremented by each crash, which invalidates older handles.
     epoch: u64,
     in_use: bool,
     syncs_held: bool,
@@ -158,7 +158,7 @@ impl MemoryDisk {
         disk
     }
 
-    /// Waits until there is work on a stepped disk. For one waiter.
+    /// Waits until there is work on a stepped disk. Supports only one waiter.
     pub async fn queued(&self) {
         self.shared.queued.notified().await;
     }
@@ -262,7 +262,7 @@ impl MemoryDisk {
         stored.chain(written).any(holds)
     }
 
-    /// Whether a flipped bit is left in a shard. One in a snapshot does not count: it is a cache.
+    /// Whether a shard still has a flipped bit. Ignores snapshots, which are only a cache.
     #[must_use]
     pub fn has_flipped_bits(&self, shard: ShardId) -> bool {
         let state = self.shared.state.lock();
@@ -308,13 +308,13 @@ impl MemoryDisk {
         Ok(format)
     }
 
-    /// Both mark slots; empty where never written.
+    /// Both slots of the high-water mark; empty if never written.
     pub(crate) fn marks(&self) -> [Vec<u8>; SLOTS] {
         self.shared.state.lock().marks.clone()
     }
 }
 
-/// The disk as one journal uses it.
+/// One journal's handle to the disk.
 #[derive(Debug)]
 pub(crate) struct MemoryHandle {
     shared: Arc<Shared>,

@@ -20,7 +20,7 @@ use crate::format::rows::LogKey;
 #[derive(Debug)]
 pub(crate) struct Overlay<D> {
     below: D,
-    /// An empty value hides the row below; no stored row is empty.
+    /// An empty value marks a deletion; real rows are never empty.
     index: RwLock<BTreeMap<Vec<u8>, Bytes>>,
 }
 
@@ -49,7 +49,7 @@ impl<D: Disk> Disk for Overlay<D> {
             Change::Delete(Table::Index, key) => Some((key, &[][..])),
             Change::Put(..) | Change::Delete(..) | Change::DeleteRange(..) => None,
         };
-        // The snapshots of an erased stream are hidden anyway.
+        // Ignore snapshot deletions: reads already hide an erased stream's snapshots.
         let counts = |change: &Change<'_>| !matches!(change, Change::Delete(Table::Snapshot, _));
         let rows: Option<Vec<_>> = batch.changes().filter(counts).map(rows).collect();
         let (Some(rows), Durability::Lazy) = (rows, durability) else {

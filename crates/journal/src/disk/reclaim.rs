@@ -3,8 +3,8 @@
 //! A discard deletes the log's tables that hold only its shard, and writes range tombstones for the rest.
 //! Compacting the shard's ranges frees that, and turns its blobs into garbage.
 //!
-//! Blob files come from earlier releases and from clusters of many shards. One holds values of all shards and is
-//! deleted only when all are garbage. So the live rows of one file at a time are written again, unchanged,
+//! Blob files come from earlier releases and from clusters of many shards. Each holds values of all shards and
+//! is deleted only when all are garbage. So the live rows of one file at a time are written again, unchanged,
 //! and a compaction of their keys drops the old versions.
 //!
 //! RocksDB's own blob garbage collection is not used: a damaged value that it meets stops the whole
@@ -47,7 +47,7 @@ pub(super) type KeySpans = BTreeMap<ShardId, (LogKey, LogKey)>;
 struct Discard {
     /// Blob files up to this number hold no live row of the shard.
     newest_blob: u64,
-    /// The tables in which its range has not been compacted yet.
+    /// The tables in which the shard's range still needs compacting.
     uncompacted: BTreeSet<String>,
 }
 
@@ -122,8 +122,8 @@ impl Reclaimer {
         room_bytes: u64,
         settled_ends: &dyn Fn() -> Option<Vec<u64>>,
     ) -> Result<ReclaimStep, DiskError> {
-        // Read the state before `settled_ends`: an earlier discard then either is complete or still has its
-        // shard refused.
+        // Read the state first. Any discard it lists has then either finished, or makes `settled_ends` return
+        // `None`.
         let seen = self.state.lock().clone();
         let is_unsafe = self.has_damaged_table();
         if seen.is_idle || seen.discards.is_empty() {
@@ -286,7 +286,7 @@ impl Reclaimer {
     fn save(&self, state: &State) {
         let bytes = serde_json::to_vec(&state.discards).map_err(std::io::Error::from);
         if let Err(error) = bytes.and_then(|bytes| replace_synced(&self.file, &bytes)) {
-            phalanx_base::warn!(%error, "failed to record which space is to be reclaimed after a restart");
+            phalanx_base::warn!(%error, "failed to record the discarded replicas; their space may not be freed after a restart");
         }
     }
 }
@@ -331,7 +331,7 @@ pub(super) fn is_settled(record: &BlobRecord, settled_ends: &[u64]) -> bool {
     })
 }
 
-/// Makes the spans cover these records.
+/// Extends `spans` to cover these records.
 pub(super) fn widen(spans: &mut KeySpans, records: &[BlobRecord]) {
     for &BlobRecord { key, .. } in records {
         if let Some((shard, ..)) = rows::parse_log_key(&key) {

@@ -120,8 +120,7 @@ impl RocksDisk {
         })
     }
 
-    /// Opens the database under `dir` to read it. RocksDB then writes nothing there, not even its own
-    /// diagnostics.
+    /// Opens the database read-only. RocksDB writes nothing, not even its diagnostic log.
     pub(crate) fn open_read_only(
         options: &JournalOptions,
         dir: PathBuf,
@@ -139,7 +138,8 @@ impl RocksDisk {
         let mut database = rocks_options::database(options);
         database.create_if_missing(false);
         database.create_missing_column_families(false);
-        // A node would truncate the torn tail. Either way, the high-water mark detects lost acknowledged data.
+        // Ignore a torn tail, which a writable open would truncate. The high-water mark still detects lost
+        // acknowledged data.
         if wal::torn_end(&dir)
             .is_some_and(|(log, _)| wal::first_damaged(&dir).is_none_or(|first| first == log))
         {
@@ -176,7 +176,7 @@ impl RocksDisk {
     /// Converts the error of a read, and records damage to a derived table.
     fn read_error(&self, table: Table, error: rocksdb::Error) -> DiskError {
         if blocking::is_memory_only() {
-            // Whatever the reason: the read is repeated, and a real failure is reported then.
+            // Treat any error as a cache miss. The blocking retry reports real failures.
             blocking::note_miss();
             return DiskError::WouldBlock;
         }
@@ -198,7 +198,7 @@ impl RocksDisk {
                 None => quarantine::mark_damaged(&self.dir, reason),
             }
         } else if is_bad_sector(reason) {
-            // A bad sector would stop every start.
+            // Record the file, or compaction would hit the bad sector after every restart.
             damaged.note_compaction(&self.db, reason);
         }
         disk_error(error)
@@ -445,8 +445,8 @@ fn memory_only() -> ReadOptions {
 }
 
 /// Truncates a write torn by power loss from the newest write-ahead log; returns whether there was one. The
-/// tail is saved beside the log, because a page lost long after its sync looks the same. If the high-water mark
-/// then refuses shards, the tail may be their events' only copy.
+/// tail is saved beside the log, because a page lost long after its sync looks the same. In that case, the tail
+/// may hold the only copy of acknowledged events.
 fn cut_torn_end(dir: &Path) -> Result<bool, OpenError> {
     let Some((log, end)) = wal::torn_end(dir) else {
         return Ok(false);

@@ -30,14 +30,15 @@ use crate::format::disk::Table;
 use crate::format::rows;
 use crate::format::types::JournalOptions;
 
-/// The most shards whose log is compressed. Each flush makes a file for every shard.
+/// The log is split by shard and compressed only up to this shard count, since each flush makes a file per
+/// shard.
 const MAX_SPLIT_SHARDS: u32 = 32;
-/// Ends a table file where the first four bytes of the key change.
+/// Starts a new table file for each shard (the key's first four bytes).
 const SPLIT_BY_SHARD: &str =
     "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=4}";
 /// About fifty small records per compressed block. Doubling it saves 4 %, and slows each point read.
 const LOG_BLOCK_BYTES: usize = 8 << 10;
-/// Below this, a value stays in the table: moving it would cost more than it saves.
+/// Smaller values stay inline, where they cost less than in a blob file.
 const MIN_BLOB_BYTES: u64 = 64;
 /// Gives about 1 % false positives.
 const FILTER_BITS_PER_KEY: f64 = 10.0;
@@ -47,18 +48,17 @@ const BLOCK_BYTES: usize = 4 << 10;
 const MAX_UNMERGED: i32 = 100_000;
 /// Pending compaction bytes before writes stall.
 const MAX_UNMERGED_BYTES: usize = 1 << 50;
-/// The reserve holds this many table files, within the two bounds below.
+/// The target file size is `reserve_free_bytes` divided by this, clamped to the bounds below.
 const FILES_PER_RESERVE: u64 = 20;
 const MIN_FILE_BYTES: u64 = 1 << 20;
 const MAX_FILE_BYTES: u64 = 64 << 20;
-/// The size of the first level in files, and of each further level in multiples of the one above.
+/// Both the number of files in level 1 and the size ratio between levels.
 const LEVEL_FANOUT: u8 = 5;
 /// The most files in one merge. Two merges run at a time.
 const FILES_PER_MERGE: u64 = 8;
 const SMALL_WRITE_BUFFER_BYTES: usize = 1 << 20;
 const SNAPSHOT_WRITE_BUFFER_BYTES: usize = 8 << 20;
 
-/// Options of the database as a whole.
 pub(crate) fn database(options: &JournalOptions) -> Options {
     let mut db = Options::default();
     db.create_if_missing(true);
@@ -77,8 +77,8 @@ pub(crate) fn database(options: &JournalOptions) -> Options {
     // RocksDB has no readahead of its own for blob files, and this hint would turn off the kernel's.
     db.set_advise_random_on_open(false);
     db.set_bytes_per_sync(1 << 20);
-    // Tables whose rows are not in the write-ahead log, or that are rarely written, would keep
-    // old log files alive; past this they are flushed instead.
+    // Force a flush at this size. Otherwise, tables that are rarely written or bypass the write-ahead log
+    // would pin old log files.
     db.set_max_total_wal_size(3 * size_u64(options.write_buffer_bytes));
     db.set_keep_log_file_num(4);
     db.set_max_log_file_size(16 << 20);
@@ -104,7 +104,7 @@ fn is_nearly_full(options: &JournalOptions) -> bool {
     free_bytes(&options.data_dir).is_ok_and(|free| free < 4 * size_u64(options.write_buffer_bytes))
 }
 
-/// Whether new rows of the log go to compressed tables of single shards, and not to blob files.
+/// Whether new log rows go to compressed per-shard tables instead of blob files.
 pub(super) fn splits_log(options: &JournalOptions) -> bool {
     #[cfg(test)]
     if crate::tests::kit::writes_blobs(&options.data_dir) {
@@ -113,7 +113,6 @@ pub(super) fn splits_log(options: &JournalOptions) -> bool {
     options.identity.shards <= MAX_SPLIT_SHARDS
 }
 
-/// The tables with their options.
 pub(crate) fn tables(
     options: &JournalOptions,
     clock: &Arc<dyn Clock>,
@@ -132,7 +131,7 @@ pub(crate) fn tables(
     Table::ALL.into_iter().map(table).chain([default]).collect()
 }
 
-/// The target size of a table file. Without a reserve, no merge has to fit into one.
+/// The target table file size, chosen so that compactions fit into the disk reserve, if any.
 fn file_bytes(options: &JournalOptions) -> u64 {
     match options.reserve_free_bytes {
         0 => MAX_FILE_BYTES,
@@ -181,10 +180,11 @@ fn log(options: &JournalOptions, cache: &Cache) -> Options {
     cf
 }
 
-/// Even large rows stay in the tables, because a table that refers to blobs cannot be deleted unread.
+/// Options for per-shard log tables. Even large rows stay inline, because a table that refers to blobs
+/// cannot be deleted unread.
 fn split_log(mut cf: Options, options: &JournalOptions, cache: &Cache) -> Options {
     let mut cf = cf.get_options_from_string(SPLIT_BY_SHARD).unwrap_or(cf);
-    // A flushed file mixes the shards, so it is split at once. A start on a full disk has no room for that.
+    // Compact each flushed file at once to split it by shard, unless the disk is nearly full.
     if !is_nearly_full(options) {
         cf.set_level_zero_file_num_compaction_trigger(1);
     }

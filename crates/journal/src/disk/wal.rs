@@ -12,8 +12,8 @@ const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
 /// What a file system writes at once.
 const PAGE_BYTES: usize = 4 << 10;
-/// Records of recycled files carry the file's number as well. We write none, but a flipped bit in
-/// the type must not be mistaken for the end.
+/// The frame type in a zeroed header. It counts as blank only with length 0, so that a flipped type bit is not
+/// mistaken for the end.
 const ZERO_TYPE: u8 = 0;
 
 /// The database file that a message names.
@@ -169,7 +169,7 @@ fn first_torn_frame(bytes: &[u8]) -> Option<usize> {
     None
 }
 
-/// How RocksDB stores a checksum, so that a checksum over stored checksums stays sound.
+/// RocksDB's CRC masking, which keeps checksums reliable over data containing checksums.
 pub(super) fn masked(crc: u32) -> u32 {
     crc.rotate_right(15).wrapping_add(0xa282_ead8)
 }

@@ -47,7 +47,7 @@ impl Table {
 /// How a write reaches the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Durability {
-    /// With the next [`Disk::sync_log`]. For `Log` and `Meta`.
+    /// Durable after the next [`Disk::sync_log`]. For `Log` and `Meta`.
     Logged,
     /// Flushed later. For `Index` and `Snapshot`, which can be rebuilt.
     Lazy,
@@ -97,9 +97,7 @@ impl DiskError {
 /// One change of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change<'a> {
-    /// Sets a row.
     Put(Table, &'a [u8], &'a [u8]),
-    /// Removes a row.
     Delete(Table, &'a [u8]),
     /// Removes the rows of a range, without reading them: `from <= key < to`.
     DeleteRange(Table, &'a [u8], &'a [u8]),
@@ -154,7 +152,6 @@ impl Batch {
         });
     }
 
-    /// Removes a row.
     pub(crate) fn delete(&mut self, table: Table, key: &[u8]) {
         let key_start = self.data.len();
         self.data.extend_from_slice(key);
@@ -191,7 +188,6 @@ impl Batch {
         }
     }
 
-    /// The changes, in order.
     pub(crate) fn changes(&self) -> impl Iterator<Item = Change<'_>> {
         self.changes.iter().map(move |extent| {
             let key = self.data.get(extent.key_start..extent.key_end);
@@ -218,7 +214,6 @@ impl Batch {
         self.changes.is_empty()
     }
 
-    /// Number of changes.
     pub(crate) fn len(&self) -> usize {
         self.changes.len()
     }
@@ -238,7 +233,7 @@ impl Batch {
     }
 }
 
-/// A row that was read.
+/// A key and its value.
 pub(crate) type Row = (Vec<u8>, Bytes);
 
 /// Called with key and value of each row of a scan.
@@ -250,7 +245,7 @@ pub(crate) struct Scan<'a> {
     pub(crate) table: Table,
     pub(crate) from: &'a [u8],
     pub(crate) to: &'a [u8],
-    /// Both bounds lie within one stream, so prefix filters can skip files without it.
+    /// Whether both bounds lie within one stream, so prefix filters can skip files.
     pub(crate) within_stream: bool,
 }
 
@@ -308,7 +303,6 @@ pub(crate) trait Disk: Debug + Send + Sync {
     /// Syncs every logged batch whose `write` returned before this call. Writes may continue meanwhile.
     fn sync_log(&self) -> Result<(), DiskError>;
 
-    /// Reads one row.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, DiskError>;
 
     /// Reads log rows; `keys` are in order.
@@ -325,7 +319,7 @@ pub(crate) trait Disk: Debug + Send + Sync {
     /// The last row of a range.
     fn last(&self, scan: Scan<'_>) -> Result<Option<Row>, DiskError>;
 
-    /// Replaces one of the two mark slots; not synced.
+    /// Overwrites one of the high-water mark's two slots, without syncing.
     fn write_mark(&self, slot: usize, bytes: &[u8]) -> Result<(), DiskError>;
 
     fn sync_mark(&self) -> Result<(), DiskError>;
@@ -338,7 +332,7 @@ pub(crate) trait Disk: Debug + Send + Sync {
     /// Called before all rows of a refused shard are deleted. May delete some immediately.
     fn before_discard(&self, _shard: ShardId) {}
 
-    /// The name of a file that is known to be damaged, and that a discard of this shard would delete.
+    /// The name of a known damaged file that discarding this shard would delete.
     fn damaged_file(&self, _shard: ShardId) -> Option<String> {
         None
     }
@@ -354,9 +348,9 @@ pub(crate) trait Disk: Debug + Send + Sync {
         Ok(ReclaimStep::Idle)
     }
 
-    /// Takes one step towards removing from all files every version of a row that was overwritten or deleted
-    /// before the first step. It copies about `max_bytes`; the other arguments are those of [`Disk::reclaim`].
-    /// `Idle` means that they are gone; the next call starts a new pass.
+    /// Runs one step of a pass that physically removes row versions overwritten or deleted before the pass
+    /// began. Copies about `max_bytes`; see [`Disk::reclaim`] for the other arguments. `Idle` ends the pass, and
+    /// the next call starts another.
     fn clean_up(
         &self,
         _room_bytes: u64,
@@ -366,8 +360,8 @@ pub(crate) trait Disk: Debug + Send + Sync {
         self.flush().map(|()| PurgeStep::Idle)
     }
 
-    /// Reads about one file's worth of the index from the key `from` on, and removes the expired keys if that is
-    /// worth a compaction and takes at most `room_bytes`. `None` ends the pass.
+    /// Scans about one index file, starting at `from`. Removes expired idempotency keys if they justify a
+    /// compaction that fits in `room_bytes`. `None` ends the sweep.
     fn sweep_keys(
         &self,
         _from: &[u8],

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{self, index_prefix};
 
-/// Distinguishes these values from Raft groups' notes, which have the same envelope type.
+/// Distinguishes these rows from those of `rows::seal_note`, which also use `ValueType::Entry`.
 const SCHEMA: u16 = 0x100;
 
 const KIND_EFFECT: u8 = 3;

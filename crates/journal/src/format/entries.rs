@@ -117,7 +117,7 @@ impl Assembler {
         self.bytes += value.len();
         let expected = usize::try_from(header.records).unwrap_or(usize::MAX);
         match records.len().cmp(&expected) {
-            Ordering::Greater => return Err(Damage::at(index, slot, "records left over")),
+            Ordering::Greater => return Err(Damage::at(index, slot, "too many records")),
             Ordering::Less => {
                 self.open = Some((header, records));
                 return Ok(ControlFlow::Continue(()));
@@ -171,7 +171,7 @@ impl Assembler {
     }
 }
 
-/// Reads the records of a run.
+/// Decodes a row's concatenated records into `records`.
 pub(crate) fn open_run(
     index: u64,
     slot: u32,

@@ -28,7 +28,8 @@ const PURGES: u8 = 6;
 #[derive(Debug)]
 pub(crate) enum Marker {
     Tombstone,
-    /// A replica that catches up meets stubs before their tombstone, and a restored one may have none.
+    /// A redacted record. It marks an erasure too: a lagging replica sees stubs before the tombstone,
+    /// and a restored log may lack the tombstone.
     Stub,
     Purge(Vec<StreamName>),
 }
@@ -39,7 +40,8 @@ impl Marker {
             return Some(Self::Tombstone);
         }
         if erasure::is_stub(record) {
-            // A call is redacted along with its source, and no purge record lists it.
+            // Skip call streams: they are redacted with their source aggregate, and no purge record
+            // lists them.
             return (record.stream.aggregate_type() != CALL_TYPE).then_some(Self::Stub);
         }
         if record.flags & FLAG_EFFECTS == 0 {
@@ -52,7 +54,7 @@ impl Marker {
 /// The index row of an erased stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Erasure {
-    /// The tombstone's position number; `None` if the stream has only stubs, or was only listed.
+    /// The tombstone's position; `None` if only stubs or a purge record show the erasure.
     pub tombstone: Option<u64>,
     /// The time of the tombstone, else the purge record, else the first stub.
     pub time_us: i64,
@@ -87,13 +89,13 @@ pub(crate) struct PurgeRow {
 /// How far a replica has carried out its shard's purge records. `purged <= redacted`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProgressRow {
-    /// No file holds what the purge records up to this position remove.
+    /// Purges up to this position are complete: no file holds their erased data.
     pub(crate) purged: u64,
-    /// Like `purged`, but old row versions may still hold the data.
+    /// Purges up to this position have overwritten their rows, but old row versions may remain.
     pub(crate) redacted: u64,
     pub(crate) scan: Option<ScanCursor>,
-    /// Whether files may hold rows of a discarded replica of the shard. A discard deletes this row, so a
-    /// shard that has a discard's note and no progress has leftovers, whichever release discarded it.
+    /// Whether files may still hold rows of a discarded replica. A discard deletes this row, so a
+    /// missing row means `true` if a `note_key` row exists. That also covers discards by older releases.
     pub(crate) has_leftovers: bool,
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct ShardMark {
     pub(crate) first: u64,
     /// Index of the last log entry plus one; 0 when the log is empty.
     pub(crate) end: u64,
-    /// Number of the last vote; 0 when there is none.
+    /// The number of votes saved so far.
     pub(crate) votes: u64,
 }
 
@@ -46,7 +46,7 @@ impl ShardMark {
     }
 }
 
-/// The marks of all shards.
+/// The high-water marks of all shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Marks {
     /// Grows with every write.
@@ -67,8 +67,8 @@ impl Marks {
         }
     }
 
-    /// Advances the marks to the recovered logs, since they may lag after a power loss. A refused shard's log
-    /// appears empty, so its mark stays.
+    /// Advances the high-water marks, which may lag after a power loss, to the recovered logs' ends. A damaged
+    /// shard's log appears empty, so its mark is unchanged.
     pub(crate) fn catch_up(&mut self, shards: &[Shard]) {
         for (mark, shard) in self.shards.iter_mut().zip(shards) {
             let log = shard.log.lock();
@@ -85,7 +85,7 @@ impl Marks {
         self.slot = (self.slot + 1) % SLOTS;
     }
 
-    /// Seals the marks: `generation, (first, end, votes) per shard`, u64 LE each.
+    /// Encodes the marks: `generation, (first, end, votes) per shard`, u64 LE each.
     pub(crate) fn seal(&self) -> Result<Vec<u8>, CodecError> {
         let capacity = encoded_len(self.shards.len());
         let mut out = codec::draft(ValueType::Mark, SCHEMA, capacity, |out| {
@@ -101,7 +101,7 @@ impl Marks {
         Ok(out)
     }
 
-    /// A file with these marks in both slots, of this generation and the next.
+    /// Encodes the mark file, filling both slots with consecutive generations.
     pub(crate) fn whole_file(&mut self) -> Result<Vec<u8>, CodecError> {
         let mut file = self.seal()?;
         file.resize(file.len().next_multiple_of(ALIGNMENT), 0);
@@ -135,18 +135,17 @@ impl Marks {
     }
 }
 
-/// Bytes of sealed marks.
 fn encoded_len(shards: usize) -> usize {
     HEADER_LEN + 8 + shards * 24
 }
 
-/// Where a slot begins, for sealed marks of `len` bytes.
+/// A slot's file offset, given the encoded length `len`.
 pub(crate) fn slot_offset(slot: usize, len: usize) -> u64 {
     let offset = slot * len.next_multiple_of(ALIGNMENT);
     u64::try_from(offset).unwrap_or(u64::MAX)
 }
 
-/// Cuts a mark file into its slots; a missing one is empty.
+/// Splits a mark file into its slots; a missing slot is empty.
 pub(crate) fn split(file: &[u8], shards: u32) -> [&[u8]; SLOTS] {
     let len = encoded_len(usize::try_from(shards).unwrap_or(0));
     let stride = len.next_multiple_of(ALIGNMENT);

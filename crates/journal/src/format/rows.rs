@@ -97,20 +97,21 @@ pub(crate) fn streams_start(shard: ShardId) -> [u8; INDEX_HEAD + 1] {
     [a, b, c, d, FIRST_NAME_BYTE]
 }
 
-/// The stream name in a stream row's key; `None` for other rows, which a stream without events may have.
+/// The stream name in a `StreamRow` key. `None` for other row kinds, since those can exist for streams without
+/// events.
 pub(crate) fn parse_stream_name(key: &[u8]) -> Option<StreamName> {
     let end = stream_prefix_len(key).filter(|end| key.get(*end) == Some(&KIND_STREAM))?;
     let name = key.get(INDEX_HEAD..end.checked_sub(1)?)?;
     StreamName::from_stored(std::str::from_utf8(name).ok()?)
 }
 
-/// Key of a shard's applied mark.
+/// Key of a shard's `AppliedRow`.
 pub(crate) fn applied_key(shard: ShardId) -> [u8; INDEX_HEAD + 1] {
     let [a, b, c, d] = shard.to_be_bytes();
     [a, b, c, d, KIND_APPLIED]
 }
 
-/// Key of a shard's last phase change. It sorts next to the applied mark, which a start reads anyway.
+/// Key of a shard's last phase change. It sorts next to `applied_key`, which startup reads anyway.
 pub(crate) fn phase_key(shard: ShardId) -> [u8; INDEX_HEAD + 2] {
     let [a, b, c, d] = shard.to_be_bytes();
     [a, b, c, d, KIND_APPLIED, 1]
@@ -135,7 +136,7 @@ pub(crate) fn parse_stream_sequence(key: &[u8]) -> Option<u64> {
     key.last_chunk::<8>().map(|tail| u64::from_be_bytes(*tail))
 }
 
-/// Key of the row of an idempotency key.
+/// The index key for an idempotency key's `DedupRow`.
 pub(crate) fn dedup_key(out: &mut Vec<u8>, shard: ShardId, stream: &StreamName, key_hash: u128) {
     index_prefix(out, shard, KIND_DEDUP, stream);
     out.extend_from_slice(&key_hash.to_be_bytes());
@@ -146,7 +147,7 @@ pub(crate) fn is_dedup_key(key: &[u8]) -> bool {
     stream_prefix_len(key).and_then(|end| key.get(end)) == Some(&KIND_DEDUP)
 }
 
-/// Whether a key of the index table is that of a stream row.
+/// Whether an index key belongs to a `StreamRow`.
 pub(crate) fn is_stream_key(key: &[u8]) -> bool {
     stream_prefix_len(key).and_then(|end| key.get(end)) == Some(&KIND_STREAM)
 }
@@ -174,7 +175,6 @@ fn stream_prefix_len(key: &[u8]) -> Option<usize> {
     nul_after(INDEX_HEAD).and_then(nul_after)
 }
 
-/// Key of a snapshot.
 pub(crate) fn snapshot_key(out: &mut Vec<u8>, shard: ShardId, stream: &StreamName) {
     out.clear();
     out.extend_from_slice(&shard.to_be_bytes());
@@ -194,13 +194,12 @@ pub(crate) fn past_snapshot_key(
     out.extend_from_slice(&sequence.to_be_bytes());
 }
 
-/// Key of a shard's vote.
 pub(crate) fn vote_key(shard: ShardId) -> [u8; 8] {
     let [a, b, c, d] = shard.to_be_bytes();
     [b'v', b'o', b't', b'e', a, b, c, d]
 }
 
-/// Key of the note that a discarded replica leaves for its successor.
+/// Key of `RetainedState::note`, which survives a replica's discard.
 pub(crate) fn note_key(shard: ShardId) -> [u8; 8] {
     let [a, b, c, d] = shard.to_be_bytes();
     [b'n', b'o', b't', b'e', a, b, c, d]
@@ -225,7 +224,7 @@ pub(crate) struct EntryHeader {
     pub(crate) other: Bytes,
 }
 
-/// Seals an entry header: `records u32, last position u64, meta length u32 (LE), meta, other`.
+/// Encodes an entry header: `records u32, last position u64, meta length u32 (LE), meta, other`.
 pub(crate) fn seal_header(
     records: u32,
     last_position: u64,
@@ -246,7 +245,7 @@ pub(crate) fn seal_header(
     Ok(out)
 }
 
-/// Splits a row into its first sealed value and the rest.
+/// Splits a row into its first checksummed value and the rest.
 pub(crate) fn split_sealed(row: &Bytes) -> Result<(Bytes, Bytes), CodecError> {
     let short = || CodecError::Short { len: row.len() };
     let length = row.get(5..9).and_then(|bytes| bytes.try_into().ok());
@@ -274,7 +273,7 @@ pub(crate) fn open_header(row: &Bytes) -> Result<(EntryHeader, Bytes), CodecErro
     Ok((header, rest_of_row))
 }
 
-/// The location of a run in the log.
+/// The log location of a run: adjacent records of one stream, stored in one row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamRow {
     pub(crate) index: u64,
@@ -282,7 +281,7 @@ pub(crate) struct StreamRow {
     pub(crate) slot: u32,
     /// Number of records in the run.
     pub(crate) records: u32,
-    /// Number of events in them.
+    /// Number of events in the run.
     pub(crate) event_count: u32,
     /// Position number of the run's first event.
     pub(crate) first_position: u64,
@@ -386,7 +385,7 @@ impl VoteRow {
     }
 }
 
-/// Seals an opaque Raft value, for [`purged_key`] or [`note_key`].
+/// Encodes an opaque Raft value, for [`purged_key`] or [`note_key`].
 pub(crate) fn seal_note(purged: &[u8]) -> Result<Vec<u8>, CodecError> {
     seal_numbered(ValueType::Entry, &[], purged)
 }
@@ -406,7 +405,7 @@ pub(crate) fn open_snapshot(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
     Ok(payload.to_vec())
 }
 
-/// Seals `numbers (u64 LE each), bytes`.
+/// Encodes `numbers (u64 LE each), bytes` with a checksum.
 fn seal_numbered(
     value_type: ValueType,
     numbers: &[u64],

@@ -9,7 +9,7 @@
 use phalanx_actors::format::record::Record;
 
 const MAX_RECORDS: usize = 64;
-/// Only a single record may exceed this. It is small because an idempotency-key lookup reads the whole run.
+/// The size limit of a multi-record run. It is small because an idempotency key lookup reads the whole run.
 const MAX_BYTES: usize = 16 << 10;
 
 /// The length of the first run among consecutive records of one entry; 0 only without records.
@@ -33,7 +33,6 @@ pub(crate) fn leading_run<'a>(records: impl IntoIterator<Item = &'a Record>) -> 
     count
 }
 
-/// Number of events in a run.
 pub(crate) fn event_count<'a>(run: impl IntoIterator<Item = &'a Record>) -> u32 {
     let counts = run.into_iter().map(|record| record.event_count);
     counts.fold(0, u32::saturating_add)

@@ -130,9 +130,9 @@ impl fmt::Debug for FatalHook {
 pub struct LogEntry {
     /// The Raft log index.
     pub index: u64,
-    /// The raft log id, opaque here and sealed by the caller.
+    /// The Raft log id, encoded by the caller and opaque here.
     pub meta: Bytes,
-    /// What it carries.
+    /// The entry's content.
     pub payload: LogPayload,
 }
 

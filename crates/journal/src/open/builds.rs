@@ -1,7 +1,7 @@
-//! Identifies the running build, and keeps the list of builds that have opened a data directory.
+//! Identifies the running binary, and records which binaries have opened a data directory.
 //!
-//! The file `builds` has one id to a line, oldest first. Without it, snapshots of other builds are not used, so
-//! no failure here prevents a start.
+//! The file `builds` has one id to a line, oldest first. Without it, snapshots of other binaries are not used,
+//! so no failure here prevents a start.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -13,22 +13,22 @@ use phalanx_base::util::files::replace_synced;
 use xxhash_rust::xxh3::Xxh3;
 
 const FILE: &str = "builds";
-/// The type and the owner of the ELF note in which a linker leaves its hash of the whole program.
+/// The type and owner fields of the ELF build-id note, the linker's hash of the binary.
 const BUILD_ID_NOTE: &[u8] = b"\x03\0\0\0GNU\0";
-/// That note follows the program headers.
+/// Enough to include the build-id note, which follows the ELF program headers.
 const HEAD_BYTES: u64 = 4096;
 const PIECE_BYTES: u64 = 1 << 20;
 
 static RUNNING: LazyLock<u64> = LazyLock::new(|| {
-    // The file at the program's path may have been replaced since the start.
+    // Prefer `/proc`: the executable may have been replaced on disk since startup.
     let program = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?));
     program.and_then(identify).unwrap_or_else(|error| {
-        phalanx_base::warn!(%error, "failed to read the running program; each start counts as a new build");
+        phalanx_base::warn!(%error, "failed to read the running binary; each start counts as a different binary");
         rand::random()
     })
 });
 
-/// Hashes a program, or only its head if that holds the linker's hash.
+/// Hashes a binary, or only its first bytes if they include a build id.
 fn identify(mut program: impl io::Read) -> io::Result<u64> {
     let (mut hash, mut piece) = (Xxh3::new(), Vec::new());
     program.by_ref().take(HEAD_BYTES).read_to_end(&mut piece)?;
@@ -49,12 +49,12 @@ fn history(data_dir: &Path) -> Vec<u64> {
     ids.filter_map(Result::ok).collect()
 }
 
-/// The directory's build history, as if this build had run on it. Writes nothing.
+/// The binaries that have opened the directory, including this one. Writes nothing.
 pub(super) fn read(data_dir: &Path) -> Builds {
     Builds::after(&history(data_dir), *RUNNING)
 }
 
-/// Notes that this build runs on a directory.
+/// Records this binary in the directory's history.
 pub(super) fn record(data_dir: &Path) -> Builds {
     let before = history(data_dir);
     let builds = Builds::after(&before, *RUNNING);
@@ -65,7 +65,7 @@ pub(super) fn record(data_dir: &Path) -> Builds {
     if now != before {
         let lines: Vec<String> = now.iter().map(|id| format!("{id:016x}\n")).collect();
         if let Err(error) = replace_synced(&data_dir.join(FILE), lines.concat().as_bytes()) {
-            phalanx_base::warn!(%error, "failed to record this build in the data directory");
+            phalanx_base::warn!(%error, "failed to record this binary's id in the data directory");
         }
     }
     builds

@@ -33,9 +33,10 @@ use crate::format::types::{Identity, OpenError};
 
 /// The newest format that this release reads.
 pub(super) const FORMAT_VERSION: u32 = 5;
-/// The format of a new directory, which may join a cluster of an earlier release. See `format_version`.
+/// New directories start at the oldest format, so that they can join older clusters. See `format_version`.
 pub(super) const INITIAL_FORMAT_VERSION: u32 = 1;
-/// The format of a new directory with boundaries, whose streams an earlier release would look for in other shards.
+/// The initial format with boundaries. It locks out older releases, which would look for streams in the wrong
+/// shards.
 const FORMAT_WITH_BOUNDARIES: u32 = 5;
 const SCHEMA: u16 = 1;
 const LOCK: &str = "lock";
@@ -52,8 +53,8 @@ pub(crate) struct Format {
     incarnation: [u8; 16],
 }
 
-/// Stored as one text: the name and, if there are boundaries, a line with their JSON. Earlier releases would take a
-/// file with one more field for damaged, and not get as far as its version.
+/// Stored as one string: the name, then any boundaries as a line of JSON. A separate field would make older
+/// releases report corruption instead of a newer format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 struct Cluster {
@@ -300,13 +301,12 @@ impl Directory {
     }
 }
 
-/// The locked lock file.
 #[derive(Debug)]
 pub(super) struct Lock(File);
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Closing is not enough: a child that another thread is starting shares the lock until its `exec`.
+        // Closing is not enough: a concurrently forked child shares the lock until its `exec`.
         rustix::fs::flock(&self.0, FlockOperation::Unlock).ok();
     }
 }

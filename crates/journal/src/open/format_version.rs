@@ -18,7 +18,7 @@ use crate::format::types::{LogEntry, LogPayload};
 #[derive(Debug)]
 pub(crate) struct FormatVersion {
     current: Arc<AtomicU32>,
-    /// Set on a node with peers: it stores a format only after the cluster has moved to it.
+    /// Set on a node with peers, which must wait for the cluster before using a newer format.
     is_gated: AtomicBool,
     raising: Mutex<()>,
 }
@@ -49,7 +49,7 @@ impl Journal {
         Arc::clone(&self.0.format.current)
     }
 
-    /// Refuses commands that need a format until the directory has been raised to it.
+    /// From now on, refuses commands that need a newer format than the directory's.
     pub fn gate_formats(&self) {
         self.0.format.is_gated.store(true, Ordering::Release);
     }
@@ -71,7 +71,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Raises the directory if these entries need it.
+    /// Raises the directory's format if these entries require it.
     pub(crate) fn raise_format_for(&self, entries: &[LogEntry]) -> io::Result<()> {
         let current = self.format_version();
         if current >= FORMAT_VERSION {

@@ -24,7 +24,7 @@ pub fn is_data_dir(data_dir: &Path) -> bool {
     data_dir.join(FORMAT).exists()
 }
 
-/// Fails if a node is using this directory, which would act on a marker at once.
+/// Fails if a node is using this directory, since it would react to new marker files immediately.
 pub fn check_unused(data_dir: &Path) -> io::Result<()> {
     super::directory::lock(data_dir)
         .map(drop)
@@ -46,12 +46,12 @@ pub fn has_damaged_derived_table(data_dir: &Path) -> bool {
     !derived::to_drop(&data_dir.join(DATABASE)).is_empty()
 }
 
-/// Makes the directory count as a copy. Volume snapshots keep inodes, so they are not detected.
+/// Marks the directory as a copy. Needed for volume snapshots, which keep inodes and so escape detection.
 pub fn mark_as_copy(data_dir: &Path) -> io::Result<()> {
     replace_synced(&data_dir.join(FINGERPRINT), b"restored\n")
 }
 
-/// Makes the directory count as current.
+/// Deletes the fingerprint, so the directory is not treated as a copy.
 pub fn forget_fingerprint(data_dir: &Path) -> io::Result<()> {
     remove_if_present(&data_dir.join(FINGERPRINT))
 }

@@ -23,8 +23,8 @@ use super::directory::DATABASE;
 use crate::format::mark::{self, Marks, ShardMark};
 
 const DIRECTORY: &str = "damaged";
-/// Holds the corruption error that stopped a database's writes. Such a database may reopen, only to fail at its
-/// next compaction.
+/// A file holding the corruption error that stopped writes. Without it, the database might reopen and fail at
+/// its next compaction.
 const DAMAGE_MARKER: &str = "DAMAGED";
 
 /// The `damaged` directory, which holds a quarantined database.
@@ -83,7 +83,7 @@ pub(crate) fn recorded_damage(database: &Path) -> Option<String> {
     fs::read_to_string(database.join(DAMAGE_MARKER)).ok()
 }
 
-/// For a database that stays in use or may be restored. Remaining damage will be detected again.
+/// Removes the marker so that the database can be reused. Remaining damage will be detected again.
 pub(crate) fn clear_damage_marker(database: &Path) {
     // The marker rarely exists.
     drop(fs::remove_file(database.join(DAMAGE_MARKER)));

@@ -16,7 +16,8 @@ use crate::format::entries::open_run;
 use crate::format::erasure_rows::erasure_key;
 use crate::format::rows::{self, StreamRow};
 
-/// The mark may lag behind the log. Past the mark, this many consecutive unreadable entries end the search.
+/// The log may extend past the high-water mark. There, this many consecutive unreadable entries end the
+/// search.
 const MAX_UNREADABLE_TAIL: u64 = 4096;
 
 /// What a shard has lost.
@@ -24,7 +25,8 @@ const MAX_UNREADABLE_TAIL: u64 = 4096;
 pub struct Loss {
     /// The missing sequence numbers of each stream that is not erased.
     pub events: BTreeMap<StreamName, BTreeSet<u64>>,
-    /// Whether the index does not cover the damage, so that other streams may lack their newest events.
+    /// Whether `events` may be incomplete: the index does not cover all damage, so other streams may lack
+    /// their newest events.
     pub has_unnamed: bool,
 }
 
@@ -33,7 +35,7 @@ pub struct Salvage<'a> {
     disk: &'a dyn Disk,
     shard: ShardId,
     entries: Range<u64>,
-    /// The entries that cannot be read whole, with the slots of their rows as far as the index has them.
+    /// Maps each damaged entry to the row slots that the index lists for it.
     damaged: BTreeMap<u64, BTreeSet<u32>>,
     erased: HashSet<StreamName>,
     loss: Loss,
@@ -139,7 +141,7 @@ impl Salvage<'_> {
         is_intact && scanned.is_ok()
     }
 
-    /// The readable records of an entry, and whether those are all.
+    /// An entry's readable records, and whether the entry is complete.
     fn entry(&self, index: u64) -> (Vec<Record>, bool) {
         let mut slots = self.damaged.get(&index).cloned().unwrap_or_default();
         slots.insert(0);
@@ -172,7 +174,7 @@ impl Salvage<'_> {
         Some((records, total))
     }
 
-    /// The index still knows of a tombstone that the log has lost.
+    /// Also checks the index, in case the log has lost the tombstone.
     fn is_erased(&self, stream: &StreamName) -> bool {
         let indexed = || {
             self.disk

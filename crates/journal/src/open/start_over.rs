@@ -23,8 +23,8 @@ const READ_BYTES: usize = 64 << 10;
 const DISCARDED: &str = "db.discarded";
 
 impl Journal {
-    /// Whether a shard's whole log can be read and holds only entries of Raft's own and event shapes, which the
-    /// next cluster records again.
+    /// Whether a shard's log is readable and holds only Raft's own entries, event shapes and backfill passes, which
+    /// a new cluster recreates.
     pub fn has_no_record(&self, shard: ShardId) -> bool {
         let mut unread = match self.log_bounds(shard) {
             Ok(bounds) if !self.is_damaged(shard) => {

@@ -20,7 +20,6 @@ use crate::read::log::ReadError;
 use crate::write::erasure_index::delete_snapshots;
 use crate::write::erasures::StreamSet;
 
-/// Why a scan failed.
 #[derive(Debug)]
 pub(super) enum ScanError {
     /// The log or the index is unreadable.
@@ -42,7 +41,6 @@ pub(super) enum RedactError {
     },
 }
 
-/// The result of scanning one chunk.
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
     /// Redacted rows, and the deletion of snapshots.
@@ -83,7 +81,7 @@ impl Scanner {
         })
     }
 
-    /// Reads whole entries from the cursor on: at least one, then until there are `max_bytes`.
+    /// Redacts about `max_bytes` of entries from the cursor, and at least one entry.
     pub(super) fn chunk(
         &self,
         disk: &dyn Disk,
@@ -176,7 +174,8 @@ impl Scanner {
         Ok(Some(redacted.bytes))
     }
 
-    /// A tombstone deletes snapshots too, but a crash can undo the deletion while the tombstone stays indexed.
+    /// Deletes the snapshots of a purge record's streams. Indexing their tombstones already did, but a crash
+    /// can undo just that deletion.
     fn delete_listed_snapshots(
         &self,
         disk: &dyn Disk,

@@ -12,14 +12,14 @@ use phalanx_actors::replay::ports::JournalError;
 use crate::Journal;
 use crate::write::shard::Shard;
 
-/// Times that the scrub could not read stored data back, or another read first found a replica damaged.
+/// Failed scrub reads, plus replicas first found damaged by other reads.
 const DAMAGE: &str = "phalanx_scrub_damage_total";
 
 tokio::task_local! {
     static IS_PEEKING: bool;
 }
 
-/// Runs `work` so that damage fails its reads, but refuses no shard.
+/// Runs `work` so that reads of damaged data fail without taking the shard out of service.
 #[doc(hidden)]
 pub async fn peeking<T>(work: impl Future<Output = T>) -> T {
     IS_PEEKING.scope(true, work).await
@@ -60,8 +60,8 @@ impl Shard {
         error
     }
 
-    /// Records damage, and returns whether it is the first. Ignores a refused shard, whose missing rows may
-    /// have been discarded.
+    /// Records damage, and returns whether none was known before. Ignores out-of-service shards, whose rows may be
+    /// missing because of a discard.
     pub(crate) fn note_damage(&self, error: &JournalError) -> bool {
         if self.is_detached || self.health().is_err() {
             return false;

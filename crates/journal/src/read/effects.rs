@@ -26,7 +26,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// The page size when visiting a whole range.
 const PAGE_EFFECTS: usize = 1024;
 
-/// Some effects of a range, in its order.
+/// One page of an `EffectRange`, in key order.
 #[derive(Debug, Default)]
 pub struct EffectPage {
     pub effects: Vec<PendingEffect>,
@@ -59,7 +59,7 @@ impl Journal {
         Some(self.0.shared.shard(shard)?.effect_news.subscribe())
     }
 
-    /// What was committed since the last call. Only the shard's dispatcher may call it.
+    /// Summarises the effect records committed since the last call. Only for the shard's dispatcher.
     pub fn take_effect_news(&self, shard: ShardId) -> EffectNews {
         let mut taken = EffectNews::NONE;
         if let Some(shard) = self.0.shared.shard(shard) {
@@ -101,7 +101,7 @@ impl Journal {
             .await
     }
 
-    /// The effect, unless it has been settled.
+    /// The effect, if it is still pending or parked.
     pub(crate) fn effect(
         &self,
         shard: ShardId,
@@ -172,7 +172,7 @@ impl Journal {
                 page.has_more = true;
                 break;
             }
-            // It may have been settled since the scan.
+            // The effect may have completed since the scan.
             if !skip(&id)
                 && let Some(effect) = self.effect(range.shard, &id)?
             {

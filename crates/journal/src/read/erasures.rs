@@ -37,7 +37,7 @@ impl Journal {
         shard.is_some_and(|shard| shard.erasures.is_hidden(stream))
     }
 
-    /// Changes with each applied record that concerns erasure, after its streams are hidden.
+    /// Watches the position of the newest applied erasure record. Updated after its streams are hidden.
     pub fn watch_erasures(&self, shard: ShardId) -> Option<watch::Receiver<u64>> {
         Some(self.0.shared.shard(shard)?.erasures.newest.subscribe())
     }

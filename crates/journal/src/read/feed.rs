@@ -94,7 +94,7 @@ impl Feed for Journal {
     }
 }
 
-/// The feed with the records of erased streams as they are stored.
+/// A feed that does not redact erased streams.
 #[derive(Debug)]
 struct UnhiddenFeed(Journal);
 
@@ -257,7 +257,7 @@ impl Shared {
             return Ok(first);
         }
         let (mut low, mut high) = (first, applied);
-        // A position near the end is found without the disk.
+        // Start from the cache if possible, to avoid disk reads.
         let cached = shard.log.lock().oldest_cached();
         if let Some((index, _)) = cached.filter(|(_, last_position)| *last_position <= position) {
             low = index.min(applied);

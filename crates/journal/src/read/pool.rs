@@ -20,9 +20,9 @@ use crate::format::types::{Done, LogEntry};
 /// Journal reads that ran on a blocking thread, mostly because memory could not answer them.
 const POOL_READS: &str = "phalanx_journal_pool_reads_total";
 
-/// Concurrent reads of everything but Raft.
+/// The limit on concurrent non-Raft reads.
 const GENERAL_THREADS: usize = 32;
-/// Concurrent reads of Raft, which must not queue behind activations.
+/// A separate limit for Raft's reads, which must not queue behind aggregate loading.
 const RAFT_THREADS: usize = 8;
 
 /// Limits the blocking threads that read. Callers wait in order; their own limits bound that queue.
@@ -74,7 +74,7 @@ impl Journal {
         self.read_on(&self.0.pool.raft, read).await
     }
 
-    /// [`Journal::truncate_after`] for Raft. It reads the entry that becomes the last.
+    /// Async [`Journal::truncate_after`], which may read the new last entry from disk.
     pub async fn truncate_log(&self, shard: ShardId, last_kept: Option<u64>, done: Done) {
         let state = self.0.shared.shard(shard);
         let is_cached =
@@ -86,7 +86,7 @@ impl Journal {
         self.offload(&self.0.pool.raft, truncate).await;
     }
 
-    /// Runs `open` on this blocking thread, where its reads are not counted as those of a worker.
+    /// Runs `open` without counting its reads in `WORKER_READS`. Call only on a blocking thread.
     pub fn on_blocking_thread<T>(open: impl FnOnce() -> T) -> T {
         blocking::allow(open)
     }

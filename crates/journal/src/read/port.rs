@@ -1,4 +1,4 @@
-//! Adapts the journal to the trait through which the core reads it.
+//! Implements the actors' `ports::Journal` trait.
 
 use std::sync::atomic::Ordering;
 

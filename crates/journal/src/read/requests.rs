@@ -1,4 +1,4 @@
-//! Finds the requests that are stored for an id outside its stream.
+//! Finds an aggregate's schedules and receipts, which are stored outside its stream.
 
 use std::ops::ControlFlow;
 
@@ -14,8 +14,8 @@ use crate::format::disk::{Scan, Table};
 use crate::format::rows;
 
 impl Journal {
-    /// Whether the stream has a format 3 schedule, in any state. If a boundary separates the two, this needs a local
-    /// replica of the other shard, so a new schedule also leaves a receipt at such a target.
+    /// Whether a format 3 schedule, in any state, targets the stream. A boundary can put the schedule in another
+    /// shard, which may have no local replica. New schedules therefore also leave a receipt at such targets.
     pub(super) fn has_schedule(
         &self,
         shard: ShardId,
@@ -29,7 +29,8 @@ impl Journal {
         })
     }
 
-    /// The receipt of an erasure does not count, or a second cascade would erase an id that was never used.
+    /// Whether the stream has a receipt. Ignores erasure receipts, or a second cascading erasure would erase a
+    /// never-used id.
     pub(super) fn has_receipt(
         &self,
         shard: ShardId,
@@ -51,7 +52,7 @@ impl Journal {
         Ok(false)
     }
 
-    /// The least hash of the stream's keys in `least..u128::MAX`.
+    /// The stream's smallest idempotency key hash in `least..u128::MAX`.
     fn first_key_hash(
         &self,
         shard: ShardId,

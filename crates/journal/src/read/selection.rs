@@ -16,12 +16,13 @@ use crate::format::types::LogPayload;
 use crate::write::shard::Shard;
 use crate::write::shared::Shared;
 
-/// The lag, in events, at which a new reader gets a selection.
+/// The lag, in events, at which a new reader uses the index to skip entries.
 const MIN_INITIAL_LAG: u64 = 256;
-/// The threshold for a running reader, which often lags a little under load; searching would then be wasted.
+/// The lag at which a running reader starts skipping entries. It is higher because small lags are normal under
+/// load.
 const MIN_RUNNING_LAG: u64 = 65_536;
-/// The search gives up past one index row per `EVENTS_PER_ROW` unread events, or one selected entry per
-/// `ENTRIES_PER_WANTED`.
+/// The index search gives up if it reads more than one row per `EVENTS_PER_ROW` unread events, or selects more
+/// than one in `ENTRIES_PER_WANTED` entries.
 const EVENTS_PER_ROW: u64 = 2;
 const ENTRIES_PER_WANTED: u64 = 4;
 
@@ -29,7 +30,7 @@ const WHAT: &str = "the index";
 const WORD_BITS: u64 = u64::BITS as u64;
 
 impl Shared {
-    /// Whether a cursor that has no selection should get one.
+    /// Whether the cursor lacks a `Selection` and lags enough to need one.
     pub(super) fn is_far_behind(&self, cursor: &FeedCursor) -> bool {
         let behind = (self.indexed(cursor.shard()).unwrap_or(0)).saturating_sub(cursor.position());
         let least = cursor
@@ -111,7 +112,7 @@ impl Shared {
         is_sparse.map_err(|error| shard.corrupt(WHAT, error))
     }
 
-    /// The records of the next selected entries, or of the next entries where the cursor has no selection.
+    /// Reads the next selected entries. Without a selection, reads every entry.
     pub(super) fn read_selected(
         &self,
         cursor: &mut FeedCursor,
@@ -125,7 +126,7 @@ impl Shared {
             return self.read_committed(cursor, max_bytes);
         };
         let shard = self.readable(cursor.shard())?;
-        // The replica may have been discarded since, and be catching up.
+        // The replica may have been discarded since the selection was made, and still be catching up.
         let applied = shard.log.lock().applied.as_ref().map(|it| it.index);
         let start = cursor.next_index().unwrap_or(first).saturating_sub(first);
         let marked = set_bits(bitmap, start).map(|bit| first + bit);

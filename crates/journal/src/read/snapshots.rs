@@ -28,7 +28,7 @@ pub struct LongStream {
 }
 
 impl Journal {
-    /// The streams that the indexer has seen pass a multiple of the snapshot interval.
+    /// Streams whose length has crossed a multiple of the snapshot interval.
     pub fn due_snapshots(&self) -> &DueSnapshots {
         &self.0.shared.due_snapshots
     }

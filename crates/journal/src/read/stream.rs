@@ -74,7 +74,7 @@ impl Shared {
         self.read_records(self.readable(shard)?, stream, from_sequence, limit)
     }
 
-    /// Damage refuses the `shard` that is passed. An erased stream's records come as stubs.
+    /// Reads a stream, reporting any damage to `shard`. Erased records are returned as stubs.
     pub(super) fn read_records(
         &self,
         shard: &Shard,
@@ -122,7 +122,7 @@ impl Shared {
         Ok(records)
     }
 
-    /// The stream rows from the one that covers `from` on, with at least `limit` records.
+    /// Finds enough index rows to cover `limit` records, starting at sequence number `from`.
     fn locate(
         &self,
         shard: &Shard,
@@ -345,7 +345,7 @@ fn stream_scan<'a>(from: &'a [u8], to: &'a [u8]) -> Scan<'a> {
     }
 }
 
-/// The run in a log row.
+/// A log row's records, without any entry header.
 fn run_bytes(shard: &Shard, located: &Located, row: Option<Bytes>) -> Result<Bytes, JournalError> {
     let row = row.ok_or_else(|| shard.corrupt(located.log_row(), "it is missing"))?;
     if located.row.slot > 0 {
@@ -401,7 +401,7 @@ fn open_run(
     }
 }
 
-/// The record that the row of an idempotency key names.
+/// Extracts the record that a `DedupRow` points to.
 fn nth_record(row: &DedupRow, value: Option<Bytes>) -> Result<Record, Damage> {
     let damage = |reason: String| Damage::at(row.index, row.slot, reason);
     let mut run = value.ok_or_else(|| damage("it is missing".to_owned()))?;

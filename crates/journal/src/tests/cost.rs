@@ -46,7 +46,7 @@ fn reading_a_stream_from_blobs_reads_its_own_events_and_not_its_neighbours() {
         "{} bytes",
         cold.read
     );
-    // With the keys in the cache, a record comes with its key, a checksum and its stream row.
+    // With the keys cached, each record's only overhead is its key, checksum and stream row.
     assert!(
         warm.read >= warm.stored && warm.read < warm.stored * 2,
         "{} bytes",

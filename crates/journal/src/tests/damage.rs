@@ -12,7 +12,7 @@ use phalanx_actors::replay::ports::Journal as _;
 use super::super::{Journal, JournalOptions, MemoryDisk, OpenError};
 use super::kit::{self, Bench, SHARDS, append, commit, copy_dir, history, read_all, stream, wait};
 
-/// Entries per shard and streams among them.
+/// Entries and streams per shard.
 pub(crate) const ENTRIES: u64 = 120;
 pub(crate) const STREAMS: u64 = 5;
 
@@ -81,7 +81,7 @@ pub(crate) fn inspect_shard(journal: &Journal, shard: u32) -> Result<(), String>
         .read_log(shard, 0..u64::MAX, usize::MAX)
         .map_err(text)?;
     assert_eq!(entries, expected, "a wrong log");
-    // What openraft does at a start: apply from the mark on.
+    // Reapply the unapplied entries, as openraft does at startup.
     let mark = journal
         .applied(shard)
         .map_err(text)?
@@ -91,7 +91,7 @@ pub(crate) fn inspect_shard(journal: &Journal, shard: u32) -> Result<(), String>
         let (records, last) = kit::applied(&expected[rest..]);
         let position = records.last().map_or(0, |it| it.record.last_position());
         journal.apply(shard, records, last);
-        // A merge that meets the damage stops the journal.
+        // A compaction that meets the damage stops the journal.
         let stopped = async {
             while !journal.0.shared.writer.has_failed() {
                 tokio::time::sleep(Duration::from_millis(1)).await;

@@ -23,7 +23,7 @@ use crate::{EffectCounts, EffectRange, Journal, LogEntry, MemoryDisk, Survivors}
 
 const TIME_US: i64 = 1_000_000;
 
-/// A record of one event with this section.
+/// A one-event record with this effects section.
 pub(super) fn record(
     of: &StreamName,
     sequence: u64,
@@ -90,7 +90,8 @@ pub(super) fn section(actions: Vec<Action>) -> Section {
     }
 }
 
-/// Every kind of change, one record to an entry. It leaves one effect in each queue, and a second timer.
+/// A log with every kind of effect change, one record per entry. It leaves one effect in each queue,
+/// plus a second timer.
 fn history() -> Vec<LogEntry> {
     let event = |sequence, position, actions| {
         let key = format!("k-{sequence}");
@@ -246,7 +247,7 @@ fn receipt(refusal: Option<Refusal>) -> Section {
 fn lasting_keys_and_receipts_outlive_the_retention() {
     for bench in Bench::all() {
         let own = StreamName::new(BOOKKEEPING_TYPE, "r").unwrap();
-        // All are from 1970, long before any retention.
+        // All records date from 1970, so ordinary keys have expired.
         let records = vec![
             keyed("a", 1, 1, 1, "ordinary", 0),
             keyed("a", 2, 1, 2, "lasting", FLAG_LASTING_KEY),

@@ -1,4 +1,4 @@
-//! Hiding, and the index rows of erased streams.
+//! Tests how erased streams are hidden and indexed.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +81,6 @@ impl Log {
         Record::from_stored(draft.unwrap().finish(position)).unwrap()
     }
 
-    /// Appends one entry.
     pub(super) fn append(
         &mut self,
         journal: &Journal,

@@ -201,7 +201,7 @@ fn a_log_whose_disk_stands_still_is_behind_until_it_goes_on() {
     assert!(!journal.is_behind(0));
 }
 
-/// A power cut may tear whatever was written since the last sync, and one of two slots must be left.
+/// A power cut may tear any unsynced write, so the other slot must stay intact.
 #[test]
 fn between_two_syncs_the_mark_is_written_to_one_of_its_slots() {
     let disk = MemoryDisk::default();

@@ -24,7 +24,7 @@ fn read(journal: &Journal, after: u64, max_bytes: usize) -> Vec<Record> {
     }
 }
 
-/// Several commands an entry, several events a command, and entries without commands between.
+/// A log mixing multi-command entries, multi-event commands and blank entries.
 fn mixed(entries: u64) -> Vec<LogEntry> {
     let mut position = 1;
     let mut sequence = 1;

@@ -17,7 +17,7 @@ use crate::format::rows::{self, DedupRow};
 
 const NOW_US: i64 = 1_000_000;
 
-/// Always returns `NOW_US`, and counts its readings.
+/// Always returns `NOW_US`, and counts the calls.
 #[derive(Debug, Default)]
 struct CountingClock(AtomicUsize);
 
@@ -130,7 +130,7 @@ fn delete_keys(disk: &RocksDisk, numbers: std::ops::Range<usize>) {
     disk.flush().unwrap();
 }
 
-/// `None` if many deleted rows are in the way.
+/// Counts index rows; `None` if the scan hits a long run of deletions.
 fn count_rows(disk: &RocksDisk) -> Option<usize> {
     let (from, to) = rows::shard_range(0);
     let scan = Scan {

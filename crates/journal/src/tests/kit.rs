@@ -81,7 +81,7 @@ impl Bench {
         }
     }
 
-    /// One of each kind.
+    /// One bench per kind of disk.
     pub(crate) fn all() -> [Self; 3] {
         [
             Self::rocks(),
@@ -152,7 +152,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
     found
 }
 
-/// Copies a directory that is in use, again and again until no flush or compaction has changed it meanwhile.
+/// Copies a live directory, retrying until no flush or compaction interferes.
 fn copy_at_rest(from: &Path, to: &Path) {
     let attempt = || {
         let before = files(from);
@@ -249,7 +249,7 @@ pub(crate) fn blank(index: u64) -> LogEntry {
     }
 }
 
-/// Entries 0 to `count - 1`: a blank one, then one record of one event each, of `streams` streams.
+/// `count` entries: a blank one, then single-event records spread over `streams` streams.
 pub(crate) fn history(count: u64, streams: u64) -> Vec<LogEntry> {
     let command = |index: u64| {
         let n = index - 1;

@@ -8,7 +8,7 @@ use phalanx_actors::replay::ports::Journal as _;
 use super::kit::{self, Bench, SHARDS, append, blank, commit, entry, wait};
 use crate::{MemoryDisk, RetainedState};
 
-/// A change of shard 0, at the position of its sequence number.
+/// A phase change of shard 0, whose position equals `sequence`.
 fn change(sequence: u64) -> Record {
     let record = change_record(0, SHARDS, sequence, 0, &Phase::default()).unwrap();
     Record::from_stored(Draft::copy_of(&record).finish(sequence)).unwrap()

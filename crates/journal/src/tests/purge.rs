@@ -1,4 +1,4 @@
-//! The purge of a replica: what leaves the files, what stays, and crashes, damage and a full disk meanwhile.
+//! Tests what a purge removes and keeps, including under crashes, damage and a full disk.
 
 use std::fs;
 use std::path::PathBuf;
@@ -60,7 +60,8 @@ fn padding() -> String {
     "x".repeat(400)
 }
 
-/// Two shards whose rows share files. In the first, `a` is erased and listed, and `later` only erased.
+/// Two shards sharing files. In the first, streams `a` and `later` are erased, but the purge record lists only
+/// `a`.
 struct Scene {
     log: Log,
     other: Log,
@@ -74,7 +75,7 @@ impl Scene {
         let (mut log, mut other) = (Log::of(SHARD), Log::of(2));
         for round in 0..12 {
             log.append(&journal, |log| {
-                // Runs of two records, in the header's row and in one of their own.
+                // Two rows of two records each; the first row also holds the entry header.
                 let mut ids = [["a", "a"], ["b", "later"]];
                 ids.rotate_left(round % 2);
                 let event = |id: &&str| match *id {
@@ -122,7 +123,7 @@ impl Scene {
         journal
     }
 
-    /// What holds at every step.
+    /// Asserts the invariants that hold after every purge step.
     fn assert_sound(&self, bench: &Bench, journal: &Journal) {
         let hidden = records_of(&self.log.without(&["a", "later"]));
         assert_eq!(whole_feed(journal, SHARD), hidden);
@@ -327,7 +328,8 @@ fn a_torn_write_and_a_snapshot_that_a_crash_has_brought_back_go_too() {
     assert!(!journal.has_purged(SHARD, scene.purge));
 }
 
-/// RocksDB flushes its tables one by one, so the index may keep the tombstone, which is then not applied again.
+/// Tables flush separately, so a crash can undo the snapshot deletion while the tombstone stays indexed and is
+/// never reapplied.
 #[test]
 fn a_crash_after_the_scan_brings_no_snapshot_back() {
     let bench = Bench::memory(MemoryDisk::inline());

@@ -75,7 +75,8 @@ fn damage_that_a_merge_of_tables_meets_is_remembered_at_the_next_start() {
             index,
             vec![large("a", index + 1, index + 1, 200_000)],
         )];
-        // On both sides of the damaged rows: a table that overlaps no other is moved without being read.
+        // Write on both sides of the damage, because compaction moves a non-overlapping table without
+        // reading it.
         let fails = |shard| wait(|done| journal.append(shard, entries.clone(), done)).is_err();
         if fails(0) || fails(2) {
             break;

@@ -147,7 +147,7 @@ fn a_damaged_value_of_another_shard_keeps_one_file_and_stops_nothing() {
     let bench = Bench::blobs();
     let journal = filled(&bench);
     let before = blob_bytes(&bench);
-    // Within the first value of the oldest file, which is of shard 0.
+    // Corrupt the oldest file's first value, which belongs to shard 0.
     let damaged = blob_files(&bench).remove(0);
     let file = File::options().write(true).open(&damaged).unwrap();
     file.write_all_at(b"?", 600).unwrap();
@@ -292,6 +292,6 @@ fn merges_fit_into_the_reserve_also_on_an_index_of_the_first_release() {
     drop(disk);
     let sizes = merge_sizes(&dir);
     assert!(sizes.len() > 20, "{sizes:?}");
-    // Two run at a time.
+    // Two compactions run at a time.
     assert!(sizes.iter().all(|size| *size <= RESERVE / 2), "{sizes:?}");
 }

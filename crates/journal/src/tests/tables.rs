@@ -12,7 +12,7 @@ use super::purge::finish;
 use super::space::{discard, entries, filled, log_bytes};
 use crate::{Journal, JournalOptions};
 
-/// Entries of each shard: several blocks, of which a start reads the first and the last.
+/// Entries per shard: enough for several blocks. Startup reads only the first and last block.
 const ENTRIES: u64 = 100;
 
 /// A closed journal with a damaged block in the middle of shard 1.
@@ -177,12 +177,12 @@ fn a_purge_reaches_every_level_and_leaves_old_files_of_other_shards_alone() {
     assert!(read_all(&journal, SHARD) == log.without(&["a"]));
 }
 
-/// RocksDB leaves the files between the events in place, if it has just rewritten a merge's worth before them.
+/// RocksDB skips the files between the two events if it has just rewritten a full compaction's worth of data.
 #[test]
 fn a_purge_of_events_that_lie_far_apart_needs_no_second_attempt() {
     const SECRET: &str = "a secret on both sides of a gap";
     let bench = Bench::rocks();
-    // Files of 1 MiB, and merges of eight.
+    // Gives 1 MiB files, eight per compaction.
     let options = JournalOptions {
         reserve_free_bytes: 1,
         ..kit::options(&bench.path())

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::format::disk::Disk;
 
-/// Check again after this much time ...
+/// The longest time between free-space checks.
 const INTERVAL_NS: u64 = 100_000_000;
-/// ... or this many written bytes, or this part of the reserve, whichever comes first.
+/// Also check after writing this many bytes, or `1 / INTERVAL_OF_RESERVE` of the reserve if less.
 const INTERVAL_BYTES: usize = 8 << 20;
 const INTERVAL_OF_RESERVE: u64 = 16;
 
@@ -40,7 +40,6 @@ impl DiskMonitor {
         }
     }
 
-    /// Counts written bytes.
     pub(crate) fn wrote(&mut self, bytes: usize) {
         self.bytes_since = self.bytes_since.saturating_add(bytes);
     }

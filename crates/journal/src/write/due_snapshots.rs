@@ -17,7 +17,7 @@ const MAX_STREAMS: usize = 16_384;
 /// Streams whose snapshots may be out of date.
 #[derive(Debug, Default)]
 pub struct DueStreams {
-    /// Each with a sequence number that it has reached.
+    /// Maps each stream to a sequence number it has reached.
     pub streams: BTreeMap<(ShardId, StreamName), u64>,
     /// Whether streams were dropped at `MAX_STREAMS`.
     pub has_overflowed: bool,
@@ -26,7 +26,7 @@ pub struct DueStreams {
 /// Collects [`DueStreams`] for one consumer.
 #[derive(Debug, Default)]
 pub struct DueSnapshots {
-    /// In events; 0 until there is a consumer.
+    /// The snapshot interval in events; 0 until there is a consumer.
     interval: AtomicU64,
     due: Mutex<DueStreams>,
     changed: Notify,

@@ -28,7 +28,7 @@ pub(super) enum EffectIndexError {
 
 type Result<T> = std::result::Result<T, EffectIndexError>;
 
-/// The changes to one shard's rows of effects and erasures that go into one batch.
+/// One batch's changes to a shard's effect and erasure rows.
 pub(super) struct EffectIndex<'a> {
     disk: &'a dyn Disk,
     shard: ShardId,
@@ -80,8 +80,8 @@ impl<'a> EffectIndex<'a> {
         Ok(())
     }
 
-    /// A continued cron timer keeps its id and time, and so its key: an occurrence that is due, in flight or just
-    /// delivered runs exactly once.
+    /// Adds an effect, replacing any timer of that name. A continued cron timer keeps its id, due time and thus
+    /// idempotency key, so a due, in-flight or just-delivered occurrence runs exactly once.
     fn set(&mut self, effect: PendingEffect) -> Result<()> {
         if let Some(timer) = &effect.delivery.timer
             && let Some(mut pending) = self.cancel(&effect.id.source, &timer.name)?
@@ -164,7 +164,7 @@ impl<'a> EffectIndex<'a> {
         let Some(mut effect) = self.remove(id)? else {
             return Ok(());
         };
-        // An update may be stored twice.
+        // Only move forward: the log may hold this update twice.
         if let Some(timer) = &mut effect.delivery.timer
             && timer.due_us < due_us
         {

@@ -67,13 +67,14 @@ fn list(
         };
         index.put(key, &erasure)?;
         index.delete(erasure_rows::awaiting_key(shard, stream));
-        // Effect rows hold command data, and a replica indexed from stubs has none.
+        // Drop the stream's effects: they hold command data, and a replica indexed from stubs would lack
+        // them.
         index.remove_all(stream, |_| true)?;
     }
     index.put(erasure_rows::purge_key(shard, record.position), purge)
 }
 
-/// Whether a stream is erased, as of the applied records. Only a shard that has had an erasure is looked up.
+/// Whether a stream is erased, as of the applied records. Skips the disk for shards without erasures.
 pub(crate) fn is_erased(
     disk: &dyn Disk,
     shard: &Shard,

@@ -51,18 +51,18 @@ impl StreamSet {
     }
 }
 
-/// How much of a shard's erasures is left to do on this replica.
+/// This replica's progress in purging erased streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PurgeProgress {
     /// Erased streams that no purge record lists.
     pub awaiting: u64,
-    /// Streams that are listed, and not yet purged here.
+    /// Streams listed by a purge record, but not yet purged here.
     pub purging: u64,
-    /// Position number of the newest purge record that is carried out.
+    /// Position of the newest completed purge record.
     pub(crate) purged_through: u64,
     /// Log entries scanned; equals `total_entries` during the clean-up.
     pub scanned_entries: u64,
-    /// 0 if no purge is under way.
+    /// Log entries to scan; 0 if no purge is under way.
     pub total_entries: u64,
 }
 
@@ -121,7 +121,7 @@ pub(crate) struct Erasures {
 }
 
 impl Erasures {
-    /// Starts from what the disk holds, or from nothing after a discard.
+    /// Replaces the state, at startup or after a discard.
     pub(crate) fn replace(&self, state: ErasureState) {
         self.change(|known| {
             self.releases.fetch_add(1, Ordering::SeqCst);
@@ -194,7 +194,7 @@ impl Erasures {
 
     fn hide(&self, records: &mut [Record]) -> Result<(), JournalError> {
         let state = self.state.read();
-        // One lookup for a whole stream read: between purges, some stream is nearly always hidden.
+        // Look up once per stream, not per record. This path is hot: some stream is nearly always hidden.
         for run in records.chunk_by_mut(|a, b| a.stream == b.stream) {
             if (run.first()).is_none_or(|first| state.hidden.get(&first.stream).is_none()) {
                 continue;

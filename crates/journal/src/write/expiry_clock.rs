@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::Clock;
 
-/// Drift between two readings of the wall and monotonic clocks that is not a jump.
+/// The wall clock may gain this much on the monotonic clock between samples without counting as a jump.
 const MAX_DRIFT: SignedDuration = SignedDuration::from_secs(1);
 
 /// A wall clock that delays forward jumps, so that idempotency keys do not expire early.
@@ -57,8 +57,8 @@ impl ExpiryClock {
         self.clock.now()
     }
 
-    /// Sets how far the local wall clock leads the slowest known one. While the node `awaits` a member's clock,
-    /// no key expires, but jumps are still tracked.
+    /// Sets how far the local clock is ahead of the slowest known member's. `awaits` suspends key expiry while
+    /// a member's time is unknown; jumps are still tracked.
     pub(crate) fn set_lead(&self, lead: Duration, awaits: bool) {
         let mut state = self.state.lock();
         (state.lead, state.awaits) = (lead, awaits);

@@ -120,7 +120,7 @@ fn delete_erased_snapshots(
     let records = records.iter().map(|applied| &applied.record);
     for record in records.filter(|record| erasure::is_tombstone(record)) {
         let stream = &record.stream;
-        // The snapshots are hidden already, and the purge retries.
+        // Failure is harmless: the snapshots are already hidden, and the purge retries.
         if let Err(error) = erasure_index::delete_snapshots(batch, &*shared.disk, shard, stream) {
             phalanx_base::warn!(shard, %stream, %error, "failed to delete an erased stream's snapshots");
         }
@@ -232,7 +232,7 @@ fn put_runs(
                 continue;
             }
             let is_lasting = record.flags & FLAG_LASTING_KEY != 0;
-            // Receipts and the headers of groups hold the key of another stream.
+            // Receipts and transaction headers hold another stream's idempotency key.
             match record.flags & FLAG_EFFECTS != 0 {
                 true => {
                     rows::dedup_key(key, shard, &effects::home_stream(record)?, record.key_hash)

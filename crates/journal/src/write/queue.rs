@@ -30,7 +30,6 @@ pub(crate) struct LogWork {
     pub(crate) done: Done,
 }
 
-/// See [`LogWork`].
 #[derive(Debug)]
 pub(crate) enum LogWorkKind {
     /// Entries, not empty.
@@ -64,7 +63,6 @@ pub(crate) struct ReplicaEpoch {
 pub(crate) enum IndexWork {
     /// Committed records and their applied mark.
     Apply(ReplicaEpoch, Vec<AppliedRecord>, Applied),
-    /// A snapshot of an aggregate.
     Snapshot(ReplicaEpoch, StreamName, Vec<u8>),
     /// A past snapshot at a sequence number; `None` removes it.
     PastSnapshot(ReplicaEpoch, StreamName, u64, Option<Vec<u8>>),
@@ -283,7 +281,7 @@ impl Queue {
         true
     }
 
-    /// Ends what [`Queue::take_inline`] began.
+    /// Allows the next [`Queue::take_inline`].
     pub(crate) fn drained_inline(&self) {
         self.state.lock().draining = false;
     }

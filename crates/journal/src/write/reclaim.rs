@@ -1,4 +1,4 @@
-//! The journal's calls for discarding a replica, and for freeing its space and that of expired keys.
+//! Discards replicas, and frees the space of discarded rows and expired idempotency keys.
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Clock as _, JournalError};
@@ -10,12 +10,12 @@ use crate::Journal;
 use crate::format::disk::{DiskError, ReclaimStep, Swept};
 use crate::format::types::{Done, RetainedState, StorageFailure};
 
-/// Reclaiming leaves an eighth of the reserve free. A full node pauses replication at a quarter, and must still
-/// be able to reclaim then.
+/// Reclaiming leaves an eighth of the reserve free, so it can still run when replication pauses at a quarter.
 const HEADROOM_DIVISOR: u64 = 8;
 
 impl Journal {
-    /// Refuses an intact shard so that it can be [discarded](Self::discard). Its group must have stopped.
+    /// Takes an intact shard out of service so that it can be [discarded](Self::discard). Its Raft group must
+    /// have stopped.
     pub fn release(&self, shard: ShardId) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.release();
@@ -49,7 +49,7 @@ impl Journal {
         shared.drain_inline();
     }
 
-    /// Makes a released shard whose discard has failed count as damaged.
+    /// Marks a released shard as damaged after its discard fails.
     pub fn abort_release(&self, shard: ShardId) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.abort_release();
@@ -80,7 +80,7 @@ impl Journal {
     #[doc(hidden)]
     pub fn sweep_keys(&self, from: &[u8]) -> Result<Option<Swept>, JournalError> {
         let shared = &self.0.shared;
-        // Purging and reclaiming rely on the same free space.
+        // Exclude purging and reclaiming, which would compete for the free space.
         let _in_turn = self.0.purger.lock();
         if shared.settled_ends().is_none() {
             return Ok(None);

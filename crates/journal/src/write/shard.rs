@@ -41,8 +41,8 @@ pub(crate) struct Shard {
     discards: AtomicU64,
     /// Why the shard must not be served.
     refused: RwLock<Option<JournalError>>,
-    /// Whether it is refused only because its replica has moved and is being discarded. Changes under the
-    /// lock of `refused`.
+    /// Whether `refused` is set only because the replica has moved and is being discarded. Changed under
+    /// `refused`'s lock.
     is_released: AtomicBool,
     /// Whether most of the shard's voters are out of space.
     pub(crate) is_short: AtomicBool,
@@ -79,7 +79,7 @@ impl Shard {
         }
     }
 
-    /// A stand-in for reads whose damage must not refuse the real shard.
+    /// A dummy shard, for reads that must not take the real one out of service on damage.
     pub(crate) fn detached(id: ShardId) -> Self {
         Self {
             is_detached: true,
@@ -87,7 +87,7 @@ impl Shard {
         }
     }
 
-    /// Refuses the shard, and returns `reason`. Only the first reason is stored.
+    /// Takes the shard out of service, and returns `reason`. Only the first reason is stored.
     pub(crate) fn refuse(&self, reason: JournalError) -> JournalError {
         if self.is_detached {
             return reason;
@@ -127,7 +127,7 @@ impl Shard {
         self.is_released.store(false, Ordering::Relaxed);
     }
 
-    /// Refuses the shard without reporting damage, so that it can be discarded.
+    /// Takes the shard out of service for a discard, without reporting damage.
     pub(crate) fn release(&self) {
         // Makes feed readers switch to other members.
         self.committed.send_replace(0);
@@ -142,13 +142,13 @@ impl Shard {
         self.indexed.send_modify(|_| {});
     }
 
-    /// Makes the refusal of a released shard count as damage.
+    /// Marks a released shard as damaged.
     pub(crate) fn abort_release(&self) {
         let _refused = self.refused.write();
         self.is_released.store(false, Ordering::Relaxed);
     }
 
-    /// Why the shard is refused, unless it is only released.
+    /// Why the shard is out of service, unless `release` is the cause.
     pub(crate) fn fault(&self) -> Option<JournalError> {
         let refused = self.refused.read();
         let is_released = self.is_released.load(Ordering::Relaxed);
@@ -196,7 +196,6 @@ impl Shard {
     }
 }
 
-/// The last of the records that changes the phase.
 pub(crate) fn last_phase_change(records: &[AppliedRecord]) -> Option<&Record> {
     let last = records.iter().rfind(|it| phase::is_change(&it.record));
     last.map(|it| &it.record)
@@ -205,9 +204,9 @@ pub(crate) fn last_phase_change(records: &[AppliedRecord]) -> Option<&Record> {
 /// A summary of committed records that concern effects.
 #[derive(Debug, Clone, Copy)]
 pub struct EffectNews {
-    /// Position number of the newest one's last event.
+    /// Position of the newest record's last event.
     pub position: u64,
-    /// The earliest of their times: none of their timers is queued before it.
+    /// The earliest record time. No timer from these records is queued earlier.
     pub oldest_time_us: i64,
 }
 
@@ -218,7 +217,6 @@ impl EffectNews {
     };
 }
 
-/// The end of a log.
 #[derive(Debug, Clone)]
 pub(crate) struct LogEnd {
     pub(crate) index: u64,
@@ -234,7 +232,7 @@ pub(crate) struct LogState {
     pub(crate) applied: Option<Applied>,
     pub(crate) vote: Option<Bytes>,
     pub(crate) purged: Option<Bytes>,
-    /// Number of the last vote.
+    /// The number of votes saved so far.
     pub(crate) votes: u64,
     /// Counts truncations, which invalidate the completions of earlier writes.
     pub(crate) truncations: u64,
@@ -392,7 +390,7 @@ impl LogState {
     }
 }
 
-/// The position after an entry, when its records continue at `position`.
+/// The entry's last position. Fails unless its records directly follow `position`.
 fn position_after(
     shard: ShardId,
     mut position: u64,

@@ -23,7 +23,6 @@ use crate::format::disk::{Disk, DiskError};
 use crate::format::entries::Damage;
 use crate::format::types::FatalHook;
 
-/// The parts of the journal that both callers and the writer use.
 pub(crate) struct Shared {
     pub(crate) disk: Box<dyn Disk>,
     pub(crate) clock: Arc<ExpiryClock>,
@@ -125,7 +124,6 @@ impl Shard {
     }
 }
 
-/// The caller named a shard that does not exist.
 #[derive(Debug, thiserror::Error)]
 #[error("shard {shard} does not exist; there are {shards}")]
 pub(crate) struct NoSuchShard {

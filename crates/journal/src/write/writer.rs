@@ -44,11 +44,11 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Once a sync takes this long, the standby thread takes over writing.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(10);
-/// The threshold while aggregates are loading: they wait for index rows, which need no sync.
+/// Replaces `SLOW_SYNC_THRESHOLD` while loading aggregates wait for index rows, which need no sync.
 const URGENT_SYNC_THRESHOLD: Duration = Duration::from_millis(1);
 /// How long the urgent threshold applies after a reader begins waiting for the index.
 const URGENT_PERIOD: Duration = Duration::from_millis(200);
-/// How long after a sync the standby thread polls for the next before sleeping.
+/// After a sync, the standby thread keeps polling this long before it sleeps.
 const STANDBY_PERIOD: Duration = Duration::from_millis(20);
 
 /// A write that awaits its fsync.
@@ -80,7 +80,7 @@ struct Written {
     syncing: Option<Instant>,
     /// The standby thread sleeps until a sync begins.
     standby_asleep: bool,
-    /// The first thread has ended.
+    /// Whether the main writer thread has ended.
     ended: bool,
 }
 
@@ -114,7 +114,7 @@ impl Writer {
         }
     }
 
-    /// The first thread: works until the queue is closed and empty.
+    /// The main writer thread: works until the queue is closed and empty.
     pub(crate) fn run(&self, shared: &Shared) {
         self.look_for_space(shared);
         while self.turn(shared, None) {}
@@ -127,7 +127,7 @@ impl Writer {
         while self.wait_for_long_sync(shared) && self.turn(shared, Some(URGENT_SYNC_THRESHOLD)) {}
     }
 
-    /// `false` when the first thread has ended.
+    /// Waits for a slow sync. Returns `false` once the main writer thread has ended.
     fn wait_for_long_sync(&self, shared: &Shared) -> bool {
         let mut written = self.written.lock();
         let mut last_seen = Instant::now();
@@ -220,7 +220,7 @@ impl Writer {
         writing.space.check(&*shared.disk, now, &shared.fullness);
     }
 
-    /// Writes the log work that was taken; `true` when the caller must sync it.
+    /// Writes the dequeued log work; `true` if the caller must sync.
     fn write_log(&self, shared: &Shared, writing: &mut Writing) -> bool {
         let now = shared.clock.monotonic_ns();
         writing.space.check(&*shared.disk, now, &shared.fullness);
@@ -233,7 +233,6 @@ impl Writer {
         self.write_batch(shared, writing)
     }
 
-    /// Puts a piece of log work into the batch.
     fn add(&self, shared: &Shared, writing: &mut Writing, work: LogWork) {
         if self.has_failed() {
             return (work.done)(Err(StorageFailure::Closed));
@@ -510,8 +509,8 @@ impl Writer {
         fail_all(pending, &failure);
     }
 
-    /// After a panic of either thread, which may have lost a batch: nothing more is written, and the other
-    /// thread ends instead of waiting for this one.
+    /// Stops all writes after a writer thread panics, since a batch may be lost. Wakes the other thread so that
+    /// it exits.
     pub(crate) fn abandon(&self, shared: &Shared) {
         self.failed.store(true, Ordering::Release);
         shared.queue.close();

@@ -44,7 +44,7 @@ impl MarkWriter {
         self.dirty.load(Ordering::Relaxed)
     }
 
-    /// Moves the marks past work that has been synced.
+    /// Advances the high-water marks past synced writes.
     pub(super) fn advance(&self, shared: &Shared, synced: &[Pending]) -> Result<(), DiskError> {
         let mut state = self.state.lock();
         for pending in synced {
@@ -80,7 +80,7 @@ impl MarkWriter {
         if !self.is_dirty() {
             return Ok(());
         }
-        // The thread that holds the lock calls this next.
+        // Skipping is safe: the lock's holder calls this function next.
         let Some(mut state) = self.state.try_lock() else {
             return Ok(());
         };
