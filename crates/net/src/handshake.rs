@@ -34,11 +34,10 @@ pub mod peer_addresses;
 mod refusal;
 pub(super) mod unauthenticated;
 
-/// The oldest version of the protocol between nodes that this release speaks: that of 0.1.0.
-/// Every peer therefore has what the constants up to this version name, and nothing checks for it.
+/// The oldest supported node protocol version, used by release 0.1.0. Every peer has the features up to this version,
+/// so nothing checks for them.
 pub const PROTOCOL_MIN: u32 = 5;
-/// The newest. Two neighbouring releases share at least one version, so that nodes can be replaced
-/// one at a time.
+/// The newest supported version. Consecutive releases share at least one version, which allows rolling upgrades.
 pub const PROTOCOL_MAX: u32 = 10;
 /// The first version in which nodes report a full disk.
 pub const PROTOCOL_WITH_SPACE: u32 = 2;
@@ -46,7 +45,7 @@ pub const PROTOCOL_WITH_SPACE: u32 = 2;
 /// ([`CallKind::Copies`](super::rpc::transport::CallKind::Copies) and
 /// [`CallKind::Records`](super::rpc::transport::CallKind::Records)).
 pub const PROTOCOL_WITH_FEEDS: u32 = 2;
-/// The first version in which a drain can be taken back
+/// The first version in which a drain can be cancelled
 /// ([`CallKind::Undrain`](super::rpc::transport::CallKind::Undrain)).
 pub const PROTOCOL_WITH_UNDRAIN: u32 = 2;
 /// The first version in which nodes ping one another ([`CallKind::Ping`](super::rpc::transport::CallKind::Ping)).
@@ -57,14 +56,15 @@ pub const PROTOCOL_WITH_REACH: u32 = 4;
 pub const PROTOCOL_WITH_GO_AWAY: u32 = 4;
 /// The first version in which a new connection is tried with a large packet ([`Tag::Echo`]).
 pub const PROTOCOL_WITH_ECHO: u32 = 5;
-/// The first version in which the answer to a ping tells the time of day.
+/// The first version in which ping responses carry the wall-clock time.
 pub const PROTOCOL_WITH_TIME: u32 = 5;
 /// The first version in which a node asks another one on behalf of a third
 /// ([`CallKind::Relay`](super::rpc::transport::CallKind::Relay)).
 pub const PROTOCOL_WITH_RELAY: u32 = 5;
 /// The first version whose nodes accept `+`, `|` and `=` in the id of an aggregate.
 pub const PROTOCOL_WITH_WIDE_IDS: u32 = 6;
-/// The first version whose nodes read data format 2: effects, lasting keys and the hidden types beside them.
+/// The first version whose nodes read data format 2: effects, non-expiring idempotency keys and their hidden aggregate
+/// types.
 pub const PROTOCOL_WITH_FORMAT_2: u32 = 7;
 /// The first version whose nodes read data format 3; see `phalanx_actors::format::version`.
 pub const PROTOCOL_WITH_FORMAT_3: u32 = 8;
@@ -72,7 +72,7 @@ pub const PROTOCOL_WITH_FORMAT_3: u32 = 8;
 pub const PROTOCOL_WITH_FORMAT_4: u32 = 9;
 /// The first version whose nodes read data format 5.
 pub const PROTOCOL_WITH_FORMAT_5: u32 = 10;
-/// Each data format after the first, with the first version whose nodes read it.
+/// Pairs of (data format, first protocol version that supports it), from format 2 on.
 pub const FORMAT_PROTOCOLS: [(u32, u32); 4] = [
     (2, PROTOCOL_WITH_FORMAT_2),
     (3, PROTOCOL_WITH_FORMAT_3),
@@ -80,18 +80,19 @@ pub const FORMAT_PROTOCOLS: [(u32, u32); 4] = [
     (5, PROTOCOL_WITH_FORMAT_5),
 ];
 
-/// The header in which a caller tells [`peer_addresses::PeerAddresses::founders`]. Older releases
-/// neither send nor read it.
+/// The header carrying the caller's [`peer_addresses::PeerAddresses::founders`]. Older releases neither send nor read
+/// it.
 pub(crate) const FOUNDERS: &str = "phalanx-founders";
 
-/// The `kind` of a refusal whose sender has a cluster without the caller. Older releases leave it at 0.
+/// A refusal frame's `kind` when the sender belongs to a cluster that excludes the caller. Older releases send 0.
 pub(crate) const FROM_OTHER_CLUSTER: u8 = 1;
 
-/// The lane of a caller that only asks for that refusal. It makes no call, so its incarnation is not pinned.
+/// The lane for probes, which only check for `FROM_OTHER_CLUSTER`. A probe makes no calls, so its incarnation is not
+/// recorded.
 pub(crate) const PROBE_LANE: u8 = u8::MAX;
 
-/// The oldest and the newest version that this process speaks. Tests make it an older or a newer
-/// release: `FAILPOINTS='cluster::protocol=return(5-5)'`.
+/// The oldest and newest supported protocol versions. Tests simulate other releases with
+/// `FAILPOINTS='cluster::protocol=return(5-5)'`.
 pub(crate) fn protocol_range() -> (u32, u32) {
     phalanx_base::util::failpoints::fail_point!("cluster::protocol", |range| {
         let range = range.unwrap_or_default();
@@ -167,11 +168,11 @@ impl AnnouncedSettings {
     }
 }
 
-/// This node, as it introduces itself, and whom it accepts.
+/// This node's handshake identity, and the peers it accepts.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) me: Introduction,
-    /// The cluster's name and, if it has boundaries, `+` and their checksum. Every release refuses another name.
+    /// The cluster name, plus `+CHECKSUM` of any boundaries. Even older releases then reject mismatched boundaries.
     cluster: String,
     timeline: Timeline,
     pub(crate) security: Security,
@@ -183,11 +184,11 @@ pub(crate) struct Identity {
     pub(crate) removed: RwLock<BTreeSet<NodeId>>,
     /// A member has said that this node was removed.
     cast_out: AtomicBool,
-    /// Nodes with emptied data directories: peers that connected with one, and this node if a member reported it.
+    /// Nodes known to have wiped data directories. Includes this node if a member reports so.
     emptied: RwLock<BTreeSet<NodeId>>,
     /// Peers that have ever refused this node as unknown.
     strange_to: RwLock<BTreeSet<NodeId>>,
-    /// This node has heard of a cluster that was founded and has members.
+    /// Whether this node knows that the cluster is bootstrapped.
     founded: AtomicBool,
     /// This node had a log when it started.
     has_history: AtomicBool,
@@ -204,7 +205,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// The oldest version that this node speaks now.
+    /// The oldest protocol version that the current data format allows.
     pub(crate) fn protocol_min(&self) -> u32 {
         let Introduction {
             protocol_min,
@@ -220,7 +221,7 @@ impl Identity {
 
     fn introduce(&self) -> Introduction {
         Introduction {
-            // In the name, so that older releases refuse another timeline too.
+            // The timeline goes into the name, so that older releases also reject a mismatch.
             cluster: self.timeline.qualify(&self.cluster),
             protocol_min: self.protocol_min(),
             ..self.me.clone()
@@ -255,12 +256,11 @@ impl Identity {
         }
     }
 
-    /// The same node with these settings.
     pub(crate) fn with_announced_settings(self, announced: AnnouncedSettings) -> Self {
         Self { announced, ..self }
     }
 
-    /// The same node in a cluster with these boundaries.
+    /// Appends a checksum of any boundaries to the cluster name.
     pub(crate) fn with_boundaries(mut self, boundaries: &Boundaries) -> Self {
         let mut checksum = 0;
         for (name, types) in boundaries {
@@ -274,12 +274,11 @@ impl Identity {
         self
     }
 
-    /// The same node on this timeline.
     pub(crate) fn on_timeline(self, timeline: Timeline) -> Self {
         Self { timeline, ..self }
     }
 
-    /// A frame of the handshake.
+    /// Builds a `Hello` or `Welcome` frame.
     pub(crate) fn introduction(&self, tag: Tag, payload: Bytes) -> Frame {
         Frame {
             timeout_ms: self.announced.lease_ms,
@@ -288,7 +287,6 @@ impl Identity {
         }
     }
 
-    /// Records a peer's settings from its handshake.
     pub(crate) fn record_peer_settings(&self, node: NodeId, announced: AnnouncedSettings) {
         self.others.write().insert(node, announced);
     }
@@ -305,10 +303,10 @@ impl Identity {
         (copies > 0).then_some(usize::from(copies))
     }
 
-    /// Whether calls of a node may still be answered; it was a member when it connected.
+    /// Checks that `node` is still a member whose calls may be answered.
     ///
-    /// A node reported as emptied admits no peer until it learns of a bootstrapped cluster: with other emptied nodes it
-    /// would bootstrap a second one. After that, a returning stale node cannot put the others out of service.
+    /// If this node is reported as wiped, it admits nobody, since wiped nodes could bootstrap a second cluster. Once it
+    /// knows of a bootstrapped cluster it ignores such reports, so a stale peer cannot disable it.
     pub(crate) fn admits(&self, node: NodeId) -> Result<(), Refusal> {
         if !self.founded.load(Ordering::Acquire) && self.is_emptied(self.me.node) {
             let me = self.me.node;
@@ -342,7 +340,7 @@ impl Identity {
         }
     }
 
-    /// Whether a node, which may be this one, was refused for its emptied data directory, and not let in since.
+    /// Whether a node, possibly this one, was refused for a wiped data directory and not accepted since.
     pub(crate) fn is_emptied(&self, node: NodeId) -> bool {
         self.emptied.read().contains(&node)
     }
@@ -365,7 +363,6 @@ impl Identity {
         self.has_history.load(Ordering::Acquire) || self.founded.load(Ordering::Acquire)
     }
 
-    /// The frame that tells a caller of its refusal.
     pub(crate) fn refusal_frame(&self, refusal: &Refusal, text: String) -> Frame {
         let is_outsider = matches!(
             refusal,
@@ -386,8 +383,8 @@ impl Identity {
         self.founders.store(founders, Ordering::Release);
     }
 
-    /// Refuses a caller with a different history; `founders` is its founder count. A node that bootstrapped alone
-    /// consulted no peer and has no co-founder; Raft would confuse the entries of the two logs.
+    /// Refuses the caller if both nodes founded a cluster and either did so alone. Their histories then differ, and
+    /// Raft would confuse the logs. `founders` is the caller's founder count.
     pub(crate) fn check_origin(&self, caller: Caller, founders: usize) -> Result<Caller, Refusal> {
         if founders.min(self.founders()) == 1 {
             let (node, me) = (caller.hello.from.node, self.me.node);
@@ -421,7 +418,7 @@ impl Identity {
             });
         }
         let (node, me) = (hello.from.node, self.me.node);
-        // A probe does not bind a node without a cluster to the caller's timeline either.
+        // A probe must neither record a new incarnation, nor make a node without a cluster adopt the caller's timeline.
         let is_unbound = self.pins.of(node).is_none() || !self.has_cluster();
         let presence = if hello.lane == PROBE_LANE && is_unbound {
             self.admits(node)?;
@@ -488,7 +485,6 @@ impl Identity {
         Ok(presence)
     }
 
-    /// Encodes the [`Hello`] for `to`.
     pub(crate) fn hello(&self, to: NodeId, lane: u8) -> Result<Bytes, CodecError> {
         let hello = Hello {
             from: self.introduce(),
@@ -538,7 +534,7 @@ impl Identity {
             return Ok(());
         }
         if !self.founded.load(Ordering::Acquire) {
-            // The pins are of another timeline: a node that this one met may have been restored since.
+            // Forget the old timeline's incarnations: those peers may have been restored since.
             let adopted = self.timeline.adopt(theirs, || self.pins.clear());
             let adopted = adopted.map_err(|error| Refusal::Pin {
                 node,
@@ -558,7 +554,7 @@ impl Identity {
 
     fn pin(&self, other: &Introduction, process: u64) -> Result<PresenceGuard, Refusal> {
         let (node, me) = (other.node, self.me.node);
-        // First: "stranger" is the refusal that keeps emptied nodes from bootstrapping beside a restored one.
+        // Check membership first: `Refusal::Stranger` stops wiped nodes from bootstrapping beside a restored node.
         self.admits(node)?;
         self.check_timeline(other)?;
         let found = Uuid::from_bytes(other.incarnation);

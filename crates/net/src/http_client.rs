@@ -42,7 +42,7 @@ pub enum HttpClientError {
     Tls(#[from] rustls::Error),
 }
 
-/// Builds a client that trusts only the certificates in `ca_file`, or without one the system's.
+/// Builds a client that trusts only `ca_file` if given, or else the system's CAs.
 pub fn build<B>(
     ca_file: Option<&Path>,
     connect_timeout: Duration,
@@ -89,8 +89,8 @@ pub fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, HttpClientErro
         .with_no_client_auth())
 }
 
-/// An error with its causes, and a TLS error among them with its remedy. hyper's own message says only
-/// "client error (Connect)".
+/// Formats an error with its causes, adding a remedy for TLS errors. hyper's own message says only "client
+/// error (Connect)".
 pub fn describe(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
@@ -108,7 +108,7 @@ pub fn describe(error: &(dyn Error + 'static)) -> String {
 }
 
 fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    // An `io::Error` skips the error that it wraps when it is asked for its source.
+    // `io::Error::source` skips the wrapped error, so use `get_ref`.
     let cause = match error.downcast_ref().and_then(io::Error::get_ref) {
         Some(wrapped) => Some(wrapped as &(dyn Error + 'static)),
         None => error.source(),

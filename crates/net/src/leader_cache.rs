@@ -1,4 +1,4 @@
-//! Caches the leader of each shard, and which nodes are not worth asking.
+//! Caches the leader of each shard, and which nodes are unresponsive.
 //!
 //! The local Raft groups and the responses of other nodes update it. Updates from a term older than
 //! the known leader's are ignored. An election alone does not clear the leader, because it may fail
@@ -20,14 +20,14 @@ use super::NodeId;
 /// A shard's known leader and term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LeaderInfo {
-    /// The leader's term; without a leader, the newest one that was heard of.
+    /// The leader's term, or the newest known term if there is no leader.
     pub term: u64,
     /// The leader, if known.
     pub leader: Option<NodeId>,
 }
 
 impl LeaderInfo {
-    /// Whether it names a leader of a later term.
+    /// Whether a leader is known for a term after `term`.
     #[must_use]
     pub fn is_after(self, term: u64) -> bool {
         self.term > term && self.leader.is_some()
@@ -70,9 +70,9 @@ struct Slot {
     behind: AtomicBool,
     /// The local replica has stalled, and may lack entries.
     stranded: AtomicBool,
-    /// A request or a poll has found no leader, and none has confirmed since that it serves.
+    /// Set when a request or poll finds no leader, until a leader confirms that it serves.
     in_doubt: AtomicBool,
-    /// For how many status polls in a row no member has served the shard, and under which leader.
+    /// The count of consecutive status polls that found the shard unserved, and the leader cached then.
     unserved: Mutex<(u32, LeaderInfo)>,
 }
 
@@ -80,7 +80,7 @@ struct Slot {
 struct Heard {
     /// The newest term.
     term: u64,
-    /// The newest term whose leader was named.
+    /// The newest term with a known leader.
     led: u64,
     /// The local Raft group's last report.
     own: LeaderInfo,
@@ -96,7 +96,7 @@ impl Heard {
 #[derive(Debug)]
 struct Voters {
     all: Arc<[NodeId]>,
-    /// A quorum is a majority of each: there are two while the voters are being changed.
+    /// One voter set, or two during joint consensus. A quorum needs a majority of each.
     sets: Vec<BTreeSet<NodeId>>,
 }
 
@@ -153,7 +153,7 @@ impl LeaderCache {
             .is_some_and(|slot| slot.leader.load(Ordering::Acquire) == node)
     }
 
-    /// Tells of every change from now on, those of [`Self::is_cut_off`] and [`Self::is_silent`] included.
+    /// Watches the shard's leader. Also notifies when [`Self::is_cut_off`] or [`Self::is_silent`] changes.
     #[must_use]
     pub fn watch(&self, shard: ShardId) -> Option<watch::Receiver<LeaderInfo>> {
         self.slot(shard).map(|slot| slot.known.subscribe())
@@ -178,7 +178,7 @@ impl LeaderCache {
     pub fn hear(&self, shard: ShardId, led: LeaderHint) -> bool {
         let (term, leader) = (led.term, Some(led.node));
         self.update(shard, |old, heard| {
-            // This node knows of a later term, so a hint that it leads is outdated.
+            // Ignore a hint naming this node as leader if a later term is known.
             let is_deposed = led.node == self.me && term < heard.term;
             (heard.is_news(old, term) && !is_deposed).then_some(LeaderInfo { term, leader })
         })
@@ -238,7 +238,7 @@ impl LeaderCache {
         }
     }
 
-    /// Whether the nodes that `count` are a quorum of a shard; `None` while its voters are not known.
+    /// Whether the voters matching `count` form a quorum; `None` if the voters are unknown.
     #[must_use]
     pub fn is_quorum(&self, shard: ShardId, count: impl Fn(NodeId) -> bool) -> Option<bool> {
         let voters = self.slot(shard)?.voters.read();
@@ -257,7 +257,7 @@ impl LeaderCache {
             .is_some_and(|slot| slot.cut_off.load(Ordering::Relaxed))
     }
 
-    /// Sets what [`Self::is_cut_off`] says.
+    /// Sets [`Self::is_cut_off`].
     pub fn set_cut_off(&self, shard: ShardId, cut_off: bool) {
         if let Some(slot) = self.slot(shard) {
             let changed =
@@ -266,13 +266,13 @@ impl LeaderCache {
         }
     }
 
-    /// Whether a node has not answered for a lease, though its connections are not yet given up.
+    /// Whether a node has been unresponsive for a lease duration, though still connected.
     #[must_use]
     pub fn is_silent(&self, node: NodeId) -> bool {
         self.silent.read().contains(&node)
     }
 
-    /// Sets what [`Self::is_silent`] says.
+    /// Sets [`Self::is_silent`].
     pub fn set_silent(&self, nodes: BTreeSet<NodeId>) {
         if *self.silent.read() == nodes {
             return;
@@ -290,7 +290,7 @@ impl LeaderCache {
             .is_some_and(|slot| slot.behind.load(Ordering::Relaxed))
     }
 
-    /// Sets what [`Self::is_behind`] says.
+    /// Sets [`Self::is_behind`].
     pub fn set_behind(&self, shard: ShardId, behind: bool) {
         if let Some(slot) = self.slot(shard) {
             slot.behind.store(behind, Ordering::Relaxed);
@@ -304,14 +304,15 @@ impl LeaderCache {
             .is_some_and(|slot| slot.stranded.load(Ordering::Relaxed))
     }
 
-    /// Sets what [`Self::is_stranded`] says.
+    /// Sets [`Self::is_stranded`].
     pub fn set_stranded(&self, shard: ShardId, stranded: bool) {
         if let Some(slot) = self.slot(shard) {
             slot.stranded.store(stranded, Ordering::Relaxed);
         }
     }
 
-    /// Records that a request found no leader or a wrong one. A voter learns of the leader from its own group.
+    /// Records that a request found no leader or a wrong one. Does nothing on voters, which learn the leader
+    /// through Raft.
     #[doc(hidden)]
     pub fn note_miss(&self, shard: ShardId) {
         if !self.voters(shard).contains(&self.me) {
@@ -326,14 +327,14 @@ impl LeaderCache {
         self.misses.notified().await;
     }
 
-    /// Whether a request or a poll has found no leader, and none has confirmed since that it serves.
+    /// Whether a request or poll found no leader, and no leader has since confirmed that it serves.
     #[doc(hidden)]
     pub fn is_in_doubt(&self, shard: ShardId) -> bool {
         self.slot(shard)
             .is_some_and(|slot| slot.in_doubt.load(Ordering::Relaxed))
     }
 
-    /// Sets what [`Self::is_in_doubt`] says.
+    /// Sets [`Self::is_in_doubt`].
     #[doc(hidden)]
     pub fn set_in_doubt(&self, shard: ShardId, in_doubt: bool) {
         if let Some(slot) = self.slot(shard) {
@@ -357,15 +358,15 @@ impl LeaderCache {
         }
     }
 
-    /// Whether no member serves the shard, and no leader has been elected since. It takes two polls, because
-    /// one may fall into an election.
+    /// Whether the last two polls found the shard unserved, with no leader change since. A single poll could
+    /// coincide with an election.
     #[doc(hidden)]
     pub fn is_unserved(&self, shard: ShardId) -> bool {
         let unserved = self.slot(shard).map(|slot| *slot.unserved.lock());
         unserved.is_some_and(|(polls, known)| polls >= 2 && known == self.known(shard))
     }
 
-    /// The shards that `node` leads as far as is known, in the order in which it got them.
+    /// The shards that `node` is known to lead, longest-held first.
     #[must_use]
     pub fn led_by(&self, node: NodeId) -> Vec<ShardId> {
         let shards = (0..).zip(&self.shards);

@@ -22,8 +22,8 @@ pub const SHARDS_LED: &str = "phalanx_shards_led";
 const SHARDS: &str = "phalanx_shards";
 /// 1 while free space is below `journal.reserve_free_bytes`.
 const DISK_FULL: &str = "phalanx_disk_full";
-/// Entries that the peer's slowest replica lacks, of shards led here; the whole log if it has not answered
-/// since the election. Labels: `peer`.
+/// Log entries that the peer's slowest replica lacks, among shards led here. Counts the whole log if the
+/// peer has not answered since the election. Labels: `peer`.
 pub const REPLICATION_LAG: &str = "phalanx_replication_lag_entries";
 
 /// Damaged replicas of this node that were rebuilt.
@@ -35,8 +35,8 @@ pub const FEED_EVENTS: &str = "phalanx_feed_remote_events_total";
 pub const FEED_SWITCHES: &str = "phalanx_feed_switches_total";
 /// Long polls of other members' replicas: the followed `source`, or a `standby`. Labels: `duty`.
 const FEED_POLLS: &str = "phalanx_feed_polls_total";
-/// Shards without a current replica here that are followed at that member; 0 without views and readers.
-/// Labels: `peer`.
+/// Shards whose events are fetched from the peer because no local replica is current; 0 without views and
+/// readers. Labels: `peer`.
 const FEED_FOLLOWED: &str = "phalanx_feed_followed_shards";
 
 /// Expiry of this node's certificate, in Unix time; only with TLS.
@@ -44,7 +44,7 @@ pub const CERTIFICATE_EXPIRY: &str = "phalanx_tls_certificate_expiry_timestamp_s
 /// Changed certificate files: `loaded` or `refused`. Labels: `outcome`.
 pub const CERTIFICATE_LOADS: &str = "phalanx_tls_certificate_loads_total";
 
-/// The handles of the router.
+/// The router's forwarding metrics.
 #[derive(Debug)]
 pub struct ForwardMetrics {
     pub answered: Counter,
@@ -123,7 +123,7 @@ pub fn describe_replica_repairs() {
     counter!(REPLICA_REPAIRS).increment(0);
 }
 
-/// Counts in [`REPLICA_REPAIRS`].
+/// Increments [`REPLICA_REPAIRS`].
 pub fn replica_repaired() {
     counter!(REPLICA_REPAIRS).increment(1);
 }
@@ -153,7 +153,7 @@ pub fn set_followed_shards(peer: NodeId, shards: usize) {
     gauge!(FEED_FOLLOWED, "peer" => peer.to_string()).set(shards as f64);
 }
 
-/// The handles of the feed.
+/// The remote feed's metrics.
 #[derive(Debug)]
 pub struct FeedMetrics {
     events: Counter,

@@ -33,7 +33,7 @@ pub struct ShardView {
     pub applied_index: Option<u64>,
     /// The other replicas' progress, as the leader sees it; empty if unknown.
     pub followers: Vec<FollowerView>,
-    /// Whether this node serves it: it leads it, and a majority answers.
+    /// Whether this node leads the shard and reaches a majority.
     pub serving: bool,
     /// Why this node refuses to serve, if it does.
     pub refusal: Option<String>,
@@ -55,9 +55,9 @@ pub struct FollowerView {
 pub struct NodeView {
     /// The node.
     pub node: NodeId,
-    /// Made when its data directory was formatted.
+    /// The random id of its data directory.
     pub incarnation: String,
-    /// Whether it hands over what it leads and takes no further leadership.
+    /// Whether the node is giving up its leaderships and accepts no new ones.
     pub draining: bool,
     /// Every shard of the cluster.
     pub shards: Vec<ShardView>,
@@ -95,7 +95,7 @@ impl NodeView {
         self.reached.as_ref().is_none_or(|all| all.contains(&node))
     }
 
-    /// Why the node should not be given a shard to lead now, if there is a reason.
+    /// Why the node should not become a leader now, if anything prevents it.
     #[must_use]
     pub fn declines(&self) -> Option<&'static str> {
         match (self.draining, self.full) {
@@ -161,7 +161,7 @@ pub enum MemberState {
     This,
     /// Connected.
     Connected,
-    /// One of the two refuses the other.
+    /// The member and the reporting node refuse to connect.
     Refused,
     /// No connection.
     Unreachable,
@@ -178,7 +178,7 @@ pub enum MemberRole {
     Joining,
     /// Its replicas are being rebuilt elsewhere; then it leaves the cluster.
     Leaving,
-    /// It hands over its leaders until the drain is cancelled or it restarts.
+    /// It gives up leading shards until the drain is cancelled or it restarts.
     Draining,
     /// It is not reachable.
     Unknown,
@@ -193,7 +193,7 @@ pub struct Moved {
     pub from: NodeId,
     /// The new leader.
     pub to: NodeId,
-    /// In which term.
+    /// The new leader's term.
     pub term: u64,
 }
 
@@ -266,7 +266,7 @@ pub enum MembershipChangeOutcome {
     },
 }
 
-/// A member that was asked to be added or removed.
+/// A member whose addition or removal was requested.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberChange {
     /// The member.

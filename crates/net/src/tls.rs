@@ -37,9 +37,9 @@ use super::NodeId;
 pub const TLS_HANDSHAKE: u8 = 0x16;
 /// First byte of a TLS alert record.
 const TLS_ALERT: u8 = 0x15;
-/// A fatal "unexpected message", for a peer whose first byte is not TLS.
+/// The fatal TLS alert "unexpected message", sent to a plaintext peer.
 const NOT_IN_PLAINTEXT: [u8; 7] = [TLS_ALERT, 3, 3, 0, 2, 2, 10];
-/// The empty settings with which an HTTP/2 server begins, for a peer that speaks TLS.
+/// An empty HTTP/2 SETTINGS frame, which a plaintext node sends to a TLS peer.
 const NOT_IN_TLS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 /// How long a refused connection is kept, so that its other side can read why.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ pub(crate) enum Proof {
 /// Why a connection was not secured.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecurityError {
-    /// One of the two refuses the other; the clause says why and what to do, and lacks its subject.
+    /// Either side refused the other. The text gives cause and remedy; the caller prepends the peer's name.
     #[error("{0}")]
     Refused(String),
     /// The connection failed.
@@ -158,7 +158,7 @@ pub(crate) fn refused_from(address: SocketAddr, clause: &str) -> String {
     format!("a peer at {} {clause}", address.ip())
 }
 
-/// The certificates of this node: those in use, and the files from which newer ones come.
+/// This node's current TLS credentials, and the files to reload them from.
 pub struct Tls {
     files: TlsFiles,
     /// The name that the certificate must carry.

@@ -1,4 +1,4 @@
-//! Signs webhooks as Standard Webhooks specifies, and verifies those and the ones of Stripe, GitHub and Shopify.
+//! Signs and verifies Standard Webhooks. Also verifies Stripe, GitHub and Shopify signatures.
 //!
 //! All use HMAC-SHA256. They differ in the key, in what precedes the body, and in how the tag is written.
 
@@ -25,10 +25,10 @@ const SHOPIFY: &str = "x-shopify-hmac-sha256";
 const MIN_SECRET_BYTES: usize = 16;
 /// How far a request's timestamp may be from this node's clock, in either direction.
 const TOLERANCE_S: u64 = 300;
-/// Each signature costs a hash of the body, and anybody may send them.
+/// Bounds the work for unauthenticated requests: each signature costs a hash of the body.
 const MAX_SIGNATURES: usize = 8;
 
-/// Why a request does not count as signed. No variant holds any part of it.
+/// Why signature verification failed. No variant holds request data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
     #[error("the request is not signed: it lacks the header `{0}`")]
@@ -153,7 +153,8 @@ pub fn has_signature(headers: &HeaderMap) -> bool {
         .any(|name| headers.contains_key(name))
 }
 
-/// Whether Svix's headers stand in for the standard ones. Never beside a `webhook-id`, which a mapping may take as signed.
+/// Whether to use Svix's header names. False if `webhook-id` is present, since an inbox mapping may assume that header
+/// was signed.
 pub fn is_svix(headers: &HeaderMap) -> bool {
     headers.contains_key(SVIX_SIGNATURE) && !headers.contains_key(ID)
 }
@@ -179,7 +180,7 @@ fn text_key(text: &str) -> Result<hmac::Key, Expected> {
     Ok(hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()))
 }
 
-/// Refuses what is commonly saved in its place: an API key, or a line of an `.env` file.
+/// Parses a Stripe signing secret. Rejects two common mistakes: an API key, or an `.env` line.
 fn stripe_key(text: &str) -> Result<hmac::Key, Expected> {
     let is_api_key = ["sk_", "rk_", "pk_"].iter().any(|it| text.starts_with(it));
     if is_api_key || text.find("whsec_").is_some_and(|at| at > 0) {

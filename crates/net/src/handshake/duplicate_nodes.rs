@@ -50,12 +50,11 @@ impl DuplicateDetector {
         }
     }
 
-    /// The number of this process.
     pub(crate) fn me(&self) -> u64 {
         self.me
     }
 
-    /// Lets a process of a peer connect, unless another one of that peer is connected.
+    /// Registers a peer's process; `None` if another process with that node id is connected.
     pub(crate) fn register(&self, node: NodeId, process: u64) -> Option<PresenceGuard> {
         if process == UNKNOWN {
             return Some(PresenceGuard { _present: None });
@@ -96,7 +95,7 @@ impl DuplicateDetector {
     pub(crate) async fn displaced(&self, patience: Duration) {
         let mut reported = self.reported.subscribe();
         loop {
-            // The sender lives as long as this is borrowed.
+            // Waiting cannot fail: `self` owns the sender.
             drop(reported.wait_for(|lanes| *lanes > 0).await);
             let taken_back = reported.wait_for(|lanes| *lanes == 0);
             if tokio::time::timeout(patience, taken_back).await.is_err() {

@@ -40,8 +40,8 @@ pub enum Tag {
     Failure = 6,
     /// The call did not reach the service.
     Busy = 7,
-    /// Neither this call nor any later one reaches the service; those before it are still answered. As the frame of
-    /// that name in HTTP/2 (RFC 9113, 6.8).
+    /// This call and later ones are not processed; earlier ones are still answered. Like HTTP/2's GOAWAY (RFC 9113,
+    /// 6.8).
     GoAway = 8,
     /// Returned unchanged, to show that packets of its size pass in both directions.
     Echo = 9,
@@ -71,7 +71,7 @@ pub struct Frame {
     pub tag: Tag,
     /// The call id, chosen by the caller and repeated in the response.
     pub id: u64,
-    /// What a call asks for.
+    /// A request's `CallKind`.
     pub kind: u8,
     /// How long the caller waits.
     pub timeout_ms: u32,
@@ -103,7 +103,6 @@ impl Frame {
     }
 }
 
-/// Writes frames.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct FrameEncoder;
 

@@ -72,12 +72,12 @@ impl KnownPeers {
     /// Records a node's announced incarnation, unless one is already known.
     pub(crate) fn learn(&self, node: NodeId, incarnation: Uuid) {
         if let Err(error) = self.check(node, incarnation) {
-            // Its handshakes fail with the same error.
+            // Logging suffices: the node's handshakes fail with the same error.
             phalanx_base::debug!(node, %error, "ignored an announced incarnation");
         }
     }
 
-    /// Forgets every node. Only for a node without a log.
+    /// Forgets all incarnations. Call only while this node has no log.
     pub(crate) fn clear(&self) -> io::Result<()> {
         let mut known = self.known.lock();
         self.save(&BTreeMap::new())?;
@@ -85,7 +85,7 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// The incarnation that a node is known by.
+    /// A node's recorded incarnation.
     pub(crate) fn of(&self, node: NodeId) -> Option<Uuid> {
         self.known.lock().get(&node).copied().map(Uuid::from_bytes)
     }

@@ -13,7 +13,8 @@ pub struct PeerAddresses {
     pub peers: BTreeMap<NodeId, PeerAddress>,
     /// Former members, which are refused as removed.
     pub removed: BTreeSet<NodeId>,
-    /// How many founded the cluster, if it has members and this node was one of them; otherwise 0.
+    /// The number of founding nodes; 0 unless the cluster is bootstrapped and this node is a
+    /// founder.
     pub founders: usize,
 }
 

@@ -24,13 +24,13 @@ pub enum Refusal {
         node: NodeId,
         /// This node.
         me: NodeId,
-        /// The other node's oldest.
+        /// The peer's oldest version.
         theirs_min: u32,
-        /// The other node's newest.
+        /// The peer's newest version.
         theirs_max: u32,
-        /// This node's oldest.
+        /// This node's oldest version.
         ours_min: u32,
-        /// This node's newest.
+        /// This node's newest version.
         ours_max: u32,
     },
     /// The peer chose the wrong protocol version.
@@ -41,12 +41,12 @@ pub enum Refusal {
     Chosen {
         /// The other node.
         node: NodeId,
-        /// What it chose.
+        /// The version chosen.
         chosen: u32,
-        /// What it had to choose.
+        /// The newest common version.
         newest: u32,
     },
-    /// Another cluster.
+    /// The cluster name, boundaries or timeline differ.
     #[error(
         "node {node} belongs to the cluster {theirs:?}, and node {me} to {ours:?}; \
          cluster.name must be the same, or the address of a peer is wrong{}{}",
@@ -58,12 +58,12 @@ pub enum Refusal {
         node: NodeId,
         /// This node.
         me: NodeId,
-        /// Its cluster.
+        /// The peer's cluster.
         theirs: String,
-        /// Ours.
+        /// This node's cluster.
         ours: String,
     },
-    /// Another cluster of the same name.
+    /// The nodes bootstrapped separate clusters with the same name.
     #[error(
         "node {node} and node {me} have each bootstrapped a separate cluster, and two histories cannot be merged. \
          Keep one of the clusters; the nodes of the other may join it under new ids, with empty data directories and \
@@ -75,7 +75,7 @@ pub enum Refusal {
         /// This node.
         me: NodeId,
     },
-    /// Another number of shards.
+    /// The shard counts differ.
     #[error(
         "node {node} has {theirs} shards, and node {me} has {ours}; \
          cluster.shards must be the same on every node"
@@ -85,19 +85,19 @@ pub enum Refusal {
         node: NodeId,
         /// This node.
         me: NodeId,
-        /// Its number.
+        /// The peer's shard count.
         theirs: u32,
-        /// Ours.
+        /// This node's shard count.
         ours: u32,
     },
-    /// Its certificate is another node's.
+    /// The peer's certificate does not match its id.
     #[error("the certificate of node {node} {}", lacks(expected, carried))]
     Certificate {
         /// The peer's claimed id.
         node: NodeId,
-        /// The DNS name that would prove it.
+        /// The required DNS name.
         expected: String,
-        /// Those that its certificate carries.
+        /// The certificate's DNS names.
         carried: Vec<String>,
     },
     /// The address belongs to another node.
@@ -133,7 +133,7 @@ pub enum Refusal {
         /// This node.
         me: NodeId,
     },
-    /// A known id on another disk.
+    /// A known node id with a different data directory.
     #[error(
         "node {node} connected with incarnation {found}, but node {me} knows it as {known}: its data directory was \
          emptied or replaced, and the entries it acknowledged are lost, so it must not vote under its old id. Give \

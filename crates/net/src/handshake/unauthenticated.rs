@@ -20,7 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 pub(crate) const MAX_CONNECTIONS: usize = 256;
 /// Evicted connections that are still closing. At this limit, accepting pauses.
 const MAX_LEAVING: usize = 64;
-/// Bytes that each may send; a Hello has less than 200.
+/// Bytes allowed per connection before authentication; a `Hello` needs under 200.
 const MAX_BYTES: usize = 16 * 1024;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;

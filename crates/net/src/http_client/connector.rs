@@ -27,7 +27,7 @@ type Tcp = TokioIo<TcpStream>;
 #[derive(Clone)]
 pub struct Proxy {
     pub url: Uri,
-    /// Gives the `Proxy-Authorization` of a new tunnel. The caller puts that of an `http` request into the request.
+    /// Supplies `Proxy-Authorization` for `CONNECT` tunnels. For plain `http` requests, the caller sets the header.
     pub authorization: Arc<dyn Fn() -> Option<HeaderValue> + Send + Sync>,
 }
 
@@ -85,7 +85,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// hyper-util has a tunnel too, but it hides the status with which a proxy refuses.
+/// Opens a `CONNECT` tunnel. hyper-util's version hides the proxy's error status.
 async fn tunnel(
     proxy: Tcp,
     server: &Uri,
@@ -107,14 +107,14 @@ async fn tunnel(
         return Err(ProxyError::Refused(response.status()).into());
     }
     let tunnel = hyper::upgrade::on(response).await;
-    // In TLS the client speaks first, so hyper has read nothing of the server's.
+    // No buffered server bytes are lost here: in TLS the client speaks first.
     let parts = tunnel.map_err(ProxyError::from)?.downcast::<Tcp>();
     Ok(parts
         .map_err(|_| io::Error::other("the tunnel is not TCP"))?
         .io)
 }
 
-/// A TCP connection that tells hyper whether its requests must name the server, as a proxy needs.
+/// A TCP connection that tells hyper whether to send absolute URLs, as proxies require.
 #[derive(Debug)]
 pub struct Socket {
     tcp: Tcp,

@@ -51,7 +51,7 @@ pub(super) fn explain(error: &Error) -> Option<String> {
             "the server requires a client certificate, which is not supported"
         }
         Error::AlertReceived(AlertDescription::ProtocolVersion) => {
-            "the server and this build have no TLS version in common"
+            "the server and this client have no TLS version in common"
         }
         _ => return None,
     };

@@ -53,7 +53,7 @@ impl Table {
 }
 
 impl Calls {
-    /// A connection, and the frames that are to be written to it.
+    /// Creates a connection's call tracker and its stream of outbound frames.
     #[must_use]
     pub fn new(to: NodeId, limit: usize) -> (Arc<Self>, Outgoing) {
         // Extra room for an `Echo` and a `Refusal`; the `Hello` has been sent by then.
@@ -68,7 +68,7 @@ impl Calls {
         (calls, Outgoing { frames, table })
     }
 
-    /// Bytes of the requests that wait for their answers.
+    /// The total size of unanswered requests.
     #[must_use]
     pub fn backlog(&self) -> usize {
         self.table.lock().bytes
@@ -182,7 +182,6 @@ impl Calls {
     }
 }
 
-/// The text of a refusal.
 pub(crate) fn text(payload: &[u8]) -> String {
     String::from_utf8_lossy(payload).into_owned()
 }
@@ -232,7 +231,7 @@ impl Pending {
         self.wait().await
     }
 
-    /// Waits for the answer, which is given once. Safe to cancel.
+    /// Waits for the answer; do not call again after it returns. Safe to cancel.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -294,7 +293,7 @@ mod tests {
         let third = calls.begin(CallKind::Command, Bytes::new(), SECOND);
         assert!(matches!(third, Err(CallError::Busy { .. })));
         drop(first);
-        // The dropped call's frame is still queued, but the queue exceeds the call limit.
+        // The dropped call's frame is still queued, but the queue has spare capacity.
         begin(&calls);
     }
 

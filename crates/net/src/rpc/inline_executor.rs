@@ -52,7 +52,7 @@ impl Wake for CoalescingWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // Always write, even the same value, so that the next pass sees earlier writes.
+        // Swap even if already `NOTIFIED`, so that the next poll sees this thread's earlier writes.
         if self.state.swap(NOTIFIED, Ordering::AcqRel) == IDLE {
             self.task.wake();
         }

@@ -50,7 +50,7 @@ const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// The DNS timeout without a cached result; resolvers try the next server after five seconds.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Logged for a connection with small segments, which a stalled peer can also cause.
+/// Logged after falling back to small TCP segments. A stalled peer can also trigger the fallback.
 const SMALL_PACKETS: &str = "using small TCP segments because the previous connection stalled on a large one; if this \
      repeats for every connection, the link drops large packets: look at its MTU";
 
@@ -67,7 +67,7 @@ pub(crate) enum LaneState {
 enum LaneError {
     #[error("{0}")]
     Refused(String),
-    /// Refused because another process of this node is connected, which may have ended by the next time.
+    /// Refused because another process with this node's id is connected. That process may exit before the retry.
     #[error("{0}")]
     Twin(String),
     #[error("{0}")]
@@ -107,9 +107,9 @@ pub(crate) struct LaneLink {
     /// The peer's last successful DNS lookup.
     meant: Mutex<Option<(String, Vec<SocketAddr>)>>,
     segments: MtuProbe,
-    /// The lane that the handshake names.
+    /// The lane number sent in the `Hello`.
     announced: u8,
-    /// A refusal has said that the peer has a cluster without this node.
+    /// Whether the peer reported belonging to a cluster that excludes this node.
     met_other_cluster: AtomicBool,
 }
 
@@ -145,7 +145,7 @@ impl LaneLink {
         *state = LaneState::Refused(reason.to_owned());
     }
 
-    /// Keeps the lane open until it is dropped.
+    /// Keeps the lane connected until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>, identity: Arc<Identity>, options: TransportOptions) {
         let mut backoff = Backoff::new(MIN_BACKOFF, options.reconnect_max.min(MAX_BACKOFF));
         loop {
@@ -181,7 +181,7 @@ impl LaneLink {
         self.met_other_cluster.into_inner()
     }
 
-    /// Publishes how an attempt ended, and logs what is new about it.
+    /// Updates the lane's state after a failure, logging only changes.
     fn note(&self, ended: LaneError) {
         let (to, lane) = (self.to, self.lane);
         let mut state = self.state.lock();
@@ -191,7 +191,7 @@ impl LaneLink {
                 if let LaneState::Open(calls) = before {
                     calls.end(&reason);
                 }
-                phalanx_base::error!(peer = to, ?lane, %reason, "no connection is allowed");
+                phalanx_base::error!(peer = to, ?lane, %reason, "a peer connection is not allowed");
                 LaneState::Refused(reason)
             }
             (
@@ -244,7 +244,7 @@ impl LaneLink {
         }
     }
 
-    /// Makes a connection and serves it to its end.
+    /// Connects, and runs the connection until it ends.
     async fn connect(
         &self,
         identity: &Identity,
@@ -309,7 +309,7 @@ impl LaneLink {
         ended
     }
 
-    /// Either side's refusal of the other's TLS.
+    /// The error for a TLS refusal by either side.
     fn refused(&self, clause: &str) -> LaneError {
         LaneError::Refused(format!("node {} {clause}", self.to))
     }

@@ -19,7 +19,7 @@ use crate::handshake::frame::{Frame, Tag};
 
 /// A segment size that nearly every path carries (RFC 4821, 7.2).
 const SMALL_BYTES: u32 = 1024;
-/// Fills a jumbo frame. Larger packets are found on loopback only.
+/// The largest probe: one jumbo frame. Only loopback carries larger packets.
 const LARGEST_BYTES: u32 = 9000;
 
 /// Chooses the TCP segment size of a lane's next connection.
@@ -53,7 +53,8 @@ impl MtuProbe {
         Ok(socket)
     }
 
-    /// Records a connect timeout. If TCP had connected, the certificates may have been the first large message.
+    /// Records a connect timeout. It counts as a stall if TCP had connected, since TLS certificates can fill a
+    /// large packet.
     pub(crate) fn timed_out(&self) {
         let mut attempt = self.0.lock();
         attempt.stood_still = attempt.bytes > 0;

@@ -26,7 +26,7 @@ pub trait Peers: Debug + Send + Sync + 'static {
         PROTOCOL_MAX
     }
 
-    /// The version that was last negotiated with a peer, even if that connection has ended, as far as it is known.
+    /// The last protocol version negotiated with a peer, if known, even after a disconnect.
     fn last_protocol(&self, peer: NodeId) -> Option<u32> {
         self.is_connected(peer).then(|| self.protocol(peer))
     }

@@ -72,13 +72,13 @@ pub(crate) struct Server {
     pub(crate) unauthenticated: Arc<UnauthenticatedConnections>,
 }
 
-/// How many connections each peer has opened for each lane; the last one counts.
+/// Counts connections per peer and lane. Only the newest may dispatch calls.
 #[derive(Debug, Default)]
 pub(crate) struct LaneGenerations(Mutex<HashMap<(NodeId, u8), Newest>>);
 
 type Newest = Arc<Mutex<u64>>;
 
-/// One connection among those of its peer and lane.
+/// A connection's sequence number within its peer and lane.
 struct LaneGeneration {
     newest: Newest,
     number: u64,
@@ -111,7 +111,8 @@ fn brief(text: &str) -> String {
 }
 
 impl Server {
-    /// Takes connections until it is dropped. The box keeps the server in this crate, which is optimised for speed.
+    /// Accepts connections until dropped. Boxing makes the future compile in this crate, which is optimised for
+    /// speed.
     #[inline(never)]
     pub(crate) fn run(self, listener: TcpListener) -> BoxFuture<'static, ()> {
         Box::pin(self.accept_all(listener))
@@ -136,7 +137,7 @@ impl Server {
                         if this.throttle.is_news(&error.to_string()) {
                             phalanx_base::warn!(%error, "failed to accept a peer connection");
                         }
-                        // For instance no file descriptors: others need a moment to close some.
+                        // Back off, for example until file descriptors are freed.
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
                 },
@@ -230,7 +231,7 @@ impl Server {
         task_set.follow(served).await;
     }
 
-    /// Starts the exchange of a connection.
+    /// Handles the HTTP/2 request that carries all of a connection's frames.
     fn open(
         self: Arc<Self>,
         request: Request<Incoming>,

@@ -62,9 +62,9 @@ pub enum CallKind {
     Past = 4,
     /// How a node sees the cluster.
     Status = 5,
-    /// Ask a shard's leader to hand it to another node.
+    /// Ask a shard's leader to transfer leadership.
     Transfer = 6,
-    /// Ask a node to hand all that it leads to others.
+    /// Ask a node to give up leading all its shards.
     Drain = 7,
     /// Ask a shard's leader to change its voters.
     Reshape = 8,
@@ -174,7 +174,7 @@ pub enum CallError {
 pub enum PeerState {
     /// The handshake has succeeded on the lanes for raft and commands.
     Connected,
-    /// One of the two refuses the other; the reason tells what to do.
+    /// Either node refused the other; the text gives the remedy.
     Refused(String),
     /// No connection.
     Unreachable {
@@ -208,9 +208,9 @@ pub struct Services {
 
 /// Why a suspected duplicate process refuses calls.
 pub(crate) const TWIN_WAITS: &str =
-    "a member says that another process of this node is connected to it, so this one waits";
+    "calls are paused: a member is connected to another process of this node";
 
-/// The one method that nodes offer to each other.
+/// The path of the only gRPC method.
 pub(crate) const PATH: &str = "/phalanx.Node/Exchange";
 
 /// Bounds on connections and calls.
@@ -375,7 +375,7 @@ impl Transport {
         self.0.identity.set_founders(contacts.founders);
         for peer in self.peers() {
             if !contacts.peers.contains_key(&peer) {
-                phalanx_base::info!(peer, "it is no longer a member");
+                phalanx_base::info!(peer, "a peer is no longer a member");
                 self.remove_peer(peer);
             }
         }
@@ -400,14 +400,14 @@ impl Transport {
         self.0.identity.is_strange_to(peer)
     }
 
-    /// Whether a node that is no member answers that it has a cluster without this one.
+    /// Asks a non-member whether it belongs to a cluster that excludes this node.
     pub async fn has_other_cluster(&self, node: NodeId, address: &str) -> bool {
         let identity = &self.0.identity;
         let link = LaneLink::new(node, Lane::Bulk, identity.duplicates.lane());
         link.probe(identity, address, &self.0.options).await
     }
 
-    /// From now on, answers non-members' [`Self::has_other_cluster`] with yes.
+    /// Records that this node has a log, so non-members' [`Self::has_other_cluster`] probes return true.
     pub fn note_history(&self) {
         self.0.identity.note_history();
     }
@@ -418,8 +418,8 @@ impl Transport {
         self.0.identity.is_emptied(node)
     }
 
-    /// Returns once members have reported a duplicate of this node for long enough to exclude a dead predecessor. This
-    /// process must then exit. Safe to cancel.
+    /// Returns once members have reported a duplicate of this node for too long to be a crashed process's stale
+    /// connections. This process must then exit. Safe to cancel.
     pub async fn displaced(&self) {
         let options = &self.0.options;
         // By then the connections of a dead predecessor have timed out, so a duplicate that remains is alive.
@@ -520,7 +520,7 @@ impl Transport {
             return Err(not_sent(TWIN_WAITS.to_owned()));
         }
         let calls = self.calls(to, lane).map_err(not_sent)?;
-        // The connection may be older than the new format.
+        // The data format may have been raised since the handshake.
         if (self.protocol_of(to)).is_some_and(|version| version < self.0.identity.protocol_min()) {
             return Err(not_sent(
                 "its release cannot read this node's data format".to_owned(),
@@ -558,7 +558,7 @@ impl Transport {
         self.begin(to, lane, kind, request, timeout)?.answer().await
     }
 
-    /// Answers the calls of peers until it is dropped.
+    /// Serves peers' calls until the future is dropped.
     pub async fn serve(self, listener: TcpListener, services: Services) {
         let server = Server {
             identity: Arc::clone(&self.0.identity),

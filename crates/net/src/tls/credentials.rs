@@ -52,7 +52,7 @@ impl Credentials {
         let chain = files.chain(&contents.certificate)?;
         let key = files.key(&contents.private_key)?;
         let pair = CertifiedKey::from_der(chain.clone(), key, &provider).map_err(|error| {
-            // The certificate is read here as well, to compare the two.
+            // `from_der` also parses the certificate, so either file may be at fault.
             let of_certificate = matches!(error, Error::InvalidCertificate(_));
             files.unusable(if of_certificate { CERTIFICATE } else { KEY }, error)
         })?;

@@ -25,7 +25,7 @@ pub(crate) fn classify(error: io::Error) -> SecurityError {
     }
 }
 
-/// The refusal in an error of a connection, if it is one.
+/// Describes a TLS refusal; `None` for other errors.
 pub(crate) fn refusal(error: &io::Error) -> Option<String> {
     match error.get_ref()?.downcast_ref::<Error>()? {
         error @ Error::InvalidCertificate(_) => Some(format!(
@@ -65,7 +65,7 @@ pub(crate) fn certificate(error: &Error) -> String {
             moment(not_before.as_secs())
         ),
         CertificateError::InvalidPurposeContext { .. } | CertificateError::InvalidPurpose => {
-            "is not for both sides of a connection: its extended key usage must have serverAuth \
+            "is not for both server and client use: its extended key usage must have serverAuth \
              and clientAuth"
                 .to_owned()
         }
@@ -105,7 +105,7 @@ fn alert_of_peer(alert: AlertDescription) -> Option<&'static str> {
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown
         | AlertDescription::CertificateRevoked
-        | AlertDescription::AccessDenied => "the log there says why",
+        | AlertDescription::AccessDenied => "see that node's log for the reason",
         _ => return None,
     })
 }

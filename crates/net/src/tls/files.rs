@@ -15,7 +15,7 @@ use tokio_rustls::rustls::{Error, RootCertStore};
 
 use super::credentials::Credentials;
 
-/// The keys of the settings.
+/// Setting names, for error messages.
 pub(crate) const CERTIFICATE: &str = "transport.tls.certificate_file";
 pub(crate) const KEY: &str = "transport.tls.private_key_file";
 pub(crate) const CA: &str = "transport.tls.ca_file";
@@ -37,7 +37,7 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error("`{key}`: failed to read {}: {source}", file.display())]
     Unreadable {
-        /// The key of the settings.
+        /// The setting's name.
         key: &'static str,
         /// The file.
         file: PathBuf,
@@ -47,7 +47,7 @@ pub enum TlsError {
     /// A file is malformed.
     #[error("`{key}`: {} {what}", file.display())]
     Malformed {
-        /// The key of the settings.
+        /// The setting's name.
         key: &'static str,
         /// The file.
         file: PathBuf,
@@ -57,7 +57,7 @@ pub enum TlsError {
     /// rustls rejects a file's contents.
     #[error("`{key}`: {} cannot be used: {source}", file.display())]
     Unusable {
-        /// The key of the settings.
+        /// The setting's name.
         key: &'static str,
         /// The file.
         file: PathBuf,
@@ -75,7 +75,7 @@ pub enum TlsError {
 }
 
 impl TlsError {
-    /// The key of the settings that names the file.
+    /// The setting that names the faulty file.
     #[must_use]
     pub fn key(&self) -> &'static str {
         match self {
@@ -98,7 +98,7 @@ impl TlsFiles {
         })
     }
 
-    /// The errors of each file or, if there are none, of the three combined.
+    /// Validates each file alone, then all three together if those checks pass.
     #[must_use]
     pub fn problems(&self) -> Vec<TlsError> {
         let of_certificate = read(CERTIFICATE, &self.certificate)
@@ -123,7 +123,7 @@ impl TlsFiles {
         together.err().into_iter().collect()
     }
 
-    /// Reads all three. They are small and on a local disk.
+    /// Reads all three files. Blocking is fine: they are small and local.
     pub(super) fn read(&self) -> Result<Contents, TlsError> {
         Ok(Contents {
             certificate: read(CERTIFICATE, &self.certificate)?,
@@ -167,7 +167,6 @@ impl TlsFiles {
     }
 }
 
-/// The bytes of the files.
 #[derive(Hash)]
 pub(crate) struct Contents {
     pub(super) certificate: Vec<u8>,

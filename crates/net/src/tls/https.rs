@@ -34,7 +34,7 @@ pub struct HttpsCertificate {
 #[derive(Debug)]
 struct Loaded {
     config: Arc<ServerConfig>,
-    /// Seconds since 1970.
+    /// The expiry, in Unix seconds.
     not_after: Option<u64>,
 }
 
@@ -55,7 +55,7 @@ impl HttpsCertificate {
         }))
     }
 
-    /// Makes handshakes with the present certificate.
+    /// An acceptor using the current certificate.
     pub fn acceptor(&self) -> TlsAcceptor {
         TlsAcceptor::from(Arc::clone(&self.current.read().config))
     }
@@ -128,7 +128,8 @@ fn load(files: &HttpTlsSettings, allow_http2: bool) -> Result<Loaded, TlsError> 
     })
 }
 
-/// webpki shows a certificate's dates only in the error of a verification outside of them.
+/// The certificate's expiry. webpki exposes it only in errors, so this verifies at a far-future
+/// time.
 fn not_after(certificate: &CertificateDer<'_>) -> Option<u64> {
     let end_of_time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(u64::MAX));
     let usage = webpki::KeyUsage::server_auth();

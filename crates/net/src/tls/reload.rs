@@ -38,7 +38,7 @@ struct Watched {
 }
 
 impl Tls {
-    /// Watches the files until it is dropped.
+    /// Reloads changed files until the future is dropped.
     pub async fn watch(self: Arc<Self>) {
         let content_hash = self.current().content_hash;
         let mut watched = Watched {

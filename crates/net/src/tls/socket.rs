@@ -20,16 +20,16 @@ use super::{Proof, TLS_ALERT, diagnostics};
 pub(crate) struct Socket {
     stream: Stream,
     refusal: Refusal,
-    /// Whether the next byte is the first that the other side sends.
+    /// Whether the peer's first byte still needs checking for a TLS alert.
     at_first: bool,
 }
 
-/// The clause of a refusal, once there is one.
+/// Why the connection was refused, once known.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Refusal(Arc<OnceLock<String>>);
 
 impl Refusal {
-    /// The clause, without its subject.
+    /// The reason; the caller prepends the peer's name.
     pub(crate) fn get(&self) -> Option<&str> {
         self.0.get().map(String::as_str)
     }

@@ -143,7 +143,7 @@ fn files_that_cannot_be_used_are_named_by_their_key_and_not_shown() {
         error.contains("`transport.tls.private_key_file`"),
         "{error}"
     );
-    // A key whose lines were joined: its one line is the key.
+    // With newlines removed, quoting the bad line would leak the whole key.
     let error = complaint(|files, _| {
         let text = fs::read_to_string(&files.private_key).unwrap();
         fs::write(&files.private_key, text.replace('\n', " ")).unwrap();

@@ -197,7 +197,7 @@ async fn connected(side: &Side, peer: NodeId) {
     .await;
 }
 
-/// Ends the second of a pair, and waits until the first has noticed.
+/// Stops `two`, and waits until `one` notices.
 async fn gone(one: &Side, two: Side) {
     two.drop_server();
     drop(two);
@@ -313,7 +313,7 @@ async fn a_second_process_of_a_node_waits_until_the_first_is_gone() {
         two.transport.address_of(1).unwrap(),
         one.transport.address_of(2).unwrap(),
     );
-    // Started on a copy of the data directory of node 2: all is the same but the process.
+    // Simulates a second process on a copy of node 2's data directory.
     let twin = side(2, listener().await, (1, first.clone()), |_| ());
     until("it is told", || is_told_of_a_twin(&twin)).await;
     let waits = echoed_by(&twin, 1, 7).await;
@@ -326,7 +326,7 @@ async fn a_second_process_of_a_node_waits_until_the_first_is_gone() {
     assert!(!is_told_of_a_twin(&two) && !is_told_of_a_twin(&one));
     assert_eq!(*one.echo.seen.lock(), [1]);
     assert_eq!(twin.echo.calls.load(Ordering::Relaxed), 0);
-    // As after a restart: the process before is gone.
+    // Simulate a restart: the previous process is gone.
     drop(twin);
     gone(&one, two).await;
     let listener = TcpListener::bind(&second).await.unwrap();
@@ -488,7 +488,7 @@ async fn a_removed_peer_is_cut_off_in_the_midst_of_a_connection_and_told() {
     assert_eq!(one.transport.peer_state(2), None);
     let refused_here = ask(&one, 2).await.unwrap_err();
     assert!(matches!(refused_here, CallError::NotSent { .. }));
-    // Its connection is still open; nothing that it sends there is answered.
+    // The removed node is still connected, but its calls go unanswered.
     let cut = ask(&two, 1).await.unwrap_err();
     assert!(!matches!(cut, CallError::Refused(_)), "{cut}");
     until("it is told", || two.transport.is_cast_out()).await;

@@ -48,14 +48,14 @@ async fn patient() -> (Transport, String, Arc<Echo>, tempfile::TempDir) {
     (transport, address, echo, dir)
 }
 
-/// A message of gRPC.
+/// Encodes a frame as a gRPC message.
 fn message(frame: &Frame) -> Bytes {
     let bytes = crate::handshake::frame::tests::encoded(frame);
     let length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
     [&[0][..], &length, &bytes].concat().into()
 }
 
-/// Opens the stream of a connection by hand and sends what is given.
+/// Opens a raw gRPC stream and sends `sent`.
 async fn exchange(
     address: &str,
     window: u32,
@@ -144,7 +144,7 @@ async fn a_member_that_does_not_read_its_answers_is_not_answered_without_end() {
             payload: Bytes::from(vec![0; 64 * 1024]),
         })
     };
-    // The welcome is read before the calls are sent, and nothing after it.
+    // Read the `Welcome`, then send calls without reading any responses.
     let (go, welcomed) = tokio::sync::oneshot::channel::<()>();
     let calls = stream::once(welcomed).flat_map(move |_| stream::iter((1..=CALLS).map(call)));
     let sent = stream::iter([hello]).chain(calls).chain(stream::pending());

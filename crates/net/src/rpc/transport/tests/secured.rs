@@ -199,7 +199,7 @@ async fn nothing_passes_without_a_certificate() {
 }
 
 impl Side {
-    /// Where this side listens, as the other one knows.
+    /// This side's address, as known to `other`.
     fn server_address(&self, other: &Side) -> String {
         other.transport.address_of(self.transport.me()).unwrap()
     }
