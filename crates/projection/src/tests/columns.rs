@@ -28,13 +28,12 @@ impl<const COLUMNS: usize, const XMIN: bool> Wide<COLUMNS, XMIN> {
 
     fn handle(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
         let is_new = matches!(event, AccountEvent::AccountOpened { .. });
+        // Built once, because setting the columns takes quadratic time.
+        let row = Self::names().fold(Row::default(), |row, name| row.with(name, is_new));
         // Enough rows to use the largest multi-row statement.
         for n in 0..130 {
-            let row = Row::default().with("id", format!("{}{n}", meta.aggregate_id));
-            rows.put(
-                "wide",
-                Self::names().fold(row, |row, name| row.with(name, is_new)),
-            )?;
+            let id = format!("{}{n}", meta.aggregate_id);
+            rows.put("wide", row.clone().with("id", id))?;
         }
         Ok(())
     }
