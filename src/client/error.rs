@@ -36,6 +36,15 @@ impl Error {
         }
     }
 
+    /// The events of an accepted command cannot be decoded. The caller must not conclude that nothing was stored.
+    pub(super) fn unreadable_events(cause: &dyn fmt::Display) -> Self {
+        let detail = "the command is stored, but its events cannot be read";
+        Self {
+            cause: Some(cause.to_string()),
+            ..Self::new(Problem::new(Code::Internal, detail).outcome_unknown())
+        }
+    }
+
     /// Converts a domain rejection into its HTTP problem.
     pub(super) fn rejected<R: Serialize + fmt::Display>(rejection: &R) -> Self {
         match code_and_fields(rejection) {

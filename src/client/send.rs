@@ -195,11 +195,10 @@ pub(super) fn decode_rejection<R: DeserializeOwned>(forms: &[Value]) -> Option<R
 }
 
 pub(super) fn decode_event<A: Aggregate>(event: &EventView) -> Result<A::Event, Error> {
-    const UNREADABLE: &str = "the command is stored, but its events cannot be read";
-    let missing = || Error::internal(UNREADABLE, &"the stored reply has no data");
+    let missing = || Error::unreadable_events(&"the stored reply has no data");
     let data = event.data.as_ref().ok_or_else(missing)?;
     parse_variant(&event.event_type, data.get().as_bytes())
-        .map_err(|mismatch| Error::internal(UNREADABLE, &mismatch.detail))
+        .map_err(|mismatch| Error::unreadable_events(&mismatch.detail))
 }
 
 /// The reply to an accepted command. Pass it to a read with `after(&sent)`.
@@ -294,5 +293,25 @@ impl<A: Aggregate> Sent<A> {
     #[must_use]
     pub fn positions(&self) -> Positions {
         self.positions.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_domain::Account;
+    use serde_json::value::RawValue;
+
+    use super::{EventView, decode_event};
+
+    #[test]
+    fn unreadable_events_are_not_reported_as_not_applied() {
+        for data in [None, Some(RawValue::from_string("{}".to_owned()).unwrap())] {
+            let event = EventView {
+                event_type: "FromANewerBuild".into(),
+                sequence_number: 1,
+                data,
+            };
+            assert!(decode_event::<Account>(&event).is_err_and(|error| error.may_be_applied()));
+        }
     }
 }

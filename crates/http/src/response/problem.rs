@@ -146,7 +146,7 @@ impl Problem {
 
     /// Overrides the code's outcome: part of the request may have been applied.
     #[must_use]
-    pub(crate) fn outcome_unknown(mut self) -> Self {
+    pub fn outcome_unknown(mut self) -> Self {
         self.outcome = Outcome::Unknown;
         self
     }
