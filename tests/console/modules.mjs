@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 
-import { client, inBrowser } from "./browser.mjs";
+import { client, inBrowser, until } from "./browser.mjs";
 
 const { ask, command } = client();
 const MARKUP = '<img src=x onerror="document.title=1"><b>seats</b>';
@@ -11,6 +11,25 @@ const FIRST = readFileSync(new URL("../../modules/examples/seats.js", import.met
 const SECOND = `// </pre>${MARKUP}\n${FIRST}`
   .replace('"Seats, and who holds them."', JSON.stringify(MARKUP))
   .replace("Expire: {", 'Release: { decide: () => [{ type: "Freed" }] },\n        Expire: {');
+const PAYER = `
+const pay = { transaction: "Pay", body: {} };
+const ids = ["acme!a", "acme!b"];
+export default {
+  api: 2,
+  aggregates: {
+    payer: {
+      initial: {},
+      commands: { Start: { decide: () => [{ type: "Started" }] } },
+      events: { Started: { evolve: (state) => state, effects: () => [pay, { ...pay, timer: "again", at: 1 }] } },
+    },
+  },
+  transactions: {
+    Pay: {
+      participants: () => ids.map((id) => ({ type: "tally", id })),
+      decide: () => ids.map((id) => ({ send: "tally", id, command: "Add", body: { amount: 1 } })),
+    },
+  },
+};`;
 const deploy = (source) => ask("PUT", "/v1/modules/seats", source, "text/javascript");
 
 await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, confirm, tolerating, look }) => {
@@ -102,4 +121,14 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await page.route("**/v1/modules/tally", (route) => route.fulfill({ json }));
   for (const text of ["running, 40 %", MARKUP, "tally_totals"]) await see(text, card("Check against history"));
   await look("module-check");
+
+  // A chain has all events of the transactions that an effect and a timer have sent.
+  await ask("PUT", "/v1/modules/payer", PAYER, "text/javascript");
+  await command("payer/acme!p", "Start?wait=20s");
+  await until("both transactions have run", async () => (await ask("GET", "/v1/aggregates/tally/acme!a/events")).length === 2);
+  await open("aggregates/tally/acme!a/causes?at=1");
+  await page.reload();
+  await see("5 events around event 1");
+  assert.equal(await page.getByText("One transaction stored events of tally/acme!a, tally/acme!b.").count(), 2);
+  assert.equal(await page.getByText("This is a part of the chain").count(), 0);
 });

@@ -82,11 +82,11 @@ export function causesTab({ target, query, signal }) {
     const [start] = await call(`${target}/events?order=desc&limit=1${at ? path`&from_sequence=${at}` : ""}`).catch((error) =>
       (error.problem?.code === "aggregate-not-found" ? [] : Promise.reject(error)));
     if (!start) return empty("It does not exist yet");
-    const { links, participants, isPartial, refusals } = await chainOf(start);
+    const { links, transactions, isPartial, refusals } = await chainOf(start);
     const related = maySearch("*") && h("a", { href: href(["events", "past"], { correlation_id: start.correlationid }) }, "Search by its correlation id");
     return [
       card("Chain of causes", `${count(links.filter((link) => link.event).length, "event")} around event ${Number(start.sequence)}`, diagram(links, start),
-        participants.length > 1 && notice("info", "One transaction stored events of ", participants.map((name, index) => [index > 0 && ", ", aggregateLink(name)]), "."),
+        transactions.map((participants) => notice("info", "One transaction stored events of ", participants.map((name, index) => [index > 0 && ", ", aggregateLink(name)]), ".")),
         links.length === 1 && !isPartial && h("small", {}, "No other event is known to belong to this one."),
         refusals.map((step) => notice("warn", `${step.source} rejected the reply to ${step.command} as ${step.reply_rejection}.`)),
         isPartial && h("small", {}, "This is a part of the chain: the rest is too long, not available now, or not allowed by your roles.")),

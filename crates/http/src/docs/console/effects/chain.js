@@ -15,6 +15,7 @@ import { call, path } from "../lib/api.js";
 
 const MAX_READS = 30;
 const MAX_SAGAS = 10;
+const MAX_SEARCHES = 10;
 const MAX_EVENTS = 100;
 
 /** The event that caused `event`, or null if a client did. @param {CloudEvent} event */
@@ -52,8 +53,9 @@ class Chain {
   wanted = new Set();
   /** The event ids already requested. @type {Set<string>} */
   asked = new Set();
-  /** The aggregates whose events share a transaction with the chain's first event. @type {string[]} */
-  participants = [];
+  /** For each time that was searched, the aggregates that stored events then. @type {Map<string | null, string[]>} */
+  participants = new Map();
+  sagas = 0;
   isPartial = false;
 
   /** @param {CloudEvent} start */
@@ -84,31 +86,40 @@ class Chain {
     }
   }
 
-  /** No effect sends a transaction, so only the first cause can be part of one. @param {CloudEvent} start */
-  async readTransaction(start) {
-    const causes = new Set([start]);
-    for (const event of causes) causes.add(this.events.get(event.causationid ?? "") ?? event);
-    const first = [...causes].at(-1) ?? start;
-    const { position, time } = first;
+  /** Adds the other events of the chain's transactions, and returns their links. */
+  async readTransactions() {
+    const known = new Map(this.events);
+    // An event does not say whether a transaction stored it. Only a saga step can rule that out.
+    const ofCommands = [...this.steps.values()].flatMap((step) => [replyOf(step), isTransaction(step) ? "" : eventOf(step)]);
+    const skipped = new Set(ofCommands.map((id) => known.get(id)?.time));
+    for (const event of known.values()) {
+      if (skipped.has(event.time) || this.participants.has(event.time)) continue;
+      if (this.participants.size >= MAX_SEARCHES) this.isPartial = true;
+      else await this.readTransaction(event);
+    }
+    return this.links().filter((link) => link.event && !known.has(link.id));
+  }
+
+  /** @param {CloudEvent} event */
+  async readTransaction({ id, position, time }) {
     const until = new Date(Date.parse(time) + 1).toISOString();
     const query = path`shards=${position.split(":")[0]}&near=${position}&correlation_id=${this.correlation}&since=${time}&until=${until}&limit=${MAX_EVENTS}`;
     /** @type {{events: CloudEvent[], next_cursor: string | null} | null} */
     const found = maySearch("*") ? await call(`/v1/events/search?${query}`).catch(() => null) : null;
-    this.isPartial ||= found ? found.next_cursor !== null : first.id.includes("!");
+    this.isPartial ||= found ? found.next_cursor !== null : id.includes("!");
     const together = found?.events.filter((event) => event.time === time).toReversed() ?? [];
     for (const event of together) this.events.set(event.id, event);
-    this.participants = [...new Set(together.map(aggregateOf))];
+    this.participants.set(time, [...new Set(together.map(aggregateOf))]);
   }
 
-  /** Fetches the saga steps. One response covers an event's consequences, excluding timers. */
-  async readSteps() {
+  /** Fetches the saga steps. One response covers an event's consequences, excluding timers. @param {Link[]} links */
+  async readSteps(links) {
     const covered = new Set();
-    let sagas = 0;
-    for (const { id, aggregate, event } of this.links()) {
+    for (const { id, aggregate, event } of links) {
       if (!event || covered.has(id)) continue;
       const [type, name] = aggregate.split("/");
       /** @type {{steps: SagaStep[], complete: boolean} | null} */
-      const saga = ++sagas > MAX_SAGAS ? null : await call(path`/v1/aggregates/${type}/${name}/saga?from_sequence=${Number(event.sequence)}`).catch(() => null);
+      const saga = ++this.sagas > MAX_SAGAS ? null : await call(path`/v1/aggregates/${type}/${name}/saga?from_sequence=${Number(event.sequence)}`).catch(() => null);
       this.isPartial ||= !saga?.complete;
       for (const step of saga?.steps ?? []) {
         this.steps.set(step.id, step);
@@ -131,6 +142,11 @@ class Chain {
   }
 }
 
+/** @param {SagaStep} step */
+function isTransaction(step) {
+  return step.command.startsWith("transaction:");
+}
+
 /** The id of the event that a step stored, or "". @param {SagaStep} step */
 function eventOf(step) {
   return step.target_sequence_number ? `${step.target}/${step.target_sequence_number}` : "";
@@ -145,9 +161,14 @@ function replyOf(step) {
 export async function chainOf(start) {
   const chain = new Chain(start);
   await chain.readEvents();
-  await chain.readTransaction(start);
-  await chain.readSteps();
-  await chain.readEvents();
-  const refusals = [...chain.steps.values()].filter((step) => step.reply_rejection);
-  return { links: chain.links(), participants: chain.participants, isPartial: chain.isPartial, refusals };
+  for (let links = chain.links(); links.length > 0; links = await chain.readTransactions()) {
+    await chain.readSteps(links);
+    await chain.readEvents();
+  }
+  const steps = [...chain.steps.values()];
+  // The search for a transaction's events needs the permission, and one event to start from.
+  const mayLackEvents = steps.some((step) => isTransaction(step) && step.state === "done" && !chain.participants.get(step.time)?.length);
+  const transactions = [...chain.participants.values()].filter((names) => names.length > 1);
+  const refusals = steps.filter((step) => step.reply_rejection);
+  return { links: chain.links(), transactions, isPartial: chain.isPartial || mayLackEvents, refusals };
 }
