@@ -58,4 +58,23 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
   await press("Check again");
   await page.getByText("effects-paused").waitFor({ state: "detached" });
   await see("no-backup", card("Findings"));
+
+  // This node has no standby and no policy, so those two responses are mocked.
+  const mock = async (path, fields) => {
+    const json = { ...(await ask("GET", path)), ...fields };
+    await page.route((url) => url.href.endsWith(path), (route) => route.fulfill({ json }));
+  };
+  await mock("/v1/erasures", { waiting_for: ["standby-1"] });
+  await open("purges");
+  await see("has not confirmed the purge", card("Pending purges"));
+
+  // A scheduled erasure is listed and cancelled with `erase:`, not `command:`.
+  await command("account/cy", "OpenAccount", { owner: "Cy", currency: "EUR" });
+  await ask("POST", "/v1/aggregates/account/cy/erase?delay=30d");
+  await mock("/v1/whoami?permissions=true", { permissions: ["history:account/*", "erase:account/*"] });
+  await open("aggregates/account/cy/effects");
+  await page.reload();
+  await press("Cancel", card("Scheduled commands"));
+  await confirm("Cancel the command");
+  await see("Nothing is scheduled");
 });

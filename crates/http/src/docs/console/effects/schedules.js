@@ -26,7 +26,8 @@ export function cancelButton(schedule) {
   const { schedule_id: id, aggregate_type: type, aggregate_id: aggregate, command } = schedule;
   const text = `${command} is not sent to ${targetOf(schedule)}. It is due at ${zoned(schedule.due)}.`;
   const cancel = () => call(path`/v1/scheduled/${id}`, { method: "DELETE" }).then(() => `The scheduled ${command} is cancelled.`);
-  return may("command", type, aggregate, command) && h("div", { class: "actions end" },
+  const maySend = command === "_erase" ? may("erase", type, aggregate) : may("command", type, aggregate, command);
+  return maySend && h("div", { class: "actions end" },
     action("Cancel", cancel, { ask: { title: "Cancel this scheduled command?", text, verb: "Cancel the command", refusal: "Keep it" } }));
 }
 

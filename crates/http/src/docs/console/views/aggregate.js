@@ -56,7 +56,8 @@ function schedulesCard({ type, id, signal }) {
 
 /** @param {AggregatePage} page */
 function effectsTab(page) {
-  return [effectsCard(page), (may("operate") || may("command", page.type.name, page.id, null)) && schedulesCard(page)];
+  const { type, id } = page;
+  return [effectsCard(page), (may("operate") || may("command", type.name, id, null) || may("erase", type.name, id)) && schedulesCard(page)];
 }
 
 /** @param {AggregatePage} page */

@@ -20,6 +20,7 @@ const OBSTACLES = {
   node: "This member is still at work, or does not answer.",
   backup: "The backup still holds the data, perhaps as old versions, or does not answer.",
   timeline: "This backup folder belongs to another timeline. Delete it.",
+  standby: "The standby with this timeline has not confirmed the purge. If it is gone for good, run phalanx standby forget.",
 };
 
 /** Null if the aggregate is not erased. @param {string} target @returns {Promise<Erasure | null>} */
