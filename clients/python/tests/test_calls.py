@@ -1,4 +1,4 @@
-"""Calls over a transport that is a function of the test."""
+"""Calls over a mock transport."""
 
 import asyncio
 import json

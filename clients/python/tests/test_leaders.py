@@ -1,4 +1,4 @@
-"""Which URL gets a request, over a transport that plays three nodes."""
+"""Request routing, over a mock transport that simulates three nodes."""
 
 import unittest
 from unittest import mock
@@ -34,7 +34,7 @@ def problem(status, code):
 
 
 class Nodes:
-    """The node at port N is `nN`, unless `names` has another."""
+    """The node at port N is named `nN`, unless `names` overrides it."""
 
     def __init__(self, shards=1, urls=URLS, **options):
         self.shards, self.leader, self.names, self.faults, self.probes = shards, "n3", {}, {}, []
@@ -54,7 +54,7 @@ class Nodes:
         return httpx.Response(200, json=BODY, headers={"Phalanx-Route": hint, "Phalanx-Timeline": self.timeline})
 
     def ports(self, words):
-        """Runs each of `CALLS`, or a deposit to that id. Returns where the requests went."""
+        """Each word names one of `CALLS`, or an account to deposit into. Returns the ports that got the requests."""
         self.sent = ""
         for word in words.split():
             if word in CALLS:

@@ -1,4 +1,4 @@
-"""The exports of each release; only add."""
+"""The exports of each release. Never remove an entry."""
 
 import unittest
 

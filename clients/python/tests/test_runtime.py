@@ -49,7 +49,7 @@ class Handler(BaseHTTPRequestHandler):
             self.answer(200, names | {"sequence_number": 1, "position": "0:1", "events": []})
 
     def do_GET(self):
-        """A stream that has the one event behind `Last-Event-ID`, and is then silent."""
+        """Streams the one event after `Last-Event-ID`, then stays silent."""
         if self.begin():
             number = int(self.headers.get("Last-Event-ID", 0)) + 1
             self.send_response(200)
@@ -76,7 +76,7 @@ class Server(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def handle_error(self, *_):
-        """A cancelled call breaks its connection."""
+        """Ignores errors, because a cancelled call breaks its connection."""
 
     def stop(self):
         self.ended.set()

@@ -1,4 +1,4 @@
-"""A switch to a standby, over a transport that plays both clusters."""
+"""A switch to a standby. A mock transport simulates both clusters."""
 
 import json
 import unittest

@@ -1,4 +1,4 @@
-// A client whose `fetch` is a function of the test.
+// A client with a mock `fetch`.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../dist/index.js";

@@ -7,7 +7,7 @@ const urls = [1, 2, 3].map((port) => `http://127.0.0.1:${port}`);
 const refuse = () => Promise.reject(new TypeError("fetch failed"));
 const item = (id) => ({ type: "account", id, command: "Deposit" });
 
-/** The node at port N is `nN`, unless `names` has another. `ports` runs calls, and returns where their requests went. */
+/** The node at port N is named `nN`, unless `names` overrides it. `ports` runs calls and returns the ports they used. */
 function cluster(t, shards, options) {
   const it = { leader: "n3", names: {}, faults: {}, probes: [], now: 0, timeline: "0" };
   let sent = "";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { STORED, changes, fakeClient, until } from "./fake.mjs";
 
-/** A client of a node whose one row holds the `after` of its query. */
+/** A client, and a fake node whose only row echoes the query's `after`. */
 function clientAndNode() {
   const node = { streams: 0, queries: 0 };
   const db = fakeClient(({ pathname, searchParams }, { method }) => {

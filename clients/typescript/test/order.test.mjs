@@ -1,4 +1,4 @@
-// One order for a client's ordered calls and its queue.
+// A client's ordered calls and queued commands share one order.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -8,7 +8,7 @@ import { STORED, fakeClient, until } from "./fake.mjs";
 const note = (text, id = "a") => ({ type: "account", id, command: "Note", body: { text } });
 const entry = (text, more) => ({ ...note(text), body: JSON.stringify({ text }), entryId: text, key: text, principal: "ada", ...more });
 
-/** The node stores a text once `node.slow` is another, and never answers `node.lost`. */
+/** The fake node delays a text while it equals `node.slow`, and fails any request that contains `node.lost`. */
 function setUp(t, options) {
   const node = { texts: [] };
   const answer = async (_, { body }) => {

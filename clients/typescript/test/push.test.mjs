@@ -1,4 +1,4 @@
-// Live queries over `/v1/live`, with a node whose messages and their order the test decides.
+// Live queries over `/v1/live`. Each test scripts the fake node's messages.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-// The exports of each release; only add. The type checker fails when one is gone.
+// The exports of each release; never remove an entry. A missing export fails the type check.
 
 import { NotAppliedError, PhalanxError, Refusal, UnknownOutcomeError, connect, indexedDbStore } from "phalanx-client";
 

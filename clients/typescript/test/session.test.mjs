@@ -4,7 +4,7 @@ import { Session } from "../dist/session.js";
 
 const RESTORED = "3000000000";
 
-/** Has read `account/a` at 7 and a row, and has then noticed a restore. */
+/** A session that read `account/a` and a row at sequence number 7, then noticed a restore. */
 function afterRestore() {
   const session = new Session();
   session.observe("0");

@@ -56,7 +56,7 @@ test("the example goes offline, queues, reloads and comes back", { timeout: TIME
   const history = await (await fetch(`${node}/v1/aggregates/account/${id}/events`)).json();
   assert.deepEqual(history.map((event) => event.command), ["OpenAccount", "Deposit", "Deposit", "Withdraw", "Deposit"]);
 
-  // A browser that decoded the escape in this key's path would reach the change stream.
+  // The client escapes the key `changes`. If the browser unescaped it, the request would reach the change stream.
   await db.aggregate("account", "changes").send("OpenAccount", { owner: "grace", currency: "EUR" });
   await see("grace");
   const read = async (urls) => (await import("../dist/index.js")).connect({ urls }).view("accounts").get("changes");

@@ -108,7 +108,7 @@ test("with a node", { timeout: TIMEOUT_MS }, async (suite) => {
     await queue.add(deposit("many", 100, { ifMatch: "42@3000000000" }));
     await queue.add(deposit("many", 1));
     assert.deepEqual(await failure(), ["failed", "content-too-large", false, 40]);
-    // It was part of a request of the first flush, and the store does not record how that ended.
+    // The first flush already sent this command, and the queue's store does not record that outcome.
     assert.deepEqual(await failure(), ["failed", "position-unknown", true, 41]);
     await queue.flush();
     assert.equal(await balanceOf("many"), 42);

@@ -58,7 +58,7 @@ export async function pauseAccounts(node, headers = {}) {
   return () => steer("resume");
 }
 
-/** While `isDown` is set, it breaks every connection. */
+/** Serves the files in `root`. Drops every connection while `isDown` is set. */
 export async function servePackage(t, root = PACKAGE) {
   const site = { isDown: false };
   const server = createServer((request, response) => {

@@ -1,4 +1,4 @@
-// A page around the components of the guide. In `useMistakes`, tsc fails on a marked line that compiles.
+// A page with the React guide's components. Each marked line in `useMistakes` must be a type error.
 
 import type { Client, Page, Row } from "phalanx-client";
 import { useCommand, useLive, useLiveGroups, useQueue } from "phalanx-client/react";

@@ -19,7 +19,7 @@ const grant = (name, role) => `[[tokens]]\nname = "${name}"\nsha256 = "${createH
 const POLICY = `[roles.all]\nallow = ["*"]\n[roles.own]\nallow = ["command:account/*/*", "view:accounts?owner={subject}"]
 ${grant("root", "all")}${grant("ada", "own")}${grant("bob", "own")}`;
 
-/** Runs in the page. It records each state of the screen, and can hold commands before or after the node has them. */
+/** Runs in the page. Records each state of the screen, and can delay a command's request or response. */
 function instrument() {
   const { fetch } = globalThis;
   Object.assign(globalThis, { screens: [], gate: undefined });

@@ -1,4 +1,4 @@
-// What only a browser has: tabs that share a store, six connections to a host, and CORS.
+// Browser-only behaviour: tabs that share a store, the limit of six connections per host, and CORS.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -32,7 +32,7 @@ test("in Chromium", { timeout: 5 * TIMEOUT_MS }, async (suite) => {
   const open = (id) => server.aggregate("account", id).send("OpenAccount", { owner: id, currency: "EUR" });
   const balanceOf = async (id) => (await server.aggregate("account", id).read()).state.balance_cents;
 
-  /** Each has the globals `library` and `db`. */
+  /** Opens tabs with the globals `library` and `db`. */
   async function openTabs(t, count, urls = node, origin = site.url) {
     const context = await browser.newContext();
     t.after(() => context.close());
@@ -71,7 +71,7 @@ test("in Chromium", { timeout: 5 * TIMEOUT_MS }, async (suite) => {
     await mine.evaluate((command) => queue.add(command), deposit("frozen"));
     await frozen.route("**/v1/commands", () => {}, { times: 1 });
     await Promise.all([frozen.waitForRequest("**/v1/commands"), frozen.evaluate(() => void (globalThis.flushed = queue.flush()))]);
-    // Chromium does not freeze a tab that is driven, but the debugger stops its tasks just as well.
+    // Chromium never freezes an automated tab, so pause it in the debugger instead.
     const session = await frozen.context().newCDPSession(frozen);
     await session.send("Debugger.enable");
     await session.send("Debugger.pause");

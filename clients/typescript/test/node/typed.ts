@@ -1,9 +1,9 @@
-// `run` must compile and pass against the stock node. In `mistakes`, tsc fails on a marked line that compiles.
+// `run` must compile and pass against the stock node. Each marked line in `mistakes` must be a type error.
 
 import { type Client, NotAppliedError, type QueueStore, type WithBigInt, connect } from "phalanx-client";
 import type { paths as Api } from "./api.js";
 
-/** The type argument is checked by tsc, and the values when it runs. */
+/** Checks the types at compile time, and the values at run time. */
 function same<T>(actual: T, expected: T): void {
   if (String(actual) !== String(expected)) throw new Error(`${actual} is not ${expected}`);
 }
