@@ -1,4 +1,4 @@
-// A module with every kind of effect, inboxes and a transaction. It runs in the world and on a node.
+// A module with every kind of effect, inboxes and a transaction. It runs in the test kit's `world` and on a node.
 
 import { defineAggregate, defineModule, defineTransaction, type CloudEvent } from "phalanx-sdk";
 import { z } from "zod";

@@ -1,4 +1,4 @@
-// The kit gives the times that a node gives.
+// The test kit computes the same cron times as a node.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";

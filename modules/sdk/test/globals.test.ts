@@ -61,7 +61,7 @@ test("a format is that of Node.js, or is refused", () => {
     const formatted = () => {
       const format = new Intl.DateTimeFormat("en-US", options);
       const results = times.map((time) => [format.format(time), format.formatToParts(time)]);
-      // Versions of Node.js differ in this space.
+      // Only some Node.js versions print a narrow no-break space.
       return [JSON.stringify(results).replaceAll("\u202f", " "), format.resolvedOptions(), options];
     };
     let found;

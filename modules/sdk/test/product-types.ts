@@ -1,4 +1,4 @@
-// What the types of calls, cron timers, inboxes, transactions, tables and the world infer and refuse. Nothing executes this file.
+// Compile-only type tests for calls, cron timers, inboxes, transactions, tables and `world`.
 
 import { defineAggregate, defineCall, defineModule, defineTransaction, type Call, type CloudEvent } from "phalanx-sdk";
 import { testkit, world } from "phalanx-sdk/testing";
@@ -100,7 +100,7 @@ const product = defineModule({
 });
 is<number | null | undefined>()(testkit(product).view("wanted").table("seen")[0]?.at, true);
 
-// No call has a schema.
+// Inference also works when no call has a schema.
 defineModule({ api: 2, calls: { ping: { endpoint: "a", request: (_, { key }) => ({ path: key }), response: ({ text }) => ({ output: text }) } } });
 
 defineModule({
@@ -109,7 +109,7 @@ defineModule({
   calls: {
     // @ts-expect-error A request has one body.
     bodies: { endpoint: "a", schema: price, request: () => ({ json: {}, form: {} }), response: () => ({ output: null }) },
-    // @ts-expect-error It must say what the response means.
+    // @ts-expect-error `response` must return an outcome.
     forgotten: { endpoint: "a", schema: price, request: () => ({}), response: () => ({}) },
   },
   // @ts-expect-error The command is not declared.
@@ -117,7 +117,7 @@ defineModule({
   views: {
     // @ts-expect-error The link names no column.
     link: { key: "id", columns: { id: "text" }, links: { a: { column: "name", view: "b" } } },
-    // @ts-expect-error The key is no column of the table.
+    // @ts-expect-error The key is not a column of the table.
     table: { key: "id", columns: { id: "text" }, tables: { a: { key: "id", columns: { name: "text" } } } },
   },
 });

@@ -1,4 +1,4 @@
-// The exports of each release; only add. The type checker fails when one is gone.
+// The exports of each release; never remove an entry. A missing export fails the type check.
 
 // 0.3.0
 export { defineAggregate, defineModule } from "phalanx-sdk";
@@ -19,12 +19,12 @@ export type {
 } from "phalanx-sdk";
 export type { Answer, EndpointRequest, EndpointResponse, World } from "phalanx-sdk/testing";
 
-// The declarations are not generated, so they do not prove that the code has these values.
+// The type declarations are not generated, so check the JavaScript exports too.
 export { defineAggregate as defineAggregateCode, defineModule as defineModuleCode } from "../src/index.js";
 export { defineCall as defineCallCode, defineTransaction as defineTransactionCode } from "../src/index.js";
 export { testkit as testkitCode, world as worldCode } from "../src/testing.js";
 
-// Uses of 0.3.0 that a wider type would break.
+// Code written for 0.3.0 that would break if a type were widened.
 import type { Effect, Module, Rows } from "phalanx-sdk";
 import { testkit, type TestKit } from "phalanx-sdk/testing";
 import shop from "./shop.js";

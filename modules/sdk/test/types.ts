@@ -1,4 +1,4 @@
-// What the types infer and refuse. The type checker runs this file; nothing executes it.
+// Compile-only tests of type inference and type errors.
 
 import { toStandardJsonSchema } from "@valibot/to-json-schema";
 import { defineAggregate, defineModule, type CommandOf, type EventOf, type Send, type StateOf } from "phalanx-sdk";
@@ -68,7 +68,7 @@ defineAggregate({
       ],
     },
     Reset: { evolve: (state) => state, effects: (state) => state.names.map((timer) => ({ timer, at: 0, command: "Plain" })) },
-    // @ts-expect-error That is no status.
+    // @ts-expect-error "old" is not a valid status.
     WrongState: { evolve: (state) => ({ ...state, status: "old" }) },
     // @ts-expect-error It returns no state.
     NoState: { evolve: () => {} },
@@ -84,7 +84,7 @@ defineAggregate({
     UnknownReply: { evolve: (state) => state, effects: () => [{ send: "a", id: "1", command: "B", done: { command: "Nope" } }] },
     WrongField: {
       evolve: (state) => state,
-      // @ts-expect-error A code does not fit a number.
+      // @ts-expect-error The numeric `count` cannot hold a rejection code.
       effects: () => [{ claim: "a", value: "b", rejected: { command: "Refuse", body: { name: "", code: "" }, field: "count" } }],
     },
   },
@@ -93,7 +93,7 @@ defineAggregate({
 // @ts-expect-error The initial state does not fit the schema.
 defineAggregate({ state: name, initial: { name: null } });
 
-// Names are known where nothing has a schema.
+// Names are inferred even without schemas.
 export const lamp = defineAggregate({
   initial: { isOn: false },
   commands: {
@@ -104,7 +104,7 @@ export const lamp = defineAggregate({
   events: { Toggled: { evolve: (state) => ({ isOn: !state.isOn }) } },
 });
 
-// Functions without parameters, and callbacks of `map`, keep their literals.
+// Functions without parameters, and `map` callbacks, keep their literal types.
 const mode = z.object({ mode: z.enum(["on", "off"]) });
 const relay = defineAggregate({
   state: z.object({ mode: z.enum(["on", "off"]) }),
@@ -170,7 +170,7 @@ defineModule({
     from: { from: "crat", key: "id", columns: { id: "text" } },
     // @ts-expect-error `count` is a number.
     row: { from: "cart", key: "id", columns: { id: "text", count: "integer" }, row: () => ({ count: "1" }) },
-    // @ts-expect-error The key is no column.
+    // @ts-expect-error The key is not a column.
     key: { key: "name", columns: { id: "text" } },
     // @ts-expect-error The index names no column.
     index: { key: "id", columns: { id: "text" }, indexes: [["name"]] },

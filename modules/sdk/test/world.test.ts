@@ -1,4 +1,4 @@
-// What `parity/` cannot compare with a node: the clock, and how the world reports mistakes.
+// The clock and error reports of `world`, which `parity/` cannot compare with a node.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -19,7 +19,7 @@ function withAda() {
   return memory;
 }
 
-/** A module whose aggregate `a` records the time of each `Go`, which has these effects. */
+/** A module in which each `Go` command to aggregate `a` records its time and triggers `effects`. */
 function having(effects: (state: number[]) => object[], rest = {}): { api: number } {
   const commands = { Go: { decide: () => [{ type: "Gone", data: { at: Date.now() } }] } };
   const events = { Gone: { schema: { type: "object" }, evolve: (state: number[], { at }: any) => [...state, at], effects } };

@@ -1,4 +1,4 @@
-// Runs one story in the world and on a node, and compares all that can be seen after each step. `.ci/sdk parity` starts it.
+// Runs `STORY` in the test kit's `world` and on a node, comparing them after each step. Started by `.ci/sdk parity`.
 
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
@@ -80,7 +80,7 @@ test("a story gives the same in the world and on a node", async (t) => {
   const [fake, real] = [new Provider(), new Provider()];
   const memory: World<unknown> = world<{ api: number }[]>(club, reports).endpoint("payments", (request) => fake.answer(request));
   const ask = await startNode(t, process.env.PHALANX ?? assert.fail("PHALANX must name the program"), real);
-  // By id, because delivery is at least once.
+  // Keyed by id, because delivery is at least once.
   const published = new Map<string, object>();
 
   async function compare(step: Step) {

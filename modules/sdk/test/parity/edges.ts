@@ -1,4 +1,4 @@
-// A module for what the kit and a node check with different code: plain JSON Schemas, time zones and signed bytes.
+// Covers checks that the test kit and the node implement separately: plain JSON Schemas, time zones and signed bytes.
 
 const FORMATS = {
   date: ["2028-02-29", "2027-02-29", "2027-3-5", "0000-01-01"],

@@ -1,4 +1,4 @@
-// One story for the modules `club.ts` and `reports.ts`. It states no results: the world's are compared with a node's.
+// A scenario for `club.ts` and `reports.ts`. It has no expected results: the test kit is compared with a node.
 
 import type { EndpointRequest, EndpointResponse } from "phalanx-sdk/testing";
 
@@ -74,7 +74,7 @@ export const STORY: Step[] = [
   { receive: "provider", body: { id: "late", member: ada } },
 ];
 
-/** A payment provider that remembers each key's request. */
+/** A payment provider that remembers requests by idempotency key. */
 export class Provider {
   readonly #charges = new Map<string | undefined, { request: object; attempts: number; id: string }>();
 
