@@ -81,7 +81,7 @@ fn token(principal: &str) -> String {
     format!("secret-{}", sha256(principal))
 }
 
-/// The block of the policy for a principal's [`token`].
+/// The policy's `[[tokens]]` entry for a principal's [`token`].
 fn block(principal: &str, role: &str) -> String {
     let hash = sha256(&token(principal));
     format!("[[tokens]]\nname = \"{principal}\"\nsha256 = \"{hash}\"\nroles = [\"{role}\"]\n")
@@ -114,7 +114,7 @@ fn open_account(id: &str, owner: &str) -> Request {
     )
 }
 
-/// A node with a policy: [`policy`], unless a test gives another.
+/// A node with an access policy, by default [`policy`].
 struct Secured {
     node: Node,
     setup: NodeSetup,

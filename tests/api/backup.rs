@@ -1,4 +1,4 @@
-//! Backup, restore, export and import of a single node. The drill with three is in `tests/cluster`.
+//! Backup, restore, export and import of a single node. Three-node tests are in `tests/cluster`.
 
 mod aims {
     mod cost;
@@ -29,7 +29,7 @@ use harness::client;
 use harness::http::Client;
 use harness::node::{NodeSetup, binary};
 
-/// A backup directory, and room for nodes beside it.
+/// A temporary directory for a backup and its nodes.
 struct BackupSite {
     directory: tempfile::TempDir,
     store: PathBuf,
@@ -54,7 +54,7 @@ impl BackupSite {
         NodeSetup::new(&home)
     }
 
-    /// A node that ships only for points, so that a test decides where segments end.
+    /// A node that uploads only for restore points, so that the test decides where segments end.
     fn node(&self, name: &str) -> NodeSetup {
         self.plain(name)
             .set("BACKUP__URL", &self.url)

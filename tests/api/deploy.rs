@@ -212,7 +212,7 @@ fn alerts_and_dashboard_query_what_real_nodes_expose() {
     let secrets = directory.path().join("secrets");
     run(command("config/make-secrets").arg(&secrets));
     let file = |name: &str| secrets.join("nodes").join(name);
-    // Some metrics exist only with an issuer. Nothing is fetched from one that has a key file.
+    // Some metrics exist only with a JWT issuer. Its key file avoids network requests.
     let keys = directory.path().join("jwks.json");
     let key = json!({"kty": "OKP", "crv": "Ed25519", "x": "A".repeat(43)});
     fs::write(&keys, json!({"keys": [key]}).to_string()).unwrap();
@@ -259,7 +259,7 @@ fn a_node_without_a_quorum_or_disk_space_says_so_in_its_metrics() {
     cluster.kill(3);
     becomes(&cluster, "phalanx_ready", 0.0);
 
-    // The largest reserve is a tebibyte, which some disks have free.
+    // The reserve is capped at 1 TiB, so a disk with more free space cannot appear full.
     let reserve: u64 = 1 << 40;
     let disk = rustix::fs::statvfs(directory.path()).unwrap();
     if disk.f_bavail * disk.f_frsize >= reserve {

@@ -41,7 +41,7 @@ fn bank_with(change: impl FnOnce(NodeSetup) -> NodeSetup) -> Fixture {
     fixture
 }
 
-/// `command` may have a query.
+/// `command` may end in a query string.
 fn command(kind: &str, id: &str, command: &str, body: &Value) -> Request {
     let target = format!("/v1/aggregates/{kind}/{id}/commands/{command}");
     Request::post(&target, body.to_string())

@@ -41,7 +41,7 @@ fn close(id: &str) -> Request {
     Request::command("account", id, "CloseAccount", "{}").key("close")
 }
 
-/// An account of two events that may be erased.
+/// Opens and closes an account, which makes it erasable.
 fn closed_account(http: &mut Client, id: &str) {
     client::expect_success(http, &open(id));
     client::expect_success(http, &close(id));
@@ -64,7 +64,7 @@ fn register(http: &mut Client, id: &str) -> Value {
     })
 }
 
-/// Purges, and waits until the status of the aggregate says so.
+/// Starts a purge, and waits until the aggregate is `purged`.
 fn purge(http: &mut Client, aggregate: &str) {
     let started = http.send(&Request::new("POST", "/v1/erasures/purge"));
     assert_eq!(started.status, 202, "{}", started.text());
@@ -74,7 +74,7 @@ fn purge(http: &mut Client, aggregate: &str) {
     });
 }
 
-/// The result of a batch's only item, under a lasting key.
+/// Sends a one-item batch with `"keys": "lasting"`, and returns the item's result.
 fn lasting(http: &mut Client, item: &Value) -> Value {
     let body = json!({"keys": "lasting", "commands": [item]}).to_string();
     let batch = Request::post("/v1/commands", body);

@@ -19,14 +19,14 @@ const PAGE: &str = include_str!("../../docs/inbox.md");
 const INBOX: &str = "/v1/inbox/payments";
 const SECRET: &str = "whsec_dGhlIHNlY3JldCBvZiB0aGUgaW5ib3ggdGVzdHM=";
 
-/// The blocks of the manual's page that are in this language.
+/// The manual page's code blocks in `language`.
 fn blocks(language: &str) -> Vec<&'static str> {
     let fenced = PAGE.split("\n```").skip(1).step_by(2);
     let blocks = fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
     blocks.collect()
 }
 
-/// A section of the page, with [`SECRET`] in its file.
+/// The page's TOML block at index `place`, with [`SECRET`] in its key file.
 fn section(place: usize, directory: &Path) -> String {
     let file = directory.join("payments.key");
     fs::write(&file, format!("{SECRET}\n")).unwrap();
@@ -43,7 +43,7 @@ fn typed(media_type: &str, body: impl Into<Vec<u8>>) -> Request {
     request.body(body)
 }
 
-/// One event, or a list of them.
+/// A structured-mode CloudEvents request for one event or a batch.
 fn structured(events: &Value) -> Request {
     match events {
         Value::Array(_) => typed("application/cloudevents-batch+json", events.to_string()),

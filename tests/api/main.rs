@@ -1,7 +1,7 @@
 //! One node as its users see it: the HTTP contract over real sockets, and the command line.
 //!
-//! Most tests start a node process of their own (`cases`). Those that need the crate are in `tests/library`.
-//! A table of cases runs to its end and reports every case that failed, not only the first.
+//! Most tests start their own node process (see `cases`). Tests of the Rust API are in `tests/library`.
+//! Table-driven tests report every failed case, not only the first.
 
 #![expect(
     clippy::unwrap_used,

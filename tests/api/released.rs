@@ -1,5 +1,5 @@
-//! What a release stored opens whole: each `tests/fixtures/format-<n>` holds a data directory that a release
-//! wrote, and the answers that it gave. From format 2 on it also holds a backup and unfinished work.
+//! Data from earlier releases stays readable. Each `tests/fixtures/format-<n>` holds a release's data
+//! directory and responses. From format 2 on it also holds a backup and unfinished work.
 
 mod erasure;
 mod format_3;
@@ -29,7 +29,7 @@ const AGGREGATES: [(&str, &str); 5] = [
     ("workshop_day", "north@2026-11-21"),
 ];
 
-/// A fixture has the rows of the first so many; append only.
+/// Append only: each fixture records the rows of a prefix of this list.
 const VIEWS: [&str; 12] = [
     "accounts",
     "account_totals",
@@ -45,7 +45,7 @@ const VIEWS: [&str; 12] = [
     "readings",
 ];
 
-/// The commands of a fixture. Those of a recorded fixture never change.
+/// The commands that the fixtures recorded. Never change them.
 fn commands() -> Vec<Request> {
     let deposit = r#"{ "reference": "café", "amount_cents": 15000 }"#;
     let item = r#"{"product":"tea","quantity":2,"unit_price_cents":50}"#;
@@ -107,7 +107,7 @@ fn aggregates(node: &Node) -> Vec<Value> {
         let mut fresh = expect_success(&mut http, &fresh).json();
         let mut events = expect_success(&mut http, &Request::get(&format!("{path}/events"))).json();
         for event in events.as_array_mut().expect("a list") {
-            // The first release did not pad it.
+            // The first release did not zero-pad `sequence`.
             let sequence = event["sequence"].as_str().map(str::parse::<u64>);
             event["sequence"] = json!(sequence.expect("a text").expect("a number"));
         }
@@ -116,7 +116,7 @@ fn aggregates(node: &Node) -> Vec<Value> {
     read.collect()
 }
 
-/// The rows of the first views, once they lag no more.
+/// The rows of the first `count` views, once they have caught up.
 fn views(node: &Node, count: usize) -> Vec<Value> {
     let rows = |view: &&str| {
         wait::until("a view has caught up", Duration::from_secs(60), || {
@@ -145,7 +145,7 @@ fn unpack(format: &str, archives: &[&str]) -> (TempDir, Value) {
     (directory, serde_json::from_slice(&answers).expect("JSON"))
 }
 
-/// Asserts that an answer is the recorded one, except for members that it has gained since.
+/// Asserts that `answer` matches `recorded`, ignoring added fields.
 #[track_caller]
 fn assert_keeps(answer: &Value, recorded: &Value, path: &str) {
     match (answer, recorded) {
@@ -165,7 +165,7 @@ fn assert_keeps(answer: &Value, recorded: &Value, path: &str) {
     }
 }
 
-/// Asserts the recorded states, histories and rows, that retries are replays, and that a stream goes on.
+/// Checks the recorded states, histories and rows, that retries are deduplicated, and that new commands work.
 fn assert_whole(node: &Node, answers: &Value) {
     assert_eq!(json!(aggregates(node)), answers["aggregates"]);
     let recorded_views = answers["views"].as_array().expect("a list").len();

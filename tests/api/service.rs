@@ -1,4 +1,4 @@
-//! The node as a service of its machine: systemd, signals, a boot in any order, and a container's memory.
+//! The node as a system service: systemd, signals, boot order, and container memory limits.
 
 mod late;
 mod memory;
@@ -15,7 +15,7 @@ use harness::cluster::SOON;
 use harness::node::{Node, binary};
 use harness::{repository, wait};
 
-/// Waits until the node has logged these words; it must not end meanwhile.
+/// Waits until the node logs `words`. Panics if it exits.
 #[track_caller]
 fn wait_log(node: &mut Node, words: &str) {
     wait::poll(SOON, || {
@@ -28,7 +28,7 @@ fn wait_log(node: &mut Node, words: &str) {
     );
 }
 
-/// A value of the shipped unit.
+/// The values of `key` in the shipped systemd unit.
 fn unit_values(key: &str) -> Vec<String> {
     let unit = repository().join("config/systemd/phalanx.service");
     let unit = fs::read_to_string(unit).unwrap();
@@ -52,7 +52,7 @@ fn check_config_names_a_member_that_distant_peers_cannot_reach() {
         let peers = format!("peers = [{{ id = 2, address = \"{peer}\" }}]");
         check_config(&format!("[cluster]\n{own}\n{peers}\n"), &[])
     };
-    // Nothing is sent to them. A virtual machine may have an address that is reserved for documentation.
+    // Pick a documentation address that is not local (a VM may use one). Nothing is sent to it.
     let mut candidates = ["198.51.100.2:7080", "203.0.113.2:7080"].into_iter();
     let distant = candidates.find(|address| UdpSocket::bind(address).is_err());
     let (distant, wildcard) = (distant.unwrap(), "listen = \"0.0.0.0:7080\"");
@@ -61,7 +61,7 @@ fn check_config_names_a_member_that_distant_peers_cannot_reach() {
     let announced = format!("{wildcard}\nadvertise = \"localhost:7080\"");
     check(&announced, distant).fails(2, "`cluster.advertise` = localhost:7080");
 
-    // A proxy may forward to loopback, and a name may stand for it.
+    // Only warnings: a proxy may forward to loopback, and a host name may resolve to it.
     let advertised = "advertise = \"192.0.2.1:7080\"";
     for (own, peer) in [(advertised, distant), ("", "two.example:7080")] {
         check(own, peer).fails(0, "warning: `cluster.listen` = 127.0.0.1:7080");

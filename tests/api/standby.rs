@@ -1,4 +1,4 @@
-//! A single node as the standby of another, and the switch to it. Three nodes and the oracle are in `tests/cluster`.
+//! A single node as the standby of another, and the switch to it. Three-node tests are in `tests/cluster`.
 
 mod carried_over;
 mod checks;
@@ -25,7 +25,7 @@ fn fund(site: &Site, id: &str, amount_cents: i64) -> String {
     )
 }
 
-/// From the history, so a standby answers too.
+/// Computed from the history, which a standby also serves.
 fn balance(site: &Site, id: &str) -> i64 {
     harness::backup::balance(&mut site.http(), id)
 }
@@ -50,7 +50,7 @@ fn assert_replays(site: &Site, request: &Request) {
     );
 }
 
-/// A source that ships only for points and seals, so that a test decides where its segments end.
+/// A source that backs up only for restore points and seals, so that the test decides where segments end.
 fn shipping_on_request(shards: u64) -> Site {
     Site::new(1, shards)
         .with(|setup| setup.set("BACKUP__INTERVAL_S", 3600))

@@ -17,7 +17,7 @@ fn breaking(setup: NodeSetup, task: &str) -> NodeSetup {
         .set("NODE__SHUTDOWN_GRACE_MS", 1000)
 }
 
-/// How the node failed to stop for `task`, if it did.
+/// Describes the failure, unless the node exits and blames a panic in `task`.
 fn missed_stop(node: &mut Node, task: &str) -> Option<String> {
     let code = node.wait_end(SOON).map(|status| status.code());
     let log = node.log();

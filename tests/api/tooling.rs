@@ -25,7 +25,7 @@ fn write(path: &Path, text: &str) {
 
 /// Writes a shell script.
 ///
-/// A child process writes it. If this one did, another test's fork could hold it open, and starting it would fail.
+/// Uses a child process, since another test's fork could inherit our open file and make executing it fail.
 fn write_script(path: &Path, body: &str) {
     let text = path.with_extension("text");
     write(&text, &format!("#!/bin/sh\n{body}\n"));

@@ -190,7 +190,7 @@ fn variables_are_read_as_specified_or_named_as_ignored() {
     }
 }
 
-/// Another node stands for a collector with HTTPS: its 404 comes only after the handshake.
+/// A second node acts as the HTTPS collector: its 404 proves that the handshake succeeded.
 #[test]
 fn the_variable_for_a_certificate_names_the_collectors_ca() {
     let (directory, other) = (temp_dir(), temp_dir());

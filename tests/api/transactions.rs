@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cases::Fixture;
 
-/// Opens accounts with 100 cents each, at sequence number 2. It waits for the format gate.
+/// Opens accounts with 100 cents each, at sequence number 2. Waits for the storage format upgrade.
 fn open_accounts(fixture: &Fixture, ids: &[&str]) {
     let mut http = fixture.node.client();
     for id in ids {
@@ -26,7 +26,7 @@ fn with_accounts() -> Fixture {
     fixture
 }
 
-/// Of `acme!a` and `acme!b`.
+/// The balances of `acme!a` and `acme!b`.
 fn balances(fixture: &Fixture) -> [i64; 2] {
     ["acme!a", "acme!b"].map(|id| {
         let history = client::history(&mut fixture.node.client(), id).unwrap();

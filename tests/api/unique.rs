@@ -42,7 +42,7 @@ fn ok(node: &Node, request: &Request) -> Response {
     expect_success(&mut node.client(), request)
 }
 
-/// Expects the rejection for a value of this function, and returns it.
+/// Expects and returns a `value-taken` rejection for the constraint `unique`.
 #[track_caller]
 fn taken(node: &Node, request: &Request, unique: &str) -> Value {
     let answer = node.send(request);

@@ -30,21 +30,21 @@ fn command(http: &mut Client, kind: &str, id: &str, name: &str, body: &Value) ->
     position(&client::expect_success(http, &request))
 }
 
-/// Reads what must answer with 200.
+/// GETs `target` with retries, and expects 200.
 fn read(http: &mut Client, target: &str) -> Value {
     let response = http.get(target);
     assert_eq!(response.status, 200, "{target}: {}", response.text());
     response.json()
 }
 
-/// Reads what must answer with 200 at the first attempt.
+/// GETs `target` once, and expects 200.
 fn read_once(http: &mut Client, target: &str) -> Value {
     let response = http.send_once(&Request::get(target));
     assert_eq!(response.status, 200, "{target}: {}", response.text());
     response.json()
 }
 
-/// The row of a key, without the lag, which must be none after a wait.
+/// Waits for `position`, and returns the row without its `lag` field.
 fn row_after(http: &mut Client, view: &str, key: &str, position: &str) -> Value {
     let target = format!("/v1/views/{view}/{key}?after={position}&wait=9s");
     without_lag(read(http, &target))
@@ -169,7 +169,7 @@ fn a_list_is_filtered_sorted_and_paged() {
     assert_eq!(next["next_cursor"], Value::Null);
     let all = read(http, "/v1/views/accounts");
     assert_eq!(all["rows"].as_array().map(Vec::len), Some(30));
-    // A cursor is good for the query that it is from, of the view that it is from.
+    // A cursor is valid only for its original view and query.
     let page = read(http, "/v1/views/accounts?limit=4");
     let cursor = page["next_cursor"].as_str().expect("there is more");
     read(http, &format!("/v1/views/accounts?cursor={cursor}"));
@@ -180,7 +180,7 @@ fn a_list_is_filtered_sorted_and_paged() {
     }
 }
 
-/// Takes a row out of the file of read models, as somebody who is not the node.
+/// Deletes a row directly from the SQLite file, bypassing the node.
 fn take_out(file: &std::path::Path, id: &str) {
     use sqlx::{Connection as _, Row as _, SqliteConnection};
     let runtime = tokio::runtime::Builder::new_current_thread().build();
@@ -389,7 +389,7 @@ fn a_view_that_is_behind_says_so_and_one_that_catches_up_answers_at_once() {
     let stale = read_once(http, "/v1/views/accounts/v-1");
     assert!(stale["lag"]["events"].as_u64() >= Some(1), "{stale}");
 
-    // `Prefer` is the same, in seconds; it is answered as soon as the view is there.
+    // `Prefer: wait` works like `?wait=`, in seconds. The response comes once the view catches up.
     let waiting = std::thread::spawn({
         let (address, target) = (fixture.node.address, target);
         move || {
@@ -406,7 +406,7 @@ fn a_view_that_is_behind_says_so_and_one_that_catches_up_answers_at_once() {
     assert_eq!(answer.status, 200, "{}", answer.text());
     assert_eq!(answer.header("Preference-Applied"), Some("wait=8"));
     assert_eq!(answer.json()["balance_cents"], 5);
-    // It did not wait for its time to run out.
+    // The response came before the wait expired.
     assert!(took < Duration::from_secs(8), "{took:?}");
 }
 
@@ -523,7 +523,7 @@ fn an_event_that_cannot_be_taken_in_is_set_aside_and_the_rest_goes_on() {
         let at = position(&client::expect_success(http, &deposit));
         (id, at)
     });
-    // Whichever of the two comes second is set aside; the third account goes on.
+    // The later deposit becomes a dead letter; other accounts are unaffected.
     let other = json!({"owner": "eve", "currency": "CHF"});
     command(http, "account", "v-4", "OpenAccount", &other);
     let at = position(&client::expect_success(http, &client::deposit("v-4", 3)));
@@ -540,7 +540,7 @@ fn an_event_that_cannot_be_taken_in_is_set_aside_and_the_rest_goes_on() {
     assert_eq!(letter["sequence_number"], 2);
     let reason = letter["reason"].as_str().unwrap_or_default();
     assert!(reason.contains("64 bits"), "{letter}");
-    // Whoever made that deposit is not shown a sum without it.
+    // A query with the failed deposit's position never gets a sum that lacks it.
     for (account, at) in &deposits {
         let target = format!("/v1/views/account_totals/EUR?after={at}&wait=20s");
         let answer = http.send_once(&Request::get(&target));
@@ -558,7 +558,7 @@ fn an_event_that_cannot_be_taken_in_is_set_aside_and_the_rest_goes_on() {
     let again = http.send(&Request::post(&format!("{target}/{id}/retry"), ""));
     assert_eq!(again.status, 200, "{}", again.text());
     assert_eq!(again.json()["resolved"], false);
-    // Make room, then it fits.
+    // Lower the total, so that the retry no longer overflows.
     let withdraw = json!({"amount_cents": 1_000});
     let rich = if letter["aggregate_id"] == "v-1" {
         "v-2"

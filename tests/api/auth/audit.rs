@@ -1,4 +1,4 @@
-//! Whatever `operate` lets a caller change is in the audit trail.
+//! Every change made with the `operate` permission is audited.
 
 use harness::http::Request;
 use harness::wait;
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{SOON, Secured};
 
-/// The entries, once there are at least `count`.
+/// Waits for at least `count` audit entries.
 pub(super) fn entries(secured: &Secured, count: usize) -> Vec<Value> {
     wait::until("the entries are stored", SOON, || {
         let page = secured.get("ops", "/v1/audit?limit=1000").json();
@@ -40,7 +40,7 @@ fn every_change_that_operate_admits_is_recorded() {
     for (template, item) in document["paths"].as_object().unwrap() {
         let methods = item.as_object().unwrap().keys();
         for method in methods.filter(|method| *method != "get") {
-            // No parameter names anything that exists.
+            // Placeholder names serve as values, so the targets do not exist.
             let (method, path) = (method.to_uppercase(), template.replace(['{', '}'], ""));
             let is_admitted = |principal| {
                 let answer = secured.send_once(principal, Request::new(&method, &path));

@@ -1,4 +1,4 @@
-//! `phalanx token new`, and what `check-config` says of a policy.
+//! `phalanx token new`, and policy checks in `check-config`.
 
 use std::fs;
 use std::path::Path;

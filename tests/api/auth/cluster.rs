@@ -1,4 +1,4 @@
-//! Three nodes: every route on a node that leads nothing, forwarded requests, and the audit trail.
+//! Three nodes: every route on a node that leads no shard, forwarded requests, and the audit trail.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ const PUBLIC: [&str; 5] = [
     "/readyz",
     "/startupz",
 ];
-/// What any authenticated caller may read.
+/// Paths that any authenticated caller may read.
 const DESCRIPTIONS: [&str; 8] = [
     "/v1/types",
     "/v1/whoami",
@@ -29,7 +29,7 @@ const DESCRIPTIONS: [&str; 8] = [
     "/problems",
 ];
 
-/// A path of the document with values for its parameters.
+/// Fills in the parameters of an OpenAPI path.
 fn filled(template: &str) -> String {
     let value = |segment| match segment {
         "{type}" => "account",
@@ -118,7 +118,7 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
         let setup = setup.set("AUTH__POLICY_FILE", policy.display());
         setup.set("CLUSTER__SHARDS", 2)
     });
-    // It keeps no views either, so it hands queries on.
+    // Node 3 hosts no views, so it forwards queries too.
     cluster.setups[2] = cluster.setups[2]
         .clone()
         .set("NODE__ROLES", "command,gateway");
@@ -154,7 +154,7 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
     let history = by("audit", Request::get("/v1/aggregates/account/ada/events"));
     assert_eq!(http.send(&history).json()[1]["authid"], "till-1");
 
-    // One that another member carries out, and one with a body.
+    // Two audited requests: one runs on another member, and one has a body.
     let pause = Request::new("POST", "/v1/projections/accounts/pause?node=1");
     client::expect_success(&mut http, &by("root", pause));
     let transfer = Request::post("/v1/shards/0/transfer", r#"{"to":1}"#);
@@ -191,7 +191,7 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
         entries[1]
     );
 
-    // Without a quorum an operator still gets in, and the entry is stored when there is one again.
+    // Operator requests work without a quorum. The audit entry is stored once the quorum returns.
     cluster.kill(2);
     cluster.kill(3);
     let resume = Request::new("POST", "/v1/projections/accounts/resume");
@@ -249,7 +249,7 @@ fn a_member_whose_view_has_not_caught_up_shows_a_caller_only_their_own_rows() {
     assert_eq!(http.send(&get("/ada")).status, 404);
     assert_eq!(http.get("/v1/views/accounts/g-1").status, 401);
 
-    // Only old rows are left. Their refusal must not tell a foreign row from a missing one.
+    // The view is paused on every node. The 503 must not reveal whether another caller's row exists.
     pause(&cluster, 1);
     pause(&cluster, 2);
     let [foreign, missing] = ["/ada", "/nobody"].map(|key| http.send_once(&get(key)));

@@ -1,4 +1,4 @@
-//! No caller uses up what all share, and replays do not use up a caller's own rate limit.
+//! No caller can exhaust a shared limit, and idempotent replays do not exhaust a caller's rate limit.
 
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
@@ -20,7 +20,7 @@ rate_limit_per_second = 5
 const WATCH: &str = "/v1/aggregates/account/ada/watch";
 const QUEUE_LENGTH: usize = 14;
 
-/// A node with these settings, whose policy has `more` besides the usual.
+/// Starts a node with `more` appended to the default policy.
 fn start(more: &str, settings: &[(&str, u32)]) -> Secured {
     Secured::with_policy(&(policy() + more), |setup| {
         let settings = settings.iter();
@@ -131,7 +131,7 @@ fn max_streams_replaces_the_share_of_each_principal() {
 fn a_customer_leaves_justified_reads_to_the_tellers() {
     let secured = Secured::new();
     secured.open("ada", "ada");
-    // It allows 100 reads a second.
+    // This justification allows 100 reads a second.
     let read =
         Request::get(&account_target("ada")).header("Phalanx-Justification", "teller-screen");
     let refusals = |principal: &str, count| {
@@ -187,7 +187,7 @@ fn a_customer_who_waits_leaves_room_for_other_requests() {
 #[test]
 fn a_batch_runs_within_the_share_of_its_caller() {
     let secured = with_twelve_in_flight();
-    // All at once, they would overload the node for everybody.
+    // Running all 60 at once would overload the node for everybody.
     assert_eq!(successes(&secured, "opener", &openings(60)), 60);
 }
 
@@ -220,7 +220,7 @@ fn an_offline_queue_finishes_although_each_attempt_starts_with_replays() {
 
     let mut done = attempt();
     assert!(done[0] < QUEUE_LENGTH, "new commands are limited");
-    // Five more pass with each attempt.
+    // The rate limit admits five more commands per attempt.
     for _ in 0..2 {
         wait::let_pass(Duration::from_millis(1100));
         done = attempt();

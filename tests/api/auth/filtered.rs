@@ -1,4 +1,4 @@
-//! Listings, events, exports and views under permissions for some ids or rows.
+//! Listings, events, exports and views for callers restricted to certain ids or rows.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -74,7 +74,7 @@ fn get(http: &mut Client, principal: &str, target: &str) -> Response {
     http.send(&by(principal, Request::get(target)))
 }
 
-/// The ids of all pages of a list, whose target has a query.
+/// Collects the ids from all pages. `target` must have a query string.
 fn paged(http: &mut Client, principal: &str, target: &str) -> Vec<String> {
     let (list, id) = match target.starts_with(VIEW) {
         true => ("rows", "id"),
@@ -85,7 +85,7 @@ fn paged(http: &mut Client, principal: &str, target: &str) -> Vec<String> {
         let page = client::expect_success(http, &by(principal, Request::get(&next))).json();
         let items = page[list].as_array().unwrap();
         found.extend(items.iter().map(|it| it[id].as_str().unwrap().to_owned()));
-        // A cursor to an empty page would show that somebody else's follow.
+        // A cursor to an empty page would reveal that hidden items follow.
         assert!(!items.is_empty() || next == target, "{next}");
         match page["next_cursor"].as_str() {
             Some(cursor) => next = format!("{target}&cursor={cursor}"),
@@ -146,7 +146,7 @@ fn the_event_stream_has_only_the_callers_events_and_resumes() {
     assert_eq!(event_ids(&stream.events(2)), opened);
     let last_id = stream.last_id.clone();
 
-    // In each shard, the others' events come before hers.
+    // In each shard, events hidden from `ann` precede those she may see.
     let order = Request::command("order", "acme:1", "CreateOrder", r#"{"customer":"x"}"#);
     client::store(http, &by("root", order.key("k")));
     for id in ["acme", "acme2:1", "beta:1", "beta:2", "acme:1", "acme:2"] {
@@ -210,7 +210,7 @@ fn an_export_has_only_the_callers_events_and_no_totals() {
     assert_eq!(export("root", "").len(), ACCOUNTS.len() + 2);
 }
 
-/// Node 3 keeps no views, and forwards to the other two, which `change` sets up.
+/// Node 3 hosts no views and forwards queries. `change` configures the other two.
 fn cluster_with_accounts(directory: &Path, change: impl Fn(NodeSetup) -> NodeSetup) -> Cluster {
     let policy = write_policy(directory);
     let mut cluster = Cluster::new(directory);
@@ -239,7 +239,7 @@ fn project(cluster: &Cluster, request: &Request) {
     }
 }
 
-/// Expects that a caller's change stream passes over one account and names another, also when it resumes.
+/// Asserts that the caller's change stream omits `acme2:1` and reports `own`, also after resuming.
 fn assert_changes(cluster: &Cluster, node: u64, principal: &str, query: &str, own: &str) {
     let open = |more: &str| {
         let target = format!("{VIEW}/changes?{query}{more}");

@@ -22,7 +22,7 @@ fn example(heading: &str) -> &'static str {
     rest.split_once("```").unwrap().0
 }
 
-/// These roles and tokens, and `root`, who may do everything.
+/// Adds the administrator `root` to a policy.
 fn with_root(policy: &str) -> String {
     let root = block("root", "admin");
     format!("[roles.admin]\nallow = [\"*\"]\n{root}{policy}")

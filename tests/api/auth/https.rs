@@ -50,7 +50,7 @@ impl Https {
         Some(https)
     }
 
-    /// What curl prints as `root`, if it succeeds.
+    /// Requests `path` as `root`. Returns curl's output on success.
     fn curl(&self, path: &str, more: &[&str]) -> Option<String> {
         let mut curl = Command::new("curl");
         curl.current_dir(self.directory.path())
@@ -84,7 +84,7 @@ impl Https {
     }
 }
 
-/// Kubernetes probes HTTPS with either version.
+/// Kubernetes' HTTPS probes use HTTP/1.1 or HTTP/2.
 #[test]
 fn a_node_without_room_for_connections_is_alive_over_both_protocols() {
     let Some(https) = Https::start("probes over HTTPS", |setup| {
@@ -117,7 +117,7 @@ fn curl_speaks_both_protocols_and_gets_a_renewed_certificate() {
     }) else {
         return;
     };
-    // A handshake that stalls, from its first byte on or in the middle.
+    // One handshake stalls before its first byte, the other midway.
     let stalled = [&b""[..], b"\x16\x03\x01"].map(|sent| {
         let mut socket = TcpStream::connect(https.node.address).unwrap();
         socket.set_read_timeout(Some(SOON)).unwrap();
@@ -141,7 +141,7 @@ fn curl_speaks_both_protocols_and_gets_a_renewed_certificate() {
     assert_problem(&plain, 400, "malformed-request");
     assert!(plain.text().contains("https://"));
 
-    // A reader that leaves frees its place, long before a heartbeat would show it.
+    // Disconnecting frees the stream slot long before the next heartbeat.
     let watch = "/v1/aggregates/account/ada/watch";
     https.curl(watch, &["--http1.1", "--max-time", "1"]);
     wait::until(

@@ -1,5 +1,5 @@
-//! Batches, lasting keys, scheduled commands, effects, exports and subscriptions are no way around
-//! the roles.
+//! Batches, lasting idempotency keys, scheduled commands, effects, exports and subscriptions
+//! cannot bypass roles.
 
 use std::fs;
 
@@ -21,7 +21,7 @@ fn item(id: &str, command: &str) -> Value {
     })
 }
 
-/// The results of a batch that is itself admitted.
+/// Sends a batch, expects 200, and returns the per-item results.
 fn batch(secured: &Secured, principal: &str, batch: &Value) -> Vec<Value> {
     let answer = secured.send_once(principal, Request::post("/v1/commands", batch.to_string()));
     assert_eq!(answer.status, 200, "{}", answer.text());
@@ -59,7 +59,7 @@ fn each_item_of_a_batch_needs_its_permission_and_counts_against_the_limit() {
         [404]
     );
 
-    // A lasting key stores rejections too, and a rejection may show the balance.
+    // A lasting idempotency key also stores rejections, which may reveal the balance.
     for (key, command, amount, status) in [("k", "Deposit", 5, 200), ("r", "Withdraw", 999, 422)] {
         let mut keyed = item("ada", command);
         keyed["idempotency_key"] = key.into();

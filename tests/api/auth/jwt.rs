@@ -12,7 +12,7 @@ use super::providers::site::Site;
 use super::{SOON, Secured, bearing};
 use crate::cases::assert_problem;
 
-/// What `make_jwts.py` writes; `None` skips the test.
+/// The output of `make_jwts.py`; `None` skips the test.
 fn make_jwts(test: &str, issuer: &str) -> Option<Value> {
     let bin = tools::python(test)?;
     let directory = temp_dir();

@@ -61,7 +61,7 @@ fn only_new_queries_count_against_the_rate_and_a_stream_counts_once() {
         address,
         &by("slow-2", live::request(&by_name(VIEW), &by_name("0:0"))),
     );
-    // The retries pay off one request, but not a hundred.
+    // `get` retries long enough for the rate limit to recover from one request, but not from 100.
     assert_eq!(site.get("slow-2", "/v1/whoami").status, 200);
     assert_problem(&site.get_once("slow-1", "/v1/whoami"), 429, "rate-limited");
 }

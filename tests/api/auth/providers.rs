@@ -1,4 +1,4 @@
-//! Sign-in with the tokens of real providers: their claims, their key sets and the ways to them.
+//! Sign-in with real providers' tokens: claims, key sets, and fetching those keys.
 
 mod claims;
 mod key_sets;
@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::{SOON, Secured, bearing};
 use crate::cases::assert_problem;
 
-/// An `[[auth.issuers]]` block for the audience `phalanx`, with more keys.
+/// An `[[auth.issuers]]` block for the audience `phalanx`. `keys` holds extra TOML settings.
 fn issuer(url: &str, keys: &str) -> String {
     format!("[[auth.issuers]]\nurl = {url:?}\naudience = \"phalanx\"\n{keys}\n")
 }
@@ -30,7 +30,7 @@ fn trusting(blocks: &[String]) -> Secured {
     Secured::with(|setup| setup.with_config(&blocks.concat()))
 }
 
-/// The claims of ada for the audience `phalanx`. A change to null removes a claim.
+/// Ada's JWT claims, merged with `changes`. A null removes a claim.
 fn ada(issuer: &str, changes: &Value) -> Value {
     let mut claims = json!({"iss": issuer, "aud": "phalanx", "sub": "ada"});
     json_patch::merge(&mut claims, changes);
@@ -43,7 +43,7 @@ fn whoami(secured: &Secured, jwt: &str) -> Response {
         .send_once(&bearing(jwt, Request::get("/v1/whoami")))
 }
 
-/// The principal and the roles. It retries a 503, because a first fetch may time out on a busy machine.
+/// The JWT's principal and roles. Retries a 503: the first key fetch may time out on a busy machine.
 fn caller(secured: &Secured, jwt: &str) -> Value {
     let answer = secured.node.send(&bearing(jwt, Request::get("/v1/whoami")));
     assert_eq!(answer.status, 200, "{}", answer.text());
@@ -65,7 +65,7 @@ fn wait_for_log(secured: &Secured, words: &str) {
 struct Server(Child);
 
 impl Server {
-    /// Returns once it listens.
+    /// Returns once the server listens.
     fn start(command: &mut Command, address: SocketAddr, directory: &Path) -> Self {
         let path = directory.join("server.log");
         let log = File::create(&path).unwrap();

@@ -23,7 +23,7 @@ fn rows_and_pages_answer_304_until_they_change_and_are_private() {
             assert_eq!(answer.header("Vary"), Some("Authorization"));
         }
 
-        // The lag grows, and the rows stay.
+        // Increase the view's lag without changing its rows.
         let act = |action| Request::new("POST", &format!("/v1/projections/accounts/{action}"));
         assert_eq!(secured.send("ops", act("pause")).status, 200);
         assert_eq!(secured.send("ada", deposit("ada", 1)).status, 200);
@@ -53,7 +53,7 @@ fn after_justifies_a_read_only_within_the_window() {
     let justified = read.clone().header("Phalanx-Justification", "fraud-check");
     assert_eq!(fixture.send(&justified).status, 200);
 
-    // A node that has not seen the write finds its time in the history.
+    // After a restart, the node looks up the write's time in the history.
     fixture.stop_and_restart();
     let shard = position.split(':').next().unwrap();
     assert_eq!(

@@ -41,7 +41,7 @@ fn deploy_source(http: &mut Client, source: &str) {
     client::expect_success(http, &by("root", request.body(source)));
 }
 
-/// Gives the position.
+/// Stores rows and returns the command's position.
 fn put(http: &mut Client, rows: &Value) -> String {
     let request = Request::command(
         "graph",
@@ -85,7 +85,7 @@ fn reports_show_a_caller_the_same_own_rows_at_every_node() {
     cluster.start_all();
     let http = &mut cluster.client(1);
     deploy(http);
-    // A chain, of which the fourth link is somebody else's.
+    // A chain of rows owned by `ann`, except for the fourth.
     let link = |n: u32| {
         json!([
             format!("{n:04}"),
@@ -362,12 +362,12 @@ fn a_download_that_fails_or_loses_its_token_does_not_end_regularly() {
     let http = &mut site.node.client();
     deploy(http);
     put(http, &json!([["short", "", "ann", 1, "a"]]));
-    // More than the sockets hold.
+    // More data than the socket buffers hold.
     for id in 0..48 {
         put(http, &json!([[id.to_string(), "", "ann", 1, "x", 500_000]]));
     }
     client::expect_success(http, &edges("root", "/47").header("Phalanx-Max-Lag", "0s"));
-    // The second page finds no row whose sort value fits into a cursor.
+    // The second page fails: its sort values are all too long for a cursor.
     assert!(
         site.node
             .client()

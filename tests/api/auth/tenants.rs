@@ -1,4 +1,4 @@
-//! Two tenants with the manual's role walk every operation of the OpenAPI document, on nodes that lead nothing.
+//! Two tenants with the manual's role try every OpenAPI operation, through nodes that lead no shard.
 
 mod cluster;
 mod cost;
@@ -30,7 +30,7 @@ fn neither_tenant_sees_or_changes_anything_of_the_other_on_any_route() {
     for (walker, other) in [(acme, globex), (globex, acme)] {
         let report = Walk::run(&cluster, &operations, walker, other);
         assert!(report.findings.is_empty(), "{}:\n{report}", walker.name);
-        // Refusing everything would pass too.
+        // Rule out that the test passes because everything is refused.
         for operation in [
             "sendCommand",
             "account.Deposit",
@@ -83,7 +83,7 @@ fn the_walk_finds_the_leaks_of_a_careless_role_and_a_route_that_it_cannot_reach(
         (Kind::ShowsExistence, "order.history"),
         (Kind::ShowsSecret, "views.orders.list"),
         (Kind::ShowsSecret, "views.orders.changes"),
-        // By the transfer from the other's account.
+        // Caused by the transfer out of the other tenant's account.
         (Kind::Changed, "exportEvents"),
         (Kind::NotReached, "later"),
     ] {

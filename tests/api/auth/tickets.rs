@@ -39,7 +39,7 @@ fn a_ticket_opens_the_streams_of_its_token_and_nothing_else() {
     let open = |target: String| Stream::open(secured.node.address, &target, None);
     let send = |method, target: String| secured.node.send(&Request::new(method, &target));
 
-    // More than once, as after a reconnect.
+    // A ticket is reusable, as reconnects require.
     for _ in 0..2 {
         assert_eq!(open(format!("{WATCH}?ticket={ada}")).told().kind, "state");
     }
@@ -122,7 +122,7 @@ fn a_ticket_works_on_every_member_while_its_issuer_runs() {
         let setup = setup.set("AUTH__POLICY_FILE", policy.display());
         setup.set("CLUSTER__SHARDS", 2)
     });
-    // The issuer keeps no views, and relays their changes.
+    // Node 3 issues the ticket. It hosts no views, so it relays their changes.
     cluster.setups[2] = cluster.setups[2]
         .clone()
         .set("NODE__ROLES", "command,gateway");
@@ -172,7 +172,7 @@ fn the_manuals_client_resumes_with_a_new_ticket() {
           console.log(type, reason ?? String(state.balance_cents));
           if (state?.balance_cents === 3) process.exit(0);
         }};
-        // As after a restore, the log does not have this id.
+        // The event id 99 is unknown, as after a restore.
         follow("{WATCH}", onMessage, "99");"#
     );
     let mut client = Command::new("node")

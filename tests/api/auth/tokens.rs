@@ -119,7 +119,7 @@ fn a_reload_revokes_tokens_and_ends_their_streams_and_a_broken_file_changes_noth
         .replace(&block("till-1", "teller"), "")
         .replace("\"events:account\", ", "");
     let changed = format!("{changed}{}expires = {expires}\n", block("guest", "teller"));
-    // As an editor on Windows saves it.
+    // Add a BOM and CRLF, like a Windows editor.
     fs::write(
         &secured.policy,
         format!("\u{feff}{}", changed.replace('\n', "\r\n")),
@@ -158,7 +158,7 @@ fn each_principal_has_a_rate_limit_of_its_own() {
     assert_problem(&limited, 429, "rate-limited");
     assert_eq!(limited.header("Retry-After"), Some("1"));
     assert_eq!(secured.get_once("slow-2", WHOAMI).status, 200);
-    // It is retried until the limit has refilled.
+    // `get` retries until the rate limit has refilled.
     assert_eq!(secured.get("slow-1", WHOAMI).status, 200);
 }
 

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::{BackupSite, files, fund, phalanx, split};
 
-/// The JSON that a command printed before it ended with this code.
+/// Asserts the exit code, and parses stdout as JSON.
 #[track_caller]
 fn printed(ran: Ran, code: i32) -> Value {
     assert_eq!(ran.code, Some(code), "{ran:?}");
@@ -55,18 +55,18 @@ impl Snapshot {
     }
 }
 
-/// A backup in which shard 1 lacks a withdrawal, whose deposit is in shard 2 between those of a bystander.
+/// A backup whose shard 1 lacks a transfer's withdrawal. Shard 2 has its deposit, between unrelated deposits.
 struct Stalled {
     site: BackupSite,
     payer: String,
     payee: String,
     bystander: String,
     transfer: String,
-    /// The position of a client's deposit to the payee, behind the transfer's.
+    /// The position of a direct deposit to the payee, made after the transfer.
     dependent: String,
     /// The position of the bystander's last deposit.
     independent: String,
-    /// Shard 1 as it should be.
+    /// The complete backup of shard 1.
     whole: Snapshot,
 }
 
@@ -117,7 +117,7 @@ fn a_stalled_shard_costs_only_what_depends_on_it_and_every_command_says_so() {
     let restored = printed(restore(&setup, &site.url, &["--json"]), 3);
     assert_eq!(reason(&restored, "not-in-backup")["shard"], 1);
     let dependents = reason(&restored, "cause-not-in-backup");
-    // Two steps of the transfer, its deposit, and the client's.
+    // Four events: two transfer steps, the transfer's deposit, and the direct deposit.
     assert_eq!(
         (&dependents["shard"], &dependents["events"]),
         (&json!(1), &json!(4))
@@ -180,7 +180,7 @@ fn a_position_that_was_left_out_is_refused_and_those_behind_it_stay_valid() {
                 .status,
             409
         );
-        // A reader passes what was left out, and can resume from every id and page on its way.
+        // Streams and exports skip the omitted events, and can resume from any point.
         let mut events = Stream::open(node.address, "/v1/events", None);
         for _ in 0..9 {
             events.event();
@@ -240,7 +240,7 @@ fn an_event_that_is_dated_ahead_costs_only_itself_and_what_follows_from_it() {
     let node = with_future_event(&site, &early).start();
     let mut http = node.client();
     fund(&mut http, &payee, 100);
-    // The withdrawal is dated ahead too, because an aggregate's times never fall.
+    // The withdrawal is future-dated too, because an aggregate's timestamps never decrease.
     client::store(&mut http, &transfer("t", &early, &payee, 5));
     assert_eq!(ended(&mut http, "t").unwrap(), "completed");
     fund(&mut http, &bystander, 20);
@@ -266,7 +266,7 @@ fn an_event_that_is_dated_ahead_costs_only_itself_and_what_follows_from_it() {
     restore(&site.plain("newest"), &site.url, &[]).ok();
 }
 
-/// Deposits 10, makes a point, and returns the new segment in the folder of the shard.
+/// Deposits 10, creates a restore point, and returns the new segment in `folder`.
 fn segment_of(http: &mut Client, folder: &std::path::Path, name: &str, id: &str) -> PathBuf {
     let before = files(folder);
     client::store(http, &client::deposit(id, 10));
@@ -393,7 +393,7 @@ fn a_shard_without_a_head_is_restored_as_far_as_it_goes_and_reported() {
     };
     fs::write(&head, "").unwrap();
     check("b", "head is damaged", 11);
-    // As a copy in the order of names leaves it when it is interrupted.
+    // Simulate an interrupted copy that went in file name order.
     fs::remove_file(head).unwrap();
     fs::remove_file(newest).unwrap();
     check("c", "head is missing", 1);
@@ -462,7 +462,7 @@ fn restore_asks_whenever_two_timelines_fit_and_ignores_empty_folders() {
     verify(&site, &[]).ok();
     restore(&site.plain("only"), &site.url, &[]).ok();
 
-    // The drill keeps backup.url, and the original writes nothing more.
+    // A trial restore keeps `backup.url`, and the original cluster writes nothing more.
     let setup = site.node("b");
     let drill = printed(
         restore(&setup, &site.url, &["--point", "drill", "--json"]),

@@ -1,4 +1,4 @@
-//! Erased aggregates in the backup: its purge, and what a restore and an export make of them.
+//! Erased aggregates in backup purges, restores and exports.
 
 use std::fs;
 use std::path::Path;
@@ -28,7 +28,7 @@ fn registration(id: &str, email: &str) -> Request {
     Request::command("customer", id, "RegisterCustomer", body).key("register")
 }
 
-/// Returns the customer's status once the address is decided.
+/// Returns the customer's status once the email claim is decided.
 fn register(http: &mut Client, id: &str, email: &str) -> String {
     client::store(http, &registration(id, email));
     wait::until("the address is decided", SOON, || {
@@ -37,7 +37,7 @@ fn register(http: &mut Client, id: &str, email: &str) -> String {
     })
 }
 
-/// Makes the points `empty`, `before` with Ada and Bob, and `after` with Ada erased.
+/// Creates the restore points `empty`, `before` (Ada and Bob exist) and `after` (Ada is erased).
 fn erase_ada(http: &mut Client) {
     point(http, "empty");
     for id in ["ada", "bob"] {
@@ -75,7 +75,7 @@ fn holds(path: &Path, text: &str) -> bool {
     !places(path, text).is_empty()
 }
 
-/// Restores, and returns what it reports of erasures.
+/// Restores, and returns the report's `erasures`.
 fn restored(setup: &NodeSetup, site: &BackupSite, more: &[&str]) -> Value {
     let ran = restore(setup, &site.url, &[more, &["--json"]].concat());
     let said: Value = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{ran:?}"));
@@ -333,7 +333,7 @@ fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired() {
     };
     erase_ada(&mut setup("a").start().client());
 
-    // Only the old timeline holds her data.
+    // Only the old timeline holds Ada's data.
     let setup = setup("b");
     restore(&setup, &url, &["--point", "empty"]).ok();
     fs::remove_dir_all(site.store.join("bank/timeline-0")).unwrap();

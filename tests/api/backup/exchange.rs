@@ -17,7 +17,7 @@ pub(super) fn import(site: &BackupSite, setup: &NodeSetup, text: &[u8]) -> Ran {
     Ran::of(setup.subcommand(&["import", file.to_str().unwrap()]))
 }
 
-/// The events of an export, by id and without what depends on the log around them.
+/// The exported events, sorted by id and without positions.
 fn events(export: &str) -> Vec<Value> {
     let read = |line| {
         let mut event: Value = serde_json::from_str(line).unwrap();
@@ -86,7 +86,7 @@ fn every_source_exports_the_same_and_an_import_gives_it_back() {
         events(&phalanx(&["export", "--url", &url]).ok()),
         events(&exported)
     );
-    // This one runs, so the imported one would have run again by now if it had effects.
+    // Once this transfer ends, any effects of the imported transfer would have run too.
     client::store(&mut http, &transfer("t-2", "a-1", "a-3", 1));
     ended(&mut http, "t-2");
     assert_eq!(
@@ -146,7 +146,7 @@ fn an_export_counts_the_erasures_that_it_drops() {
     let mut http = node.client();
     erasure::plant(&mut http);
     point(&mut http, "before");
-    // The purge also erases the account's schedule, which does not count.
+    // The purge also erases the account's schedule, which the export does not count.
     erasure::erase_and_start_purge(&mut http, &["account/ada"]);
     erasure::wait_for_only(&mut http, &["account/ada"], &[]);
     client::store(&mut http, &erasure::erase_request("customer/ada"));

@@ -1,4 +1,4 @@
-//! The forms of CloudEvents that an import takes, and what it does about their identity.
+//! The CloudEvents formats that an import accepts, and its deduplication.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -56,7 +56,7 @@ fn assert_refused(text: &str, words: &str) {
 fn a_repeated_event_is_stored_once_and_a_reused_id_is_refused() {
     let events = [opened("1", json!({})), deposit("2", 5, json!({}))];
     let (_, once) = round_trip(&lines(&events));
-    // As a broker delivers it again, and as two exports that overlap.
+    // Simulate a broker's redelivery, and two overlapping exports.
     for text in [lines(&events).repeat(2), once.repeat(2)] {
         let (said, stored) = round_trip(&text);
         assert!(said.contains("2 events were skipped"), "{said}");
@@ -67,7 +67,7 @@ fn a_repeated_event_is_stored_once_and_a_reused_id_is_refused() {
     let edited = once.replace("\"amount_cents\":5", "\"amount_cents\":6");
     assert_refused(&(once + &edited), "line 4: an earlier event has the same");
 
-    // An id counts within its source, and an event without one is never a repeat.
+    // Ids are unique per source, and an event without an id is never a duplicate.
     let unnamed = deposit("", 5, json!({"id": null}));
     let other = opened("1", json!({"source": "/account/a-2"}));
     let (said, _) = round_trip(&lines(&[

@@ -1,4 +1,4 @@
-//! A new cluster is never founded beside the backup of an earlier one, and no import continues another.
+//! No new cluster bootstraps over an earlier cluster's backup, and no import continues another import's backup.
 
 use std::fs;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{BackupSite, fund};
 
-/// Starts a node that stays unready, for a reason with these words.
+/// Starts a node that stays unready, with `words` in its reason.
 fn refusing(setup: &NodeSetup, words: &str) -> Node {
     let node = setup.spawn();
     wait::until("the node refuses", Duration::from_secs(60), || {
@@ -48,7 +48,7 @@ fn an_emptied_node_refuses_remembers_that_and_is_restored_in_place() {
     restore(&setup, &site.url, &[]).fails(1, "in use");
     node.stop();
 
-    // As on a volume that is not mounted, the store looks empty.
+    // Make the store look empty, like an unmounted volume.
     let away = site.store.with_extension("away");
     fs::rename(&site.store, &away).unwrap();
     drop(refusing(&setup, "was found to hold a history"));
@@ -94,7 +94,7 @@ fn a_new_node_waits_for_a_store_that_cannot_be_asked() {
     let setup = site.node("a");
     refusing(&setup, "manifest is damaged").stop();
     let mut node = refusing(&setup, "manifest is damaged");
-    // Neither an empty folder nor a file manager's notes are a history.
+    // Empty folders and `.DS_Store` files do not count as a backup.
     fs::create_dir_all(site.store.join("timeline-7")).unwrap();
     fs::write(site.store.join("timeline-7/.DS_Store"), "").unwrap();
     fs::remove_file(manifest).unwrap();
@@ -106,7 +106,7 @@ fn the_backup_of_an_unused_node_is_no_history_and_makes_room() {
     let site = BackupSite::new();
     for (name, shards) in [("a", 4), ("b", 4), ("c", 2)] {
         let node = site.node(name).set("CLUSTER__SHARDS", shards).start();
-        // The record of the event shapes.
+        // Wait for the startup record that stores the event shapes.
         status_when(&mut node.client(), |status| {
             let mut shards = status["shards"].as_array().into_iter().flatten();
             shards.any(|shard| shard["committed"] == 1)

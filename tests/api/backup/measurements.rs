@@ -31,7 +31,7 @@ fn the_loss_with_all_disks() {
             .start();
         let mut http = node.client();
         client::store(&mut http, &client::open("a-1"));
-        // The ends are spread over one interval.
+        // Spread the rounds' end times over one backup interval.
         let end = Instant::now() + Duration::from_millis(3000 + 2000 * round / rounds);
         let mut acknowledged = Vec::new();
         while Instant::now() < end {
@@ -55,7 +55,7 @@ fn the_loss_with_all_disks() {
     );
 }
 
-/// Imports deposits that go round the accounts.
+/// Imports deposits round-robin into the accounts.
 pub(super) fn import(setup: &NodeSetup, events: u64) {
     let mut command = setup.subcommand(&["import", "-"]);
     let mut child = command

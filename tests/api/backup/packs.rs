@@ -15,7 +15,7 @@ use harness::{client, repository, wait};
 use super::{BackupSite, files, phalanx};
 
 const SOON: Duration = Duration::from_secs(90);
-/// Enough for one pack.
+/// Enough segments to merge into one pack file.
 const DEPOSITS: i64 = 270;
 
 fn one_shard(setup: NodeSetup) -> NodeSetup {
@@ -23,7 +23,7 @@ fn one_shard(setup: NodeSetup) -> NodeSetup {
     setup.set("PROJECTIONS__ENABLED", false)
 }
 
-/// Gives a stopped node whose backup has a segment for each command, and the point `early` at a balance of 100.
+/// A stopped node whose backup has one segment per command, and the restore point `early` at balance 100.
 fn aged(site: &BackupSite) -> NodeSetup {
     let setup = one_shard(site.node("a"));
     let node = setup.start();
@@ -41,7 +41,7 @@ fn aged(site: &BackupSite) -> NodeSetup {
     setup.set("BACKUP__INTERVAL_S", 1)
 }
 
-/// Starts the node, and waits until it has written its pack and deleted those segments.
+/// Starts the node, and waits until a pack file has replaced the old segments.
 fn merging(site: &BackupSite, setup: &NodeSetup) -> (Node, PathBuf) {
     let node = setup.start();
     wait::until("the old segments are merged", SOON, || {
@@ -81,7 +81,7 @@ fn old_segments_become_a_pack_that_keeps_every_point() {
     lower_format(&site.store);
     let (node, pack) = merging(&site, &setup);
     assert!(pack.ends_with(format!("{:020}-{:020}.pack", 1, 256)));
-    // By this, a release without packs says that a newer one wrote the backup.
+    // Format 2 makes releases without pack support report the backup as too new.
     assert!(manifest().contains(r#""format":2"#));
     drop(node);
 
@@ -103,7 +103,7 @@ fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge() {
     let mut merged: Vec<_> = objects(&folder, "segment").into_iter().map(read).collect();
     merged.truncate(256);
     let (pack_bytes, pack) = read(merging(&site, &setup).1);
-    // Back to before the merge, which then happens in the midst of the restore.
+    // Undo the merge, then redo it during the restore.
     fs::remove_file(&pack).unwrap();
     for (bytes, path) in &merged {
         fs::write(path, bytes).unwrap();
@@ -179,7 +179,7 @@ fn a_truncated_or_missing_pack_fails_the_node_s_backup_verify_and_restore() {
     restore(&target, &site.url, &[]).ok();
 }
 
-/// Every later release must read what this one wrote.
+/// Released backup formats must stay readable.
 #[test]
 fn backups_of_formats_2_and_3_are_restored() {
     for format in [2, 3] {

@@ -1,4 +1,4 @@
-//! What a restore keeps, where it cuts, and what stops it.
+//! What a restore keeps, what it omits, and when it fails.
 
 use std::fs;
 use std::time::Duration;
@@ -72,11 +72,11 @@ fn a_missing_or_damaged_segment_is_named_and_leaves_no_directory() {
         point(&mut http, &format!("p{round}"));
     }
     drop(node);
-    // Without them, only the head tells that the last segment is gone.
+    // Without restore points, only the `head` file reveals a missing last segment.
     fs::remove_dir_all(site.store.join("timeline-0/points")).unwrap();
     let setup = site.plain("b");
     let mut objects = files(&site.shard(shard));
-    // The record of the shapes may have a segment of its own.
+    // The record of event shapes may add a segment.
     assert!(objects.len() >= 4, "three segments and the head");
     objects.retain(|object| !object.ends_with("head"));
     objects.push(site.store.join("timeline-0/manifest"));
@@ -98,7 +98,7 @@ fn a_missing_or_damaged_segment_is_named_and_leaves_no_directory() {
     restore(&setup, &site.url, &[]).ok();
 }
 
-/// Funds accounts until two lie in different shards; gives both, and the shard of the first.
+/// Returns two funded accounts in different shards, and the first one's shard.
 fn two_accounts(http: &mut Client) -> (&'static str, String, u32) {
     let (shard, _) = split(&fund(http, "payer", 100));
     let mut others = (0..).map(|n| format!("payee-{n}"));
@@ -121,7 +121,7 @@ fn a_deposit_is_left_out_when_its_withdrawal_is_not_in_the_backup() {
     }
     point(&mut http, "after");
     drop(node);
-    // As if the disks were lost before the payer's shard had its turn.
+    // Simulate losing the disks before the payer's shard was backed up.
     for file in files(&site.shard(shard))
         .iter()
         .filter(|f| !kept.contains(f))
@@ -155,7 +155,7 @@ fn another_shard_count_keeps_histories_keys_outcomes_and_timers() {
     let mut http = node.client();
     let ids: Vec<String> = (0..12).map(|n| format!("a-{n}")).collect();
     let old_positions: Vec<String> = ids.iter().map(|id| fund(&mut http, id, 100)).collect();
-    // The odd ones are rejected, which leaves a receipt.
+    // Odd-numbered transfers are rejected, and the rejection is stored as a receipt.
     for (n, id) in ids.iter().enumerate().skip(1) {
         let amount = if n % 2 == 0 { 1 } else { 500 };
         client::store(&mut http, &transfer(&format!("t-{n}"), id, "a-0", amount));
@@ -208,7 +208,7 @@ fn another_shard_count_keeps_histories_keys_outcomes_and_timers() {
     }
 }
 
-/// Views in time order take each log as it is.
+/// Time-ordered views rely on this, since they never reorder a shard's log.
 #[test]
 fn fewer_shards_get_their_records_in_time_order() {
     let site = BackupSite::new();
@@ -241,7 +241,7 @@ fn fewer_shards_get_their_records_in_time_order() {
     }
 }
 
-/// Every later release must read what this one wrote.
+/// Released backup formats must stay readable.
 #[test]
 fn a_backup_of_format_1_is_restored() {
     let fixture = repository().join("tests/fixtures/backup-1");
@@ -273,7 +273,7 @@ fn a_subscription_starts_paused_and_then_misses_nothing() {
         let request = Request::post(&format!("/v1/subscriptions/s/{action}"), body);
         client::expect_success(http, &request).json()
     };
-    // The first payment of each shard stays leased, so what is acknowledged lies beyond the checkpoint.
+    // Leave each shard's first payment leased, so that later acknowledgements cannot advance the checkpoint.
     let (mut held, mut acknowledged) = (Vec::new(), Vec::new());
     for _ in 1..=8 {
         let batch = post(&mut http, "pull?wait=20s&limit=1&lease=600s", String::new());

@@ -1,4 +1,4 @@
-//! A node says so when its backup cannot be restored, and completes it when it stops.
+//! A node reports an unrestorable backup, and completes its backup on shutdown.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ fn impatient(setup: NodeSetup, interval_s: u32) -> NodeSetup {
         .set("HTTP__REQUEST_TIMEOUT_MS", 3000)
 }
 
-/// Brings `a-1` to 7 in two segments or more, and returns its shard's folder.
+/// Backs up a balance of 7 for `a-1` in at least two segments. Returns the shard's folder.
 fn fill(site: &BackupSite, node: &Node) -> PathBuf {
     let mut http = node.client();
     let (shard, _) = split(&fund(&mut http, "a-1", 5));
@@ -61,7 +61,7 @@ fn assert_no_point(site: &BackupSite, node: &Node) {
     assert!(!site.store.join("timeline-0/points/refused").exists());
 }
 
-/// The node runs again, and its backup verifies and restores to this balance.
+/// Asserts that the backup runs again, verifies, and restores the `expected` balance.
 fn assert_whole(site: &BackupSite, node: &Node, expected: i64) {
     point(&mut node.client(), "whole");
     status_when(&mut node.client(), |status| status["state"] == "running");
@@ -87,7 +87,7 @@ fn a_lost_segment_refuses_the_next_point_until_it_is_put_back() {
     client::store(&mut node.client(), &client::deposit("a-1", 10).key("ten"));
     assert_no_point(&site, &node);
     wait_failing(&node, "00000000000000000001.segment");
-    // New events are copied all the same.
+    // New events are still backed up.
     status_when(&mut node.client(), |status| {
         status["state"] == "failing" && status["lag"]["events"] == 0
     });

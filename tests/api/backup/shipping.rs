@@ -1,4 +1,4 @@
-//! What a running node writes to its store, and what it says about that.
+//! A running node's backup uploads and their status.
 
 use std::fs;
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn post_point(body: &str) -> Request {
 fn points_are_named_once_and_need_a_backup() {
     let site = BackupSite::new();
     let node = site.node("a").start();
-    // A late first round would ship the commands.
+    // Wait for the first backup round, or it might upload the commands below.
     status_when(&mut node.client(), |status| {
         let shards = status["shards"].as_array();
         shards.is_some_and(|shards| shards.iter().all(|shard| shard["stored"].is_u64()))
@@ -119,7 +119,7 @@ fn a_new_cluster_adds_nothing_to_the_backup_of_an_earlier_one() {
     };
     let before = listing();
 
-    // It is founded without the URL, or it would refuse.
+    // Bootstrap without the backup URL, since the existing backup would prevent that.
     site.plain("b").start().stop();
     let second = site.node("b").set("BACKUP__INTERVAL_S", 1).start();
     let mut http = second.client();

@@ -33,7 +33,7 @@ fn failing_with(http: &mut Client, words: &str) -> String {
     status.to_string()
 }
 
-/// A backup in the site's directory, in which `a-1` has 5.
+/// A local backup in which `a-1` has a balance of 5.
 fn backed_up() -> BackupSite {
     let site = BackupSite::new();
     let node = site.node("original").start();
@@ -115,7 +115,7 @@ fn a_node_reports_each_refusal_with_the_stores_code() {
     point(&mut http, "after");
 }
 
-/// `PHALANX_OUTAGE_S=300` shows it for minutes.
+/// Set `PHALANX_OUTAGE_S=300` to test a long outage.
 #[test]
 fn a_restore_waits_for_the_end_of_an_outage_and_says_so() {
     let site = backed_up();
@@ -140,7 +140,7 @@ fn a_restore_waits_for_the_end_of_an_outage_and_says_so() {
 fn a_listing_goes_on_where_an_outage_interrupted_it() {
     let site = backed_up();
     let points = site.store.join("timeline-0/points");
-    // With these, the point is on the second page.
+    // Push the restore point `funded` onto the listing's second page.
     for number in 0..1000 {
         fs::copy(points.join("funded"), points.join(format!("a{number}"))).unwrap();
     }
@@ -148,7 +148,7 @@ fn a_listing_goes_on_where_an_outage_interrupted_it() {
     let pages = AtomicUsize::new(0);
     store.before_each(move |method, key| {
         let is_page = (method, key) == ("LIST", "timeline-0/points/");
-        // More than the retries of a single request.
+        // Fail more often than a single request retries.
         let fails = is_page && (1..=6).contains(&pages.fetch_add(1, Ordering::SeqCst));
         fails.then_some(Fault::Unavailable)
     });

@@ -1,4 +1,4 @@
-//! A restored cluster and its original never take each other's history for their own.
+//! A restored cluster and its original never confuse their histories.
 
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ fn a_lost_position_is_refused_however_far_the_log_grows_again() {
     let target = format!("/v1/events{one_shard}");
     let mut resumed = Stream::open(node.address, &target, Some(&kept_id));
     assert_eq!(resumed.event()["data"]["amount_cents"], 10);
-    // Where the other shards stand: at the ends of their gaps.
+    // Resuming also works with idle shards, whose positions are at the end of the restore's gap.
     let mut now = Stream::open(node.address, "/v1/events?after=now", None);
     client::store(&mut http, &client::deposit("a-1", 7));
     now.event();
@@ -120,7 +120,7 @@ fn a_restored_cluster_has_a_backup_of_its_own_and_can_be_restored_in_turn() {
     };
     assert_eq!(restored("newer", &["--point", "second"]), 11);
     assert_eq!(restored("older", &["--point", "first"]), 1);
-    // The original goes on beside it, as after a drill.
+    // The original cluster keeps running, as after a trial restore.
     client::store(&mut original.client(), &client::deposit("a-1", 100));
     point(&mut original.client(), "third");
     let timeline = status["timeline"].to_string();

@@ -1,4 +1,4 @@
-//! A restore, an export and an import have all of a transaction or none.
+//! Restores, exports and imports keep transactions atomic.
 
 use std::fs;
 
@@ -20,7 +20,7 @@ pub(super) fn move_money(from: &str, to: &str, amount_cents: i64) -> Request {
     Request::post("/v1/transactions/MoveMoney", body.to_string()).key(&format!("m-{amount_cents}"))
 }
 
-/// From a tenant's account `a` to its account `b`.
+/// Moves money from the tenant's account `a` to `b`.
 fn move_within(tenant: &str, amount_cents: i64) -> Request {
     move_money(&format!("{tenant}!a"), &format!("{tenant}!b"), amount_cents)
 }
@@ -29,7 +29,7 @@ fn balances(http: &mut Client, tenant: &str) -> [i64; 2] {
     ["a", "b"].map(|id| balance(http, &format!("{tenant}!{id}")))
 }
 
-/// The results of a reply, without the positions that another shard count changes.
+/// A reply's results without positions, which depend on the shard count.
 fn results(mut reply: Value) -> Value {
     for result in reply["results"].as_array_mut().unwrap() {
         result["position"].take();
@@ -61,7 +61,7 @@ fn every_target_and_shard_count_keeps_totals_and_keys() {
     point(&mut http, "end");
     drop(node);
     phalanx(&["backup", "verify", "--from", &site.url]).ok();
-    // So that release 0.2.0 says why it cannot read the backup.
+    // Format 2 lets release 0.2.0 explain why it cannot read the backup.
     let manifest = fs::read_to_string(site.store.join("timeline-0/manifest")).unwrap();
     assert!(manifest.contains(r#""format":2"#), "{manifest}");
 
@@ -174,7 +174,7 @@ fn a_transaction_is_left_out_whole_with_a_state_that_it_changed_or_read() {
     }
     point(&mut http, "after");
     drop(node);
-    // As if the disks were lost before the payer's shard had its turn.
+    // Simulate losing the disks before the payer's shard was backed up.
     for file in files(&folder).iter().filter(|file| !kept.contains(file)) {
         fs::remove_file(file).unwrap();
     }
@@ -191,7 +191,7 @@ fn a_transaction_is_left_out_whole_with_a_state_that_it_changed_or_read() {
         let mut http = node.client();
         let found = ids.map(|id| balance(&mut http, id));
         assert_eq!(found, [100, 100, 100, 100, 96, 104]);
-        // Its key went with it, so a retry is decided anew.
+        // The transaction's idempotency key was dropped too, so a retry runs again.
         client::expect_success(&mut http, &move_money("acme!a", "acme!payee", 1));
         assert_eq!(balance(&mut http, "acme!payee"), 101);
         node.stop();

@@ -28,7 +28,7 @@ fn the_run_begins_when_the_view_has_caught_up() {
     assert!(succeeds(&fixture, "projections pause accounts"));
     let mut bench = phalanx(&fixture, &format!("{READS} --timeout 60s"));
     let bench = bench.spawn().unwrap();
-    // A run that did not wait would fail by these reads.
+    // If the benchmark did not wait for the view, these reads would fail it.
     wait::until("the view is polled", Duration::from_secs(60), || {
         let metrics = fixture.node.client().get("/metrics").text();
         let is_view = |line: &&str| {

@@ -8,7 +8,7 @@ use harness::ports;
 
 use crate::cases::Fixture;
 
-/// Runs a node that is expected to refuse to start; gives everything it wrote.
+/// Runs a node that must refuse to start, and returns its output.
 ///
 /// # Panics
 /// When it ends with code 0.

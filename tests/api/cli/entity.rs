@@ -31,14 +31,14 @@ fn entity(fixture: &Fixture, words: &[&str]) -> Output {
         .expect("the binary starts")
 }
 
-/// What is printed on success.
+/// Expects success, and returns stdout.
 fn printed(fixture: &Fixture, words: &[&str]) -> String {
     let output = entity(fixture, words);
     assert!(output.status.success(), "{words:?}: {output:?}");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-/// What is said on standard error, with this exit code.
+/// Expects exit code `code`, and returns stderr.
 fn said(fixture: &Fixture, words: &[&str], code: i32) -> String {
     let output = entity(fixture, words);
     assert_eq!(output.status.code(), Some(code), "{words:?}: {output:?}");
@@ -148,7 +148,7 @@ fn json_is_what_the_node_answers() {
     ] {
         let printed = printed(&fixture, &[&words[..], &["--json"]].concat());
         let answered = fixture.send(&Request::get(&format!("{target}{path}")));
-        // Byte for byte: reading and writing again would change numbers and the order of fields.
+        // Byte for byte: re-serializing would change numbers and field order.
         assert_eq!(printed, answered.text() + "\n", "{words:?}");
     }
     let question = json!({"insert": [{"after_sequence": 1, "type": "MoneyDeposited",

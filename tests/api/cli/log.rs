@@ -1,4 +1,4 @@
-//! What a node writes to standard error: one JSON object a line where that is no terminal.
+//! A node's log: one JSON object per line, unless stderr is a terminal.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn a_panic_is_a_line_like_any_other() {
     connection.send(&client::open("p-1")).ok();
     let line = wait::poll(Duration::from_secs(60), || {
         let log = fixture.node.log();
-        // The last one may be half written.
+        // The last line may be incomplete.
         let whole = log
             .split_inclusive('\n')
             .filter(|line| line.ends_with('\n'));
@@ -50,7 +50,7 @@ fn a_panic_is_a_line_like_any_other() {
             .as_str()
             .is_some_and(|text| text.contains('\n'))
     );
-    // The connection ended; the node goes on.
+    // The node survives; only the connection ended.
     client::expect_success(&mut fixture.node.client(), &client::deposit("p-1", 5));
 }
 

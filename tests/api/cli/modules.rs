@@ -1,4 +1,4 @@
-//! `phalanx deploy`, `phalanx modules` and `phalanx dev`, in a project directory as a user has one.
+//! `phalanx deploy`, `phalanx modules` and `phalanx dev`, in a typical project directory.
 
 mod dev;
 mod libraries;
@@ -51,7 +51,7 @@ impl Project {
         Self(temp_dir())
     }
 
-    /// With esbuild, zod and the like; `None` skips the test.
+    /// A project with esbuild, zod and other packages; `None` skips the test.
     fn with_packages(test: &str) -> Option<Self> {
         let (project, packages) = (Self::new(), tools::node_modules(test)?);
         std::os::unix::fs::symlink(packages, project.path("node_modules")).unwrap();

@@ -15,7 +15,7 @@ fn new(directory: &Path, arguments: &[&str]) -> Output {
     command.env("ROCKSDB_COMPILE", "1").output().unwrap()
 }
 
-/// The files below `root` with their texts, except what building and running a project leaves.
+/// The files below `root` and their contents, without build output and runtime data.
 fn files(root: &Path) -> BTreeMap<PathBuf, String> {
     let mut files = BTreeMap::new();
     let mut pending = vec![root.to_owned()];
@@ -136,7 +136,7 @@ fn a_typescript_project_depends_on_a_copy_of_the_sdk_beside_the_program() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let program = directory.path().join("bin/phalanx");
     fs::create_dir(directory.path().join("bin")).unwrap();
-    // A child process copies it: a file that this one has open for writing cannot be started.
+    // Copy in a child process: a file that this process has open for writing cannot be executed.
     let mut copy = Command::new("cp");
     copy.arg(harness::node::binary()).arg(&program);
     assert!(copy.status().unwrap().success());

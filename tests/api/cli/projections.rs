@@ -1,4 +1,4 @@
-//! `phalanx projections` against a real node: what it prints, what it says to do next, and how it ends.
+//! `phalanx projections` against a real node: output, hints and exit codes.
 
 use std::ops::Range;
 use std::process::{Command, Output};
@@ -57,7 +57,7 @@ fn projections_are_listed_paused_and_rebuilt_from_the_command_line() {
     let (code, said, progress) = phalanx(&url, &["rebuild", "accounts", "--wait"]);
     assert_eq!(code, 0, "{progress}");
     assert!(said.starts_with("accounts is rebuilt, after "), "{said}");
-    // Without a terminal there are lines, if it took any time at all.
+    // Without a terminal, any progress is printed as plain lines.
     assert!(
         !progress.contains('\r') && !progress.contains('#'),
         "{progress}"
@@ -66,7 +66,7 @@ fn projections_are_listed_paused_and_rebuilt_from_the_command_line() {
     let status: Value = serde_json::from_str(&status).expect("JSON");
     assert_eq!(status["name"], "accounts");
 
-    // One that cannot get on: the second is refused and says how to go on.
+    // While a rebuild is paused, a second one is refused with a hint.
     phalanx(&url, &["pause", "prescriptions"]);
     client::expect_success(
         http,
@@ -150,7 +150,7 @@ fn wait_for_view(fixture: &Fixture, position: &str) {
     client::expect_success(&mut fixture.node.client(), &Request::get(&target));
 }
 
-/// Opens accounts with these deposits, and returns the dead letters once they and all earlier accounts have one.
+/// Opens accounts and deposits `amounts`. Returns the dead letters once every account so far has one.
 fn park(fixture: &Fixture, accounts: Range<usize>, amounts: &[i64]) -> Vec<Value> {
     let (http, total) = (&mut fixture.node.client(), accounts.end);
     for id in accounts.map(|n| format!("p-{n}")) {

@@ -1,6 +1,6 @@
 //! The command line as a user sees it: the real program, its output and its exit codes.
 //!
-//! Refuses to look inside; the rules themselves are tested where they are written.
+//! These are black-box tests; the validation rules have their own unit tests.
 
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use harness::authority::{Authority, Wish};
 use harness::{build, repository};
 use serde_json::Value;
 
-/// The program with no variable of this process.
+/// The binary, with an empty environment.
 fn phalanx(arguments: &[&str]) -> Command {
     let mut command = Command::new(harness::node::binary());
     command.env_clear().args(arguments).stdin(Stdio::null());
@@ -29,7 +29,7 @@ fn stderr(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
-/// A settings file in a directory that vanishes with it.
+/// A settings file in a temporary directory.
 struct File {
     directory: tempfile::TempDir,
 }
@@ -71,7 +71,7 @@ fn the_applications_keys_are_listed_without_their_values() {
     }
 }
 
-/// The exit code 2, nothing on standard output, and every one of the texts on standard error.
+/// Asserts exit code 2, empty stdout, and all `texts` on stderr.
 #[track_caller]
 fn assert_refused(output: &Output, texts: &[&str]) {
     let complaint = stderr(output);
@@ -528,7 +528,7 @@ fn a_node_without_the_crash_points_that_are_set_does_not_start() {
         .output()
         .unwrap();
     if build::has_failpoints() {
-        // It comes to its settings.
+        // The node accepts `FAILPOINTS`, and then fails on its settings.
         assert_refused(&output, &["node.id"]);
     } else {
         assert_refused(&output, &["FAILPOINTS", "--features phalanx/failpoints"]);
@@ -622,7 +622,7 @@ fn a_variable_that_is_almost_an_override_gets_a_warning() {
         "PHALANX_LOG",
         "PHALANX_SEED",
         "PHALANX_URL",
-        // Passed on under the right name.
+        // No warning, since the correctly named variable is set too.
         "PHALANX_DATA_DIR",
         DATA_DIR,
     ];

@@ -6,7 +6,7 @@ use harness::node::binary;
 
 use crate::cases::Fixture;
 
-/// Refused before anything is sent, with a message that repeats it.
+/// An invalid URL. The error quotes it, and nothing is sent.
 const NO_ADDRESS: &str = "ftp://127.0.0.1";
 
 /// The exit code, and standard output followed by standard error.
@@ -70,7 +70,7 @@ fn an_empty_variable_leaves_the_default() {
 fn the_load_generator_needs_one_explicit_target() {
     let (_, help) = run("bench --help", "");
     assert!(help.contains("--url"), "{help}");
-    // Without clients, a run that got past its arguments would send nothing.
+    // `--clients 0` sends nothing, even if the arguments are wrongly accepted.
     let (code, text) = run("bench --clients 0", "");
     assert!(code == 2 && text.contains("required"), "{text}");
     let (code, text) = run(&format!("bench {NO_ADDRESS} --url {NO_ADDRESS}"), "");

@@ -1,4 +1,4 @@
-//! Chapter "Commands": what a success says, what is stored and what is not.
+//! Successful commands: their replies, and what is stored.
 
 use harness::client;
 use harness::http::{Request, Response};
@@ -151,7 +151,7 @@ fn a_dry_run_does_not_use_up_its_idempotency_key() {
         .send(&Request::command("account", "c-1", "Deposit", r#"{"amount_cents":5}"#).key("k"));
     assert_eq!(real.status, 200, "{}", real.text());
     assert_eq!(real.header("Idempotent-Replay"), None);
-    // From now on it answers what the command would be answered.
+    // Once the key is used, a dry run replays the stored reply too.
     let dry = fixture.send(&Request::post(target, r#"{"amount_cents":5}"#).key("k"));
     assert_eq!(dry.header("Idempotent-Replay"), Some("true"));
     assert_eq!(dry.json(), real.json());

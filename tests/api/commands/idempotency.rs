@@ -176,8 +176,8 @@ fn concurrent_requests_with_one_key_store_one_event_and_get_one_reply() {
     assert_eq!(events_of(&fixture), 11);
 }
 
-/// Events tell them, and the next ones could be guessed: whoever used one beforehand would keep somebody
-/// else's command from being stored.
+/// Generated keys are visible in events and predictable. Sending one in advance would block
+/// another caller's command.
 #[test]
 fn keys_that_a_node_makes_up_cannot_be_sent() {
     let fixture = opened();
@@ -251,7 +251,7 @@ fn an_idle_node_removes_expired_keys_from_its_files() {
         client::expect_success(&mut http, &deposit(1, &format!("k{number}")));
     }
     drop(http);
-    // That moves the index from memory into a file.
+    // The restart flushes the key index to disk.
     fixture.stop_and_restart();
     wait::until("the keys are swept", Duration::from_secs(120), || {
         (fixture.node.metric("phalanx_expired_keys_swept_total")? > 0.0).then_some(())

@@ -1,4 +1,4 @@
-//! Chapter "Who and when": what a proxy says of the caller, and what a client says of the time.
+//! The caller named by a proxy, and the occurrence time given by a client.
 
 use harness::client;
 use harness::http::{Request, Response};
@@ -60,7 +60,7 @@ fn who_and_when_it_happened_are_stored_and_shown_also_after_a_restart() {
         assert!(all.contains(&events[1]), "{all:?}");
     };
     check(&fixture);
-    // It happened long ago, and was decided now: that is what `as_of` goes by.
+    // `as_of` uses the time of the decision, not the earlier occurrence time.
     let past = Request::get("/v1/aggregates/account/o-1?as_of=2026-02-04T00:00:00Z");
     assert_eq!(fixture.send(&past).code(), "aggregate-not-found");
     for restart in [false, true] {
@@ -68,7 +68,7 @@ fn who_and_when_it_happened_are_stored_and_shown_also_after_a_restart() {
             fixture.kill_and_restart();
             check(&fixture);
         }
-        // The same key with another caller and another time is the same command.
+        // A retry is still a replay if its caller and time differ.
         let again = paid("o-1")
             .without(HEADER)
             .header(HEADER, "bob")
@@ -161,7 +161,7 @@ fn values_that_cannot_be_are_refused_by_name() {
         deposit().header(WHEN, time).header(WHEN, time),
         WHEN,
     );
-    // The account does not exist: none of this came that far.
+    // Only a request with valid headers reaches the (unopened) account.
     let good = deposit().header(HEADER, "").header(WHEN, time);
     assert_eq!(fixture.send(&good).json()["rejection"], "account-not-open");
 }
@@ -216,7 +216,7 @@ fn where_callers_must_be_named_nothing_of_aggregates_is_done_or_shown_without() 
     ] {
         is_refused(&fixture.send(&Request::get(&stream)));
     }
-    // What describes or operates the node is no secret of an aggregate.
+    // Description and operations routes stay open: they expose no aggregate data.
     for path in [
         "/v1/types",
         "/v1/cluster",

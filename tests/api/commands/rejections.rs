@@ -1,11 +1,11 @@
-//! Chapter "The sample aggregates": each rejection that the contract names, as a client sees it.
+//! The sample aggregates' rejections, as a client sees them.
 
 use harness::http::{Client, Request};
 use serde_json::{Value, json};
 
 use crate::cases::{Fixture, assert_problem};
 
-/// A step of a scenario: a command, and the rejection it must meet, empty for success.
+/// A command, its body, and the expected rejection (empty for success).
 type Step = (&'static str, Value, &'static str);
 
 fn play(http: &mut Client, kind: &str, id: &str, steps: &[Step]) {

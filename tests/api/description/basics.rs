@@ -1,4 +1,4 @@
-//! Chapter "Description, health, operation": what a node says about itself.
+//! The routes for description, health and operations.
 
 use harness::http::Request;
 use harness::{build, client};

@@ -1,11 +1,11 @@
-//! Clients were generated from the OpenAPI document of each release, so the present one must contain it.
+//! The OpenAPI document must stay compatible with clients generated from earlier releases.
 
 use harness::http::Request;
 use serde_json::{Value, json};
 
 use crate::cases::Fixture;
 
-/// `/openapi.json` of the sample node, without its text.
+/// Each release's `/openapi.json` for the sample node, without descriptions.
 const RELEASES: [&str; 3] = [
     include_str!("../../fixtures/openapi-0.2.0.json"),
     include_str!("../../fixtures/openapi-0.3.0.json"),

@@ -1,8 +1,7 @@
-//! Chapter "Description": what a running node answers is what its OpenAPI document says.
+//! A running node's responses match its OpenAPI document.
 //!
-//! A schema is held against an answer in both directions: what it demands is there and of its type,
-//! and what is there is named by it. Only the words of JSON Schema that the document uses for these
-//! routes are known; another one fails the test.
+//! Required fields must be present with the right type, and every field must be declared.
+//! Only the JSON Schema keywords that these routes use are supported; any other fails the test.
 
 use harness::client;
 use harness::http::Request;
@@ -11,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::cases::Fixture;
 
-/// Words that say nothing about an instance.
+/// JSON Schema keywords that this check ignores.
 const SILENT: [&str; 4] = ["description", "format", "default", "minimum"];
 
-/// What is wrong with a value, by place.
+/// Collects schema violations, with their paths, in `found`.
 fn wrong(document: &Value, schema: &Value, value: &Value, at: &str, found: &mut Vec<String>) {
     if let Some(reference) = schema["$ref"].as_str() {
         let target = document.pointer(&reference[1..]).expect("it resolves");
@@ -96,7 +95,7 @@ fn answers_about_the_cluster_and_its_projections_are_as_described() {
     let fixture = Fixture::new();
     let http = &mut fixture.node.client();
     let document = http.get("/openapi.json").json();
-    // The totals cannot hold both, so one of them is set aside.
+    // The total overflows, so one deposit becomes a dead letter.
     for (id, amount) in [("s-1", i64::MAX), ("s-2", 7)] {
         client::expect_success(http, &client::open(id));
         client::expect_success(http, &client::deposit(id, amount));

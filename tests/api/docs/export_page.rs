@@ -10,7 +10,7 @@ use crate::cases::Fixture;
 
 const PAGE: &str = include_str!("../../../docs/export.md");
 
-/// Runs behind the recipe. 2^53 + 1 would not survive a float.
+/// Runs after the recipe. 2^53 + 1 detects a conversion to float.
 const CHECKS: &str = r#"
 import datetime, json
 exported = [json.loads(line) for line in open("events.ndjson", encoding="utf-8")]
@@ -57,7 +57,7 @@ fn the_recipe_writes_every_event_to_parquet() {
     )
     .unwrap();
     let mut python = Command::new(bin.join("python"));
-    // The machine's zone must not move the times.
+    // The local time zone must not affect the timestamps.
     python.env("TZ", "Asia/Tokyo").current_dir(directory.path());
     tools::run(python.arg("recipe.py"));
 }

@@ -36,7 +36,7 @@ fn the_commands_of_the_page_give_what_it_shows() {
     for (language, text) in blocks() {
         match language {
             "sh" => {
-                // Variables of earlier blocks live on, their output does not.
+                // Keep earlier blocks' variables, but not their output.
                 let script = text
                     .replace("127.0.0.1:8080", &address)
                     .replace(

@@ -1,4 +1,4 @@
-//! The guides for modules: their files, edits and commands, in order against a node, give what the pages show.
+//! Follows the module guides step by step against a node, and checks the output that they show.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::cases::Fixture;
 use crate::docs::history_page::has_curl_with_json;
 use crate::tooling::npm::{has_sdk_tools, script};
 
-/// Each goes on in the project of those before it.
+/// These pages build on each other in one project.
 const PAGES: [&str; 7] = [
     include_str!("../../../docs/modules.md"),
     include_str!("../../../docs/projections.md"),
@@ -26,7 +26,7 @@ const PAGES: [&str; 7] = [
 const README: &str = include_str!("../../../README.md");
 const TEST: &str = "the page about modules";
 
-/// A terminal, whose directory and variables outlast a block.
+/// A shell whose directory and variables persist between code blocks.
 struct Terminal {
     home: PathBuf,
     directory: PathBuf,
@@ -53,7 +53,7 @@ impl Terminal {
             self.variables,
             lines.join("\n")
         );
-        // For the scripts of npm.
+        // npm scripts need `phalanx` on the `PATH`.
         let path = build::search_path();
         let output = Command::new("bash")
             .args(["-euo", "pipefail", "-c", &script])
@@ -99,7 +99,7 @@ pub(super) fn patch(path: &Path, diff: &str) {
     fs::write(path, text).expect("the file can be written");
 }
 
-/// Whether each shown line is in a printed one, in this order. `...` stands for any text.
+/// Whether the lines of `shown` occur in `printed`, in order. `...` matches any text.
 pub(super) fn shows(printed: &str, shown: &str) -> bool {
     let mut lines = printed.lines();
     shown.lines().all(|wanted| {

@@ -1,4 +1,4 @@
-//! `docs/reference`: its pages are what the code gives.
+//! The generated pages in `docs/reference` are up to date.
 
 use std::process::Command;
 

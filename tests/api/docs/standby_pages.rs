@@ -12,7 +12,7 @@ use crate::docs::tutorial_typescript::Shell;
 
 const WITHIN: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// The starts of the blocks that a reader repeats until the standby has caught up.
+/// Prefixes of the commands to repeat until the standby has caught up.
 const REPEATED: [&str; 2] = ["phalanx standby status", "curl $STANDBY/v1/views/"];
 
 /// `outputs` is the number of outputs that the page shows.

@@ -11,7 +11,7 @@ use crate::docs::history_page::has_curl_with_json;
 
 const PAGE: &str = include_str!("../../../docs/tour.md");
 
-/// A view shows a write after this long at the latest, also on a busy machine.
+/// The longest wait for a view to show a write.
 const LAG: Duration = Duration::from_secs(60);
 
 /// What each command prints, in the order of the tour.
@@ -41,7 +41,7 @@ fn block<'a>(text: &'a str, language: &str) -> &'a str {
     rest.split("\n```").next().expect("its end")
 }
 
-/// Each command as a script for the node at this address, with a text that it must print.
+/// Each command as a script against `address`, with its expected output.
 pub(crate) fn steps(address: &str) -> Vec<(String, &'static str)> {
     let script = block(PAGE, "sh").replace("127.0.0.1:8080", address);
     let (base, commands) = script.split_once('\n').expect("a variable comes first");
@@ -55,7 +55,7 @@ pub(crate) fn steps(address: &str) -> Vec<(String, &'static str)> {
     scripts.into_iter().zip(SHOWN).collect()
 }
 
-/// What a command prints. A stream ends when its time is up.
+/// Returns a command's output. Streams end by timeout.
 fn run(script: &str) -> String {
     let output = Command::new("bash")
         .args(["-euo", "pipefail", "-c", script])
@@ -75,12 +75,12 @@ fn the_tour_does_what_it_says() {
         skipped("the tour", "no curl of 7.82 or newer");
         return;
     }
-    // As many shards as `config/node.toml` says: positions are as the page shows them.
+    // Use the shard count of `config/node.toml`, so that positions match the page.
     let fixture = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 8));
     let address = fixture.setup.address.to_string();
     let mut deposited = Value::Null;
     for (script, expected) in steps(&address) {
-        // A view is a moment behind, and a stream is read for so long only.
+        // Retry views, which lag, and streams, which may time out too early.
         let may_lag = script.contains("/v1/views/") || script.contains("--max-time");
         let mut shown = String::new();
         wait::poll(LAG, || {

@@ -11,7 +11,7 @@ use crate::transactions::{condition, list};
 
 const PAGE: &str = include_str!("../../../docs/transactions.md");
 
-/// The page leaves out some members of an answer.
+/// Whether `found` matches `shown`, which may omit fields.
 fn shows(found: &Value, shown: &Value) -> bool {
     match (found, shown) {
         (_, Value::Object(members)) => members.iter().all(|(name, v)| shows(&found[name], v)),
@@ -39,7 +39,7 @@ fn the_commands_of_the_page_give_what_it_shows() {
         assert!(output.status.success(), "{script}\n{output:?}");
         String::from_utf8(output.stdout).expect("UTF-8")
     };
-    // It stores nothing, and is retried until the node writes the format of transactions.
+    // Retry a no-op transaction until the node's storage format supports transactions.
     let probe = list("", &[condition("p!a", 0)]);
     client::expect_success(&mut fixture.node.client(), &probe);
     let (mut printed, mut compared) = (String::new(), 0);

@@ -1,6 +1,6 @@
 //! `docs/tutorial.md`, and the Dockerfile of a new project. The checks are in `tests/deploy/tutorial.py`.
 //!
-//! Only the last test compiles. In the fast tier, `tests/library/tutorial.rs` compiles the finished code.
+//! Only the last test runs the compiler. In the fast tier, `tests/library/tutorial.rs` compiles the final code.
 
 use std::process::Command;
 
@@ -47,7 +47,7 @@ fn every_step_does_what_the_page_shows() {
         return skipped(test, "no curl of 7.82 or newer");
     }
     let (http, cluster, hook) = (free_address(), free_address(), free_address());
-    // Kept, so that a later run compiles no dependency again.
+    // A persistent target directory, so that later runs reuse compiled dependencies.
     let target = concat!(env!("CARGO_TARGET_TMPDIR"), "/tutorial");
     check(test, &["follow", binary(), &http, &cluster, &hook, target]);
 }

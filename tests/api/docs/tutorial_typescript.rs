@@ -129,7 +129,7 @@ fn the_tutorial_leads_to_three_nodes_without_findings() {
                 let shown = blocks.next_if(|(language, _)| *language == "text");
                 let shown = shown.map_or("", |(_, text)| text);
                 let (mut has_succeeded, mut printed) = shell.run(block);
-                // These two depend on background work.
+                // View queries and `phalanx doctor` depend on background work, so poll.
                 if shown.starts_with(r#"{"rows""#) || block == "phalanx doctor" {
                     wait::poll(WITHIN, || {
                         (has_succeeded, printed) = shell.run(block);

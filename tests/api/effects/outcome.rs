@@ -14,7 +14,7 @@ fn transfer(id: &str, query: &str, to: &str, amount_cents: i64) -> Request {
     command("transfer", id, &format!("StartTransfer?{query}"), &body)
 }
 
-/// The outcome of a reply that is settled.
+/// Sends `request`, asserts `settled`, and returns the `outcome`.
 fn outcome(fixture: &Fixture, request: &Request) -> Value {
     let mut reply = fixture.send(request).json();
     assert_eq!(reply["settled"], true, "{reply}");
@@ -154,7 +154,7 @@ fn the_steps_of_a_settled_saga_are_read_without_a_barrier() {
     for _ in 0..20 {
         assert_eq!(outcome(&fixture, &request), first);
     }
-    // A barrier for each step would make 100.
+    // One read barrier per saga step would add 100.
     let passed = gated().unwrap() - before;
     assert!(passed < 20.0, "{passed} answers passed the read gate");
 }
@@ -171,7 +171,7 @@ fn a_request_that_waits_through_a_pause_is_answered_when_its_saga_is_settled() {
     });
     post(&fixture, "/v1/effects/resume");
     let reply = waiting.join().unwrap().json();
-    // Without a wake-up, the end of the wait would find the saga settled too.
+    // A missed wake-up would also report `settled`, but only after the full wait.
     assert!(began.elapsed() < Duration::from_secs(9), "{reply}");
     assert_eq!(reply["settled"], true, "{reply}");
     assert_eq!(get(&fixture, "/v1/effects")["effects"], json!([]));

@@ -88,7 +88,7 @@ fn a_rejection_that_races_a_retry_leaves_one_outcome() {
         let requests =
             actions.map(|action| Request::post(&format!("/v1/effects/{id}/{action}"), ""));
         let answers = in_parallel(&fixture, requests);
-        // The refund is too deep if the retry has carried the rejection to the transfer.
+        // If the retry delivered the rejection, the refund exceeds `max_depth` and is parked too.
         let refund = Request::post(&format!("/v1/effects/transfer:{n}:3:0/retry"), "");
         while fixture.send(&transfer(&n.to_string())).json()["settled"] != true {
             assert_eq!(fixture.send(&refund).status, 200);

@@ -1,4 +1,4 @@
-//! The search of sagas, the steps of one, and the activity of a cluster.
+//! Saga search, a saga's steps, and cluster activity.
 
 use harness::cluster::Cluster;
 use harness::http::Request;
@@ -19,7 +19,7 @@ fn settle(fixture: &Fixture, id: &str, to: &str) {
     assert_eq!(reply["settled"], true, "{reply}");
 }
 
-/// These members of each item.
+/// Selects the fields `names` from each item.
 fn columns(items: &Value, names: &[&str]) -> Value {
     let row = |item: &Value| names.iter().map(|it| item[*it].clone()).collect::<Value>();
     items.as_array().unwrap().iter().map(row).collect()

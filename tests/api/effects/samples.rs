@@ -41,7 +41,7 @@ fn a_transfer_completes_fails_or_is_refunded() {
         assert!(row.to_string().contains(status), "{row}");
     }
     assert_eq!([balance(&fixture, "a"), balance(&fixture, "b")], [70, 30]);
-    // A rejection is stored beside the account, not in it.
+    // Storing the rejection does not create the account.
     let missing = fixture.send(&client::fresh("c"));
     assert_problem(&missing, 404, "aggregate-not-found");
 }

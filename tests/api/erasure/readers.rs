@@ -38,7 +38,7 @@ fn lists_searches_exports_and_views_omit_it() {
     }
     let position = client::store(&mut http, &erase("account/gone-1", ""));
     let check = |http: &mut Client| {
-        // The view follows the same feed, so that has reached the position afterwards.
+        // Waiting for the view also ensures that the event feed has reached the erasure.
         let row = Request::get(&format!(
             "/v1/views/accounts/gone-1?after={position}&wait=5s"
         ));

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::cases::{self, Fixture, assert_problem, case};
 
-/// Whatever addresses the account, which has had three events.
+/// Asserts that every route treats the account as erased. It must have had three events.
 fn assert_gone(http: &mut Client, id: &str) {
     let get = |rest: &str| read(&format!("account/{id}{rest}"));
     let post =

@@ -1,4 +1,4 @@
-//! Retries of what was stored before an erasure.
+//! Retries of requests that were stored before an erasure.
 
 use harness::client;
 use harness::http::{Client, Request};

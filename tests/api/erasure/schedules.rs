@@ -110,7 +110,7 @@ fn so_are_the_schedules_that_a_boundary_separates_from_their_aggregate() {
             .set("CLUSTER__BOUNDARIES__BANK", "account")
     });
     hides_and_purges_schedules(&fixture);
-    // It has nothing but a schedule without a key.
+    // `b` has no events, only a schedule without an idempotency key.
     client::store(&mut fixture.node.client(), &erase("account/b", ""));
 }
 

@@ -40,7 +40,7 @@ fn the_progress_names_the_views_that_must_be_rebuilt() {
     let fixture = Fixture::new();
     let mut http = fixture.node.client();
     let mut round = 0;
-    // A poll may miss a whole purge, so each one starts another.
+    // A purge may finish between polls, so each poll starts a new one.
     let views = wait::until("the progress names views", SOON, || {
         round += 1;
         erased_account(&mut http, &format!("a-{round}"));

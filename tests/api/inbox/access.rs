@@ -73,7 +73,7 @@ fn a_token_with_the_permission_or_a_signature_admits_an_event() {
     client::store(&mut node.client(), &by("root", client::open("a")));
     let [first, second, third] = [1, 2, 3].map(|n| payment(&n.to_string(), "a", n));
     assert_problem(&node.send(&structured(&first)), 401, "unauthenticated");
-    // Without secrets, a signature counts for nothing.
+    // An inbox without secrets ignores signatures.
     assert_problem(&node.send(&signed(&first, SECRET)), 401, "unauthenticated");
     let refused = node.send(&by("shop", structured(&first)));
     assert_problem(&refused, 403, "forbidden");
@@ -191,7 +191,7 @@ fn a_signature_is_checked_first_and_holds_for_one_event() {
         ["accepted"]
     );
 
-    // The signature covers no header, so changed headers must not make a new event of it.
+    // Headers are unsigned, so changing them must not turn a duplicate into a new event.
     let second = payment("2", "a", 2);
     let request = sign(binary(&second), &second["data"], &[SECRET], 0);
     assert_eq!(outcomes(&http.send(&request)), ["accepted"]);

@@ -20,7 +20,7 @@ fn two_clusters_apply_each_payment_once_under_kills() {
     });
     let (inbox, sink) = (section(0, directory.path()), section(1, directory.path()));
     receiver.set_up(|setup| load::patient(setup.production_timers().with_config(&inbox)));
-    // Each node sends to another receiver, in place of a load balancer.
+    // Each node sends to a different receiver node, simulating a load balancer.
     for (setup, address) in sender.setups.iter_mut().zip(receiver.addresses()) {
         let sink = sink.replace("https://ledger.example.com", &format!("http://{address}"));
         *setup = load::patient(setup.clone().production_timers().with_config(&sink));
@@ -67,7 +67,7 @@ fn two_clusters_apply_each_payment_once_under_kills() {
     };
     assert_applied_once(&mut here);
 
-    // Whatever the kills have repeated, a seek repeats everything.
+    // The kills may have caused few redeliveries, so force them all with a seek.
     let repeats = || -> usize {
         let of = |node| counted(&mut receiver.node(node).client(), "commands", "repeated");
         (1..=3).map(of).sum()
@@ -90,7 +90,7 @@ fn without_a_quorum_an_event_is_not_acknowledged_and_its_repeat_applies_it_once(
     let accounts = cluster.open_accounts(4);
     let payments = accounts.iter().map(|(id, _)| payment(id, id, 5));
     let batch = structured(&payments.collect());
-    // An inbox needs the newer data format. Without node 3, the others could not move to it.
+    // Inboxes need the storage format upgrade, which requires all three nodes.
     (1..=3).for_each(|node| cluster.wait_log(node, "at format 5"));
     cluster.kill(2);
     cluster.kill(3);

@@ -66,7 +66,7 @@ fn an_event_is_the_same_in_every_form_and_spelling() {
         stored["position"],
         first.json()["results"][0]["commands"][0]["position"]
     );
-    // Stored keys must keep their form: SHA-256 of the source's length, the source and the id.
+    // The stored idempotency key must stay stable: SHA-256 of the source's length, the source and the id.
     assert_eq!(
         stored["causationid"],
         "inbox payments e4341e638ad40dbf11d1684ccd295e4c 0"

@@ -1,4 +1,4 @@
-//! A repeat applies nothing, whatever has happened in between.
+//! A redelivered event is never applied twice.
 
 use std::fs;
 

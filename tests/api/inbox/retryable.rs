@@ -1,4 +1,4 @@
-//! A payment that arrives before its account is opened is applied by a repeat.
+//! A payment that arrives before its account is opened is applied on redelivery.
 
 use harness::cluster::Cluster;
 use harness::http::{Request, Response};
@@ -31,7 +31,7 @@ fn assert_early_payments_wait(cluster: &Cluster, account: &str) {
     assert_eq!(decided(cluster, 1, &early).status, 200);
     assert_eq!(amounts(&mut cluster.anywhere(), account), [5, 7]);
 
-    // Stored outcomes hold, although the account would give the retryable rejection again.
+    // Redeliveries get the stored outcomes, although the closed account would now reject them as retryable.
     for (command, body) in [
         ("Withdraw", r#"{"amount_cents": 12}"#),
         ("CloseAccount", "{}"),
@@ -80,7 +80,7 @@ fn an_early_payment_is_applied_by_its_repeat_during_and_after_an_upgrade() {
     (1..=3).for_each(|node| cluster.wait_log(node, "at format 5"));
     assert_early_payments_wait(&cluster, "after");
 
-    // A 503 would deny the deposit into the other account.
+    // Expect 504: a 503 would claim that nothing was applied, but one deposit is.
     cluster.store_at(1, &client::open("open"));
     let mixed = structured(&json!([payment("1", "late", 1), payment("2", "open", 2)]));
     wait::until("the open account is paid", SOON, || {

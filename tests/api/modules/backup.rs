@@ -87,7 +87,7 @@ fn a_restore_has_the_code_of_its_events_at_any_time_and_number_of_shards() {
     original.stop();
     phalanx(&["backup", "verify", "--from", &url]).ok();
 
-    // The arguments, the shards, the active versions, the stored ones of the tally, and each total.
+    // Restore arguments, shard count, active versions, number of stored `tally` versions, expected total.
     let targets: [(&[&str], u32, Value, u64, i64); 5] = [
         (&[], 2, json!({"script": 1, "tally": 2}), 3, 3),
         (
@@ -120,7 +120,7 @@ fn a_restore_has_the_code_of_its_events_at_any_time_and_number_of_shards() {
         assert_eq!(versions.collect::<Value>(), active, "{arguments:?}");
         if total > 0 {
             resume_effects(&mut node.client());
-            // The keys are known.
+            // The idempotency keys were restored, so this adds nothing.
             add_to_all(&node, 1);
             assert_totals(&node, total);
             assert_eq!(node.get("/v1/effects")["totals"]["timers"], 1);
@@ -201,7 +201,7 @@ fn the_offline_tools_use_the_stored_code_or_a_candidate() {
     for (file, words) in refused {
         verify(&["--module", &file]).fails(1, words);
     }
-    // A candidate is not stored.
+    // `verify --module` has not stored the module.
     verify(&[]).ok();
 
     let file = directory.path().join("events.ndjson");
@@ -231,7 +231,7 @@ fn the_offline_tools_use_the_stored_code_or_a_candidate() {
 
 #[test]
 fn an_export_imports_unchanged_under_a_stricter_schema_and_foreign_events_do_not() {
-    // A Standard Schema that refuses 1, and changes what it accepts.
+    // A Standard Schema that refuses amounts below 2, and rewrites the rest to 9.
     const STANDARD: &str = "const json = t.events.Added.schema;
         t.events.Added.schema = {'~standard': {version: 1, jsonSchema: {input: () => json, output: () => json},
             validate: ({amount}) => amount < 2 ? {issues: [{message: 'small', path: ['amount']}]} : {value: {amount: 9}}}};";

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Modules as _, fixture, item, patched, post, text};
 use crate::cases::Fixture;
 
-/// Runs a test with the setting `projections.store` for SQLite, and for a new database in PostgreSQL.
+/// Runs `test` with two values of `projections.store`: SQLite, and a new PostgreSQL database.
 pub(super) fn on_both_stores(test: impl Fn(&str)) {
     test("sqlite");
     match Postgres::shared() {
@@ -22,7 +22,7 @@ pub(super) fn in_store(setup: NodeSetup, store: &str) -> NodeSetup {
     setup.set("PROJECTIONS__STORE", store)
 }
 
-/// A node that serves `bills.js` after these statements.
+/// A node that serves `bills.js`, patched by `statements`.
 pub(super) fn billing(store: &str, statements: &str) -> Fixture {
     let site = Fixture::with(|setup| in_store(setup, store));
     site.deploy("bills", &bills(statements));

@@ -24,7 +24,7 @@ fn block(language: &str) -> &'static str {
         .unwrap()
 }
 
-/// The page's module after statements about its `charge` and its `cart`.
+/// The page's module, patched by `statements`, which can use `charge` and `cart`.
 fn module(statements: &str) -> String {
     patched(
         block("js"),
@@ -65,7 +65,7 @@ impl Shop {
         }
     }
 
-    /// The provider gives these answers in turn, and then the last one.
+    /// Checks out a cart. The provider returns `answers` in order, repeating the last.
     fn check_out(&self, id: &str, answers: &[&'static str]) {
         let mut answers = answers.to_vec();
         self.provider.answer(move |_| {
@@ -265,7 +265,7 @@ fn a_response_that_throws_parks_the_call_until_a_deployment_mends_it() {
         .arg(&shop.setup.data_dir);
     Ran::of(verify).ok();
     shop.node = shop.setup.start();
-    // The receipt is no object, so the stored output waits for the third version.
+    // `strict` requires the receipt to be an object, so the reply is parked until the next deployment.
     shop.node.deploy("shop", &module(strict));
     shop.wait_parked("a", "cannot take the reply");
     shop.node.deploy("shop", &module(""));

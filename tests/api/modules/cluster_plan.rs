@@ -70,7 +70,7 @@ fn pending_effects_count_and_so_does_the_owner_of_a_timer() {
     site.ok(&Request::new("POST", "/v1/effects/pause"));
     let pay = |to: &str| json!({"transaction": "MoveMoney", "body": {"from": "p!a", "to": to, "amount_cents": 1}});
     let send = |effect: Value| site.run("script/s", "Run", json!({"effects": [effect]}));
-    // More than a leader reads in one step.
+    // More effects than a leader scans in one step.
     for _ in 0..20 {
         send(pay("p!b"));
     }
@@ -103,7 +103,7 @@ fn every_shard_is_read_to_its_end_and_present_boundaries_keep_their_names() {
         )
     });
     site.ok(&transaction(&deposits));
-    // More than a leader reads in one step.
+    // More data than a leader scans in one step.
     for _ in 0..40 {
         site.run("script/s", "Store", json!({"text": "x".repeat(30_000)}));
     }

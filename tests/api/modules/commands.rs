@@ -150,7 +150,7 @@ fn commands_are_validated_decided_and_answered_like_rusts() {
         json!([body["rejection"], body["detail"], body["left"]]),
         json!(["refused", "nö", [1]])
     );
-    // A rejection's field cannot replace a member of the problem.
+    // A rejection's fields cannot overwrite the error response's standard fields.
     let posing = site.answer(&command(
         "script/a",
         "Refuse",

@@ -150,7 +150,7 @@ fn an_export_counts_a_cron_timer_once_however_often_it_has_fired() {
     );
 }
 
-/// Pauses effects, sets a timer that inspects its context, and returns its time once that is a second ago.
+/// Pauses effects, sets a timer that sends `Inspect`, and waits until it is overdue. Returns its due time.
 fn overdue(site: &Fixture) -> jiff::Timestamp {
     site.ok(&Request::new("POST", "/v1/effects/pause"));
     set(site, "a", every_second("Inspect", json!({})));

@@ -1,5 +1,5 @@
-//! After a deployment, states and rows are what the active code gives for the whole log, whether or not a version
-//! number was raised. And it can be taken back.
+//! After a deployment, states and rows match a full replay with the active code, even if no version
+//! number was raised. Deployments can be rolled back.
 
 mod events;
 mod losses;
@@ -18,11 +18,11 @@ use super::bills::send_all;
 use super::{Modules as _, item, reasons, tally, two_shards};
 use crate::cases::Fixture;
 
-/// Events of a stream whose snapshot is used before it is verified.
+/// A stream this long uses its snapshot before the snapshot is verified.
 const LONG: i64 = 2048;
 
-/// A tally whose `evolve` passes each amount through `weigh`, and whose view through `scale`. Statements that replace
-/// those helpers change the text of no handler.
+/// A tally whose `evolve` calls the helper `weigh`, and whose view calls `scale`. Replacing a helper
+/// changes behaviour without changing any handler's source.
 fn with_helpers(name: &str, statements: &str) -> String {
     let helpers = "let weigh = it => it, scale = it => it;
         t.events.Added.evolve = (it, data) => ({total: it.total + weigh(data.amount)});
@@ -34,7 +34,7 @@ fn with_helpers(name: &str, statements: &str) -> String {
     tally(name, &format!("{helpers}\n{statements}"))
 }
 
-/// A node that leaves every replay to the background check.
+/// A node that verifies deployments only in the background, without first replaying a sample.
 fn without_sample() -> Fixture {
     Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", 0))
 }
@@ -90,8 +90,8 @@ fn assert_refused(site: &Fixture, request: &Request, reason: &str, words: &str) 
     );
 }
 
-/// Repeats a scenario under new module names until it says that it has overlapped with the background work, which a
-/// stalled client can miss.
+/// Repeats `scenario` with new module names until it returns true, meaning that it overlapped with
+/// the background work. A stalled client can miss that window.
 #[track_caller]
 fn until_overlapping(mut scenario: impl FnMut(&str) -> bool) {
     let has_overlapped = (0..10).any(|round| scenario(&format!("round{round}")));

@@ -42,7 +42,7 @@ fn refused_erasures_and_kept_claims_are_found_also_after_a_purge_and_a_restart()
     site.ok(&post("/v1/effects/resume", json!({})));
     finds(&site, &[]);
 
-    // One more than the doctor remembers of a shard.
+    // One more than `phalanx doctor` tracks per shard.
     let children: Vec<String> = (0..21).map(|n| format!("family!{n}")).collect();
     for id in &children {
         plan_erasure(&site, id, json!({"rejection": "it is in use"}));

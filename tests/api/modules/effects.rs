@@ -1,4 +1,4 @@
-//! Sends, timers and claims, between modules and with Rust's types.
+//! Sends, timers and claims, between modules and with aggregates written in Rust.
 
 use harness::http::Request;
 use serde_json::{Value, json};
@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use super::{Modules as _, each, fixture, fund, patched, serving, text};
 use crate::cases::Fixture;
 
-/// Adds the replies that note `done`, or `rejected:CODE`.
+/// Adds reply commands that record `done` or `rejected:CODE`.
 pub(super) fn with_replies(mut effect: Value) -> Value {
     effect["done"] = json!({"command": "Reply", "body": {"text": "done"}});
     effect["rejected"] = json!({"command": "Reply", "body": {"text": "rejected"}, "field": "code"});
     effect
 }
 
-/// Sets off effects, and waits for those that are no timers.
+/// Triggers effects, and waits for all but timers.
 #[track_caller]
 pub(super) fn set_off(site: &Fixture, id: &str, effects: Value) -> Value {
     let reply = site.run(

@@ -25,7 +25,7 @@ fn wait_ended(engines: &[i32]) {
     });
 }
 
-/// Kills the children of a node, which has at least one.
+/// Kills the node's engine processes. Panics if there are none.
 pub(super) fn kill_engines(node: &Node) {
     let engines = harness::engines::kill(node.process());
     assert!(!engines.is_empty(), "the node has no engine");
@@ -37,7 +37,7 @@ fn engines_start_on_demand_are_replaced_unnoticed_and_end_with_their_node() {
     const CLIENTS: usize = 4;
     const COMMANDS: usize = 10;
     const KILLS: usize = 5;
-    // As after a package upgrade, the node's file is gone.
+    // The node's binary will be deleted, as in a package upgrade.
     let directory = temp_dir();
     let program = directory.path().join("phalanx");
     if fs::hard_link(binary(), &program).is_err() {
@@ -66,7 +66,7 @@ fn engines_start_on_demand_are_replaced_unnoticed_and_end_with_their_node() {
             "the engine has the node's settings"
         );
     }
-    // A call survives the death of one engine, so each round of commands and their rows meets one kill.
+    // A call survives only one engine crash, so kill once per round, and wait for the rows.
     for round in 1..=KILLS {
         std::thread::scope(|scope| {
             for id in 0..CLIENTS {
@@ -81,7 +81,7 @@ fn engines_start_on_demand_are_replaced_unnoticed_and_end_with_their_node() {
             kill_engines(&site.node);
         });
         assert_eq!(site.state("tally/0"), json!({"total": round * COMMANDS}));
-        // A death that no call has met would count in the next round.
+        // Make the node notice this kill now, or the next round would see two crashes.
         site.add("tally/other", 1);
         assert_eq!(engines(&site.node).len(), 1);
     }

@@ -14,13 +14,13 @@ use crate::cases::{Fixture, assert_problem};
 const ROUTE: &str = "/v1/erasures/release-claims";
 
 fn release(site: &Fixture, more: &[&str]) -> Ran {
-    // It is retried until the node writes the format that the route needs.
+    // Retry a dry run until the node's storage format supports the route.
     site.ok(&post(&format!("{ROUTE}?dry_run=true"), json!({})));
     let arguments = [&["claims", "release", "--erased"], more].concat();
     Ran::asking(site.node.address, &arguments)
 }
 
-/// Whether a new aggregate gets the value.
+/// Whether a new aggregate can claim `value`.
 fn takes(node: &Node, id: &str, value: &str) -> bool {
     let aggregate = format!("script/{id}");
     let [done, rejected] =
@@ -48,7 +48,7 @@ fn finds(site: &Fixture, codes: &[&str]) {
 #[test]
 fn all_claims_of_erased_holders_are_released_and_no_others() {
     let site = serving(&["script"]);
-    // More holders than the doctor names, and more claims than a page of each shard.
+    // More holders than `phalanx doctor` lists, and more than a page of claims per shard.
     for holder in 0..24 {
         let claims = (0..25).map(|n| json!({"claim": "names", "value": format!("{holder}-{n}")}));
         set_off(&site, &format!("h{holder}"), claims.collect());

@@ -156,7 +156,7 @@ fn readers_hear_of_an_erasure_and_a_purge_leaves_no_byte() {
             json!({"script": "bob", "notes": ["bystander"]})
         ]
     );
-    // The sample passes over the stubs.
+    // The deployment's sample replay skips purged records.
     assert_eq!(
         site.deploy("script", &(fixture("script") + "\n"))["version"],
         2

@@ -112,7 +112,7 @@ fn no_snapshot_or_cached_state_of_another_state_version_is_used() {
     let mut count = 0;
     let mut add_and_check = |site: &Fixture, factor: i64| {
         let total = |events: i64| json!({"total": events * factor});
-        // The last ones first, which are still in memory.
+        // Start with the latest aggregates, which are still in memory.
         for id in ids.iter().rev().filter(|_| count > 0) {
             assert_eq!(site.state(id), total(count), "{id}");
             assert_eq!(

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::{Modules as _, command, fixture, place, text, two_shards};
 use crate::cases::{Fixture, problem_fault};
 
-/// Each command of `faults.js`, whether its error names the marked line, and words of that error.
+/// Each command of `faults.js`, whether its error names the `// line:` marker's line, and the expected text.
 const FAULTS: [(&str, bool, &str); 35] = [
     ("Throw", true, "RangeError: out of seats"),
     ("Dereference", true, "TypeError"),
@@ -53,7 +53,7 @@ fn each_failure_names_its_cause_and_leaves_the_state_intact() {
     site.run("faulty/a", "Count", json!({}));
     let mut failures = Vec::new();
     for (index, (name, has_line, words)) in FAULTS.into_iter().enumerate() {
-        // The next command uses the key again, because a failure stores nothing.
+        // The next command can reuse this idempotency key, because a failure stores nothing.
         let answer = site.answer(&command("faulty/a", name, json!({})).key(name));
         let body = answer.json();
         let location = if has_line {

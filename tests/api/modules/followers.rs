@@ -1,4 +1,4 @@
-//! Watches, subscriptions and parked effects take up the code of a deployment.
+//! Watches, subscriptions and parked effects switch to newly deployed code.
 
 use harness::http::Request;
 use harness::sse::Stream;

@@ -1,4 +1,4 @@
-//! What answers say while a view's rows are outdated, and once they stand still.
+//! Query responses while a view's rows are outdated, and once they stop updating.
 
 use harness::http::Request;
 use harness::live::Live;
@@ -13,7 +13,7 @@ const VIEW: &str = "/v1/views/tally_totals";
 const ROW: &str = "/v1/views/tally_totals/a";
 const STATUS: &str = "/v1/projections/tally_totals";
 
-/// A tally whose view counts in cents after the statements `first`, and which has a further event.
+/// A tally with an extra event, `Tipped`. Its view handler runs `first`, then counts in cents.
 fn in_cents(first: &str) -> String {
     let statements = format!(
         "t.events.Tipped = t.events.Added;
@@ -71,7 +71,7 @@ fn a_live_query_shows_the_old_code_until_it_cannot_read_an_event_and_then_the_ne
         site.wait_for(STATUS, "/lag/events", json!(0));
         let mut live = Live::open(site.node.address, &json!({"q": ROW}));
 
-        // Each zero costs the rebuild a whole CPU budget, so it outlasts the test.
+        // Each zero amount spins until the CPU limit, so the rebuild outlasts the test.
         site.deploy("tally", &in_cents("while (data.amount === 0);"));
         let added = site.add("tally/a", 1);
         assert_eq!(live.result_at("q", &added["position"])["total"], 101);

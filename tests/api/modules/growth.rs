@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{Modules as _, SOON, activate, command, put, serving, tally, two_shards};
 use crate::cases::Fixture;
 
-/// Deployments until caches and allocators have their size.
+/// Deployments needed to warm up caches and allocators.
 const WARM_UP: u64 = 20;
 
 /// A short source whose schemas take 3 MiB once they are compiled.
@@ -36,7 +36,7 @@ fn deployments_leave_memory_level_and_the_first_version_usable() {
         assert_eq!(site.deploy("tally", &version(number))["version"], number);
         site.add("tally/a", 0);
         assert_eq!(site.state("tally/a")["total"], number * (number + 1) / 2);
-        // No later message makes this one's actor load newer code.
+        // This aggregate gets no more commands, so its actor never loads newer code.
         site.add(&format!("tally/once-{number}"), 0);
         site.get("/v1/types/tally");
         site.node.resident_bytes()
@@ -91,7 +91,7 @@ fn a_deployment_frees_the_idle_actors_of_its_module_and_no_others() {
         }
     }
     site.deploy("tally", &tally("tally", "// Version 2."));
-    // The streams that hold the modules have a few actors too.
+    // Allow for the few internal actors that store modules.
     let resident = wait::until("the actors of version 1 are freed", SOON, || {
         let resident = metric("phalanx_actors_resident");
         (resident < f64::from(AGGREGATES + 15)).then_some(resident)
@@ -100,7 +100,7 @@ fn a_deployment_frees_the_idle_actors_of_its_module_and_no_others() {
     let cached = metric("phalanx_state_cache_entries");
     assert!(cached < 1.0, "{cached} states of version 1 are cached");
 
-    // A retry still finds its key.
+    // A retry is still deduplicated.
     site.ok(&add("tally", 0));
     assert_eq!(site.state("tally/0"), json!({"total": 1}));
 }

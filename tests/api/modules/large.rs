@@ -1,4 +1,4 @@
-//! Large states, which an engine caches between commands, stay what their events make them.
+//! Large states, which an engine caches between commands, stay consistent with their events.
 
 use harness::backup::Ran;
 use harness::node::{NodeSetup, binary};
@@ -10,10 +10,10 @@ use super::engines::kill_engines;
 use super::{Modules as _, command, each, fixture, item, tally, transaction, two_shards};
 use crate::cases::{Fixture, assert_problem};
 
-/// The items that each shelf starts with: about 12 kB, 100 kB, and little.
+/// Each shelf's initial item count: about 12 kB, 100 kB, and a tiny state.
 const SIZES: [u64; 3] = [100, 800, 1];
 
-/// Does things at random to three shelves, and compares each with a list of its numbers.
+/// Runs random operations on three shelves, and compares each with a model.
 fn shelves_hold_what_was_stored(test: &str, settings: fn(NodeSetup) -> NodeSetup) {
     let mut random = seeded(test);
     let mut site =
@@ -36,7 +36,7 @@ fn shelves_hold_what_was_stored(test: &str, settings: fn(NodeSetup) -> NodeSetup
         let body = json!({"numbers": numbers});
         let put = item(&id, "Put", body.clone());
         let numbers_of = |reply: Value| each(&reply["state"]["items"], "number");
-        // Each kind of step comes in turn, so a short run has all of them.
+        // Cycle through the kinds of step, so that a short run covers all.
         let kind = step % 24;
         match kind {
             1 | 13 => drop(site.run(&id, "Put?dry_run=true", body)),

@@ -1,4 +1,4 @@
-//! Live queries of every shape equal their GET, in both stores, through whatever changes rows.
+//! Every kind of live query matches the equivalent GET as rows change, on SQLite and PostgreSQL.
 
 use harness::erasure::erase_request;
 use harness::http::Request;

@@ -16,7 +16,7 @@ use crate::cases::{Fixture, assert_problem};
 
 const LOGS: &str = "/v1/modules/talk/logs";
 
-/// Its map says that lines 2 and 3 are lines 8 and 9 of `rules.ts`.
+/// Deploys a module whose source map points lines 2 and 3 at lines 8 and 9 of `rules.ts`.
 fn talking() -> Fixture {
     let source = "function decide(state, {text, times = 1, fails, data}) {
           while (times--) console.warn(text, {times});

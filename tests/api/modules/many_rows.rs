@@ -15,7 +15,7 @@ pub(super) fn basket(products: Range<usize>, read: &str) -> Value {
     json!({"lines": Vec::from_iter(lines), "read": read})
 }
 
-/// A node that serves `stock.js` after these statements.
+/// A node that serves `stock.js`, patched by `statements`.
 pub(super) fn stocked(store: &str, statements: &str) -> Fixture {
     let site = Fixture::with(|setup| in_store(setup, store).set("MODULES__CPU_LIMIT_MS", 5000));
     site.deploy("stock", &patched(&fixture("stock"), statements));
@@ -37,7 +37,7 @@ fn an_event_with_many_lines_takes_a_few_calls() {
                 assert!((2.0..20.0).contains(&calls), "{read}: {calls} calls");
             }
             if round == 1 {
-                // So that the rows come from the store.
+                // Restart, so that rows are read from the database.
                 site.stop_and_restart();
             }
         }

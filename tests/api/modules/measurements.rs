@@ -1,4 +1,4 @@
-//! The figures of `docs/performance.md` about views. With `PHALANX_OLDER`, that binary runs too.
+//! Measures views for `docs/performance.md`. `PHALANX_OLDER` names an optional binary to compare.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! JavaScript modules on one node. What takes several is in `tests/cluster`.
+//! JavaScript modules on one node. Multi-node tests are in `tests/cluster`.
 //!
 //! The modules under test are those of `modules/examples` and of `js` beside this file.
 
@@ -79,13 +79,13 @@ fn fixture(name: &str) -> String {
     fs::read_to_string(folder.join(format!("{name}.js"))).unwrap()
 }
 
-/// A module after some statements have changed its default export, `m`. Its lines keep their numbers.
+/// Appends `statements`, which can change the module's default export, `m`. Preserves line numbers.
 fn patched(source: &str, statements: &str) -> String {
     let source = source.replacen("export default", "const m =", 1);
     format!("{source}\n{statements}\nexport default m;\n")
 }
 
-/// The first block in this language of a page below `docs`.
+/// The first `language` code block of a page in `docs`.
 fn documented(page: &str, language: &str) -> String {
     let page = fs::read_to_string(repository().join("docs").join(page)).unwrap();
     let (_, rest) = page.split_once(&format!("```{language}\n")).unwrap();
@@ -98,20 +98,20 @@ fn assert_refused(response: &Response, status: u16, code: &str, words: &str) {
     assert!(response.text().contains(words), "{}", response.text());
 }
 
-/// `tally.js` under another name, after statements about its type `t`, its `view` and its `feed`.
+/// `tally.js`, renamed and patched by `statements`, which can use `t` (the aggregate), `view` and `feed`.
 fn tally(name: &str, statements: &str) -> String {
     let parts = "const t = m.aggregates.tally, view = m.views.tally_totals, feed = m.publications.tally_feed;";
     patched(&fixture("tally"), &format!("{parts}\n{statements}")).replace("tally", name)
 }
 
-/// `NAME.js:LINE` of the line of a fixture that ends in `// line: MARK`.
+/// Finds `// line: MARK` in a fixture, and returns its location as `NAME.js:LINE:`.
 fn place(name: &str, mark: &str) -> String {
     let comment = format!("// line: {mark}");
     let index = fixture(name).lines().position(|it| it.ends_with(&comment));
     format!("{name}.js:{}:", index.unwrap() + 1)
 }
 
-/// `name` may end in a query.
+/// `name` may end in a query string.
 fn put(name: &str, source: impl Into<Vec<u8>>) -> Request {
     Request::new("PUT", &format!("/v1/modules/{name}"))
         .header("Content-Type", "text/javascript")
@@ -163,7 +163,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("no text: {value}"))
 }
 
-/// The codes of a 409 `module-incompatible`, each of which has a detail.
+/// The reason codes of a 409 `module-incompatible`. Asserts that each has a detail.
 #[track_caller]
 fn reasons(response: &Response) -> Vec<String> {
     crate::cases::assert_problem(response, 409, "module-incompatible");
@@ -180,7 +180,7 @@ fn reasons(response: &Response) -> Vec<String> {
         .collect()
 }
 
-/// What the tests ask of a node. Each call expects a success.
+/// Request helpers. All but `answer` expect success.
 trait Modules {
     fn answer(&self, request: &Request) -> Response;
 
@@ -217,7 +217,7 @@ trait Modules {
         self.run(aggregate, "Add", json!({"amount": amount}))
     }
 
-    /// By a fresh read.
+    /// Reads the aggregate's current state.
     #[track_caller]
     fn state(&self, aggregate: &str) -> Value {
         let read = Request::get(&format!("/v1/aggregates/{aggregate}"));
@@ -229,7 +229,7 @@ trait Modules {
         self.get(&format!("/v1/aggregates/{aggregate}/events?limit=1000"))
     }
 
-    /// A row, `view/key`, as of a command's reply.
+    /// Reads `row` (`view/key`) once the view has reached the position in `reply`.
     #[track_caller]
     fn row(&self, row: &str, reply: &Value) -> Value {
         let position = text(&reply["position"]);
@@ -296,7 +296,7 @@ fn serving(fixtures: &[&str]) -> Fixture {
     site
 }
 
-/// Opens an account of Rust's with a balance, and returns the reply to the deposit.
+/// Opens and funds a Rust sample account. Returns the deposit's reply.
 fn fund(site: &Fixture, id: &str, amount_cents: i64) -> Value {
     expect_success(&mut site.node.client(), &harness::client::open(id));
     site.ok(&harness::client::deposit(id, amount_cents))

@@ -1,4 +1,4 @@
-//! While engines die or cannot start, requests get 503, and nothing of that lasts.
+//! While engines crash or cannot start, requests get 503. Everything recovers afterwards.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,10 +17,10 @@ use super::engines::{engines, kill_engines};
 use super::{Modules as _, command, post, put, subscribe, tally, two_shards};
 use crate::cases::Fixture;
 
-/// Longer than the attempts after which an effect is parked.
+/// Longer than a failing effect is retried before it is parked.
 const OUTAGE: Duration = Duration::from_secs(3);
 const VIEWS: [&str; 2] = ["tally_totals", "tally_states"];
-/// The state is so large that only an engine has its newest form.
+/// The state is so large that its latest value is kept only in the engine.
 const FIRST: &str = "
     t.initial = {total: 0, padding: 'x'.repeat(100_000)};
     t.events.Added.evolve = (state, data) => ({...state, total: state.total + data.amount});
@@ -54,7 +54,7 @@ fn wait_for_views(site: &Fixture) {
     }
 }
 
-/// Each needs an engine, and may be repeated.
+/// Requests that need an engine and are safe to retry.
 fn requests() -> Vec<Request> {
     let reads = [
         "aggregates/tally/cached",
@@ -73,7 +73,7 @@ fn requests() -> Vec<Request> {
     reads.into_iter().map(get).chain(writes).collect()
 }
 
-/// Sends the requests, and starts all that runs in the background. Returns a stream of all events.
+/// Sends `requests()`, and starts rebuilds, subscriptions and a schedule. Returns a stream of all events.
 fn work_in_outage(site: &Fixture, is_expected: fn(u16) -> bool) -> Stream {
     let answers = requests().into_iter().map(|it| site.send_once(&it));
     let wrong = answers.filter(|it| !is_expected(it.status));
@@ -126,7 +126,7 @@ fn assert_healed(site: &Fixture, mut stream: Stream) {
 fn engines_that_cannot_start_leave_nothing_behind() {
     let directory = temp_dir();
     let program = directory.path().join("phalanx");
-    // In a process of its own, so that no other test's child inherits the open file.
+    // Copy in a subprocess, so that no other test's child inherits the open file.
     let copied = Command::new("cp").arg(binary()).arg(&program).status();
     assert!(copied.unwrap().success());
     let site = Fixture::with(|setup| {
@@ -146,7 +146,7 @@ fn engines_that_keep_being_killed_leave_nothing_behind() {
     prepare(&site, SLOW_LOAD);
     kill_engines(&site.node);
     let stream = std::thread::scope(|scope| {
-        // An engine may get through while this thread is stalled.
+        // A request may succeed if the killing thread stalls.
         let work = scope.spawn(|| work_in_outage(&site, |status| status == 503 || status < 300));
         while !work.is_finished() {
             for engine in engines(&site.node) {

@@ -1,4 +1,4 @@
-//! The rows of a view's former version, while those of the new one are built or declined.
+//! A view's old rows, while the rebuild for a new version is running or was declined.
 
 use harness::cluster::Cluster;
 use harness::http::Request;
@@ -13,7 +13,7 @@ use crate::cases::Fixture;
 const STATUS: &str = "/v1/projections/tally_totals";
 const ROWS: &str = "/v1/views/tally_totals";
 
-/// A tally whose view adds each amount `factor` times, after the statements `first`.
+/// A tally whose view handler runs `first`, then adds the amount times `factor`.
 fn scaled(factor: i64, first: &str, change: &str) -> String {
     let row = format!("{{id, total: (rows.get(id)?.total ?? 0) + {factor} * data.amount}}");
     let handler = format!("(data, {{id}}, rows) => {{ {first} rows.put({row}); }}");
@@ -23,7 +23,7 @@ fn scaled(factor: i64, first: &str, change: &str) -> String {
     )
 }
 
-/// A rebuild then spends a whole CPU budget on each of [`add_zeros`], so it outlasts the test.
+/// Spins until the CPU limit on each event of [`add_zeros`], so that a rebuild outlasts the test.
 const STALLS: &str = "while (data.amount === 0);";
 
 fn add_zeros(site: &impl Modules) {
@@ -116,7 +116,7 @@ fn a_changed_helper_gives_no_mixture_before_the_check_has_found_it() {
         scaled(1, "data = {amount: scale(data.amount)};", &helper)
     };
     site.deploy("tally", &version(1, 0));
-    // They keep the check from reaching the event that shows the difference.
+    // These events delay the background check before it reaches the one whose result differs.
     for _ in 0..200 {
         site.add("tally/a", 0);
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{Modules as _, command, example, post, text, two_shards};
 use crate::cases::Fixture;
 
-/// What differs between any two nodes.
+/// Fields that differ between any two nodes.
 const VOLATILE: [&str; 7] = [
     "position",
     "time",
@@ -44,7 +44,7 @@ fn without_volatile(value: &mut Value) {
     }
 }
 
-/// The node with Rust's account, and the one with the module.
+/// Two nodes: one runs the Rust account, the other the module.
 struct Pair {
     clients: [Client; 2],
     /// The newest position of each shard, on each node.
@@ -67,7 +67,7 @@ impl Pair {
             let mut body = response.json();
             without_volatile(&mut body);
             if response.code() == "malformed-body" {
-                // Each parser has its own words.
+                // The two parsers word their errors differently.
                 body = json!({"code": body["code"]});
             }
             let headers = ["ETag", "Idempotent-Replay"].map(|name| response.header(name));
@@ -192,7 +192,7 @@ fn both_accounts_give_the_same_answers_to_random_commands() {
             "{base}?at_sequence={}",
             random.random_range(1..9)
         )));
-        // It may take the balance below zero.
+        // The inserted withdrawal may overdraw the account.
         let insert = json!({"after_sequence": 1, "type": "MoneyWithdrawn", "data": {"amount_cents": random.random_range(1..100_000)}});
         pair.ask(&post(
             &format!("{base}/what-if"),

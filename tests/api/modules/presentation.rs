@@ -1,4 +1,4 @@
-//! `present`: the form of a state that the permission `read:` gives.
+//! `present`: how a state is shown to callers with the `read:` permission.
 
 use harness::http::Request;
 use harness::sse::Stream;
@@ -266,7 +266,7 @@ fn event_data_in_a_reply_needs_the_permission_for_the_history() {
         let batch = post("/v1/commands", json!({"commands": items}));
         assert_data(&site.ok(&asking(batch))["results"][0]["body"]);
 
-        // A replay has the first request's form, also without `Prefer`.
+        // A retry gets the original reply's format, even without `Prefer`.
         assert_data(&site.ok(&by("ada", send("Add").key("one"))));
         assert_data(&site.ok(&by("ada", transaction(&items).key("list")))["results"][0]);
     }

@@ -57,7 +57,7 @@ fn a_subscription_gets_mapped_events_with_their_states_and_parks_those_that_fail
         );
     }
 
-    // The running subscription takes up the new mapping, also for its dead letters, and a type that it has not read so far.
+    // The running subscription applies the new mapping to its dead letters too, and picks up the added type.
     site.deploy("tally", &fixture("tally"));
     let more =
         "m.publications.notes.on.tally = {Added: data => ({type: 'balance.changed', data})};";
@@ -79,7 +79,7 @@ fn a_subscription_gets_mapped_events_with_their_states_and_parks_those_that_fail
     );
 }
 
-/// A tally that stores many amounts at once, and publishes those from `least` on. Its mapping fails at 13.
+/// A tally that stores many amounts at once, and publishes those of at least `least`. Publishing 13 fails.
 fn linked(least: i64, is_linked: bool) -> String {
     let statements = format!(
         "t.commands.AddAll = {{schema: object({{all: {{type: 'array'}}}}),

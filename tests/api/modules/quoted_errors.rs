@@ -1,4 +1,4 @@
-//! An error of a module is an ordinary failure, whatever it quotes.
+//! A module's error is an ordinary failure, even if it quotes the node's own messages.
 
 use harness::http::Request;
 use serde_json::json;
@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{Modules as _, assert_refused, tally, two_shards};
 use crate::cases::Fixture;
 
-/// What the node itself says of an event that is too new, and of an outage.
+/// The node's messages for a too-new event and an engine outage.
 const PHRASES: [&str; 2] = ["a newer build wrote it", "the module cannot run now"];
 const NOTES: &str = "
     t.commands.Note = {schema: {type: 'object'}, decide: (_state, data) => [{type: 'Noted', data}]};

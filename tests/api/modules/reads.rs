@@ -18,7 +18,7 @@ fn named<'a>(list: &'a Value, name: &str) -> &'a Value {
     found.unwrap_or_else(|| panic!("no {name} in {}", each(list, "name")))
 }
 
-/// The story of `docs/history.md`.
+/// Follows the example in `docs/history.md`.
 #[test]
 fn the_past_and_what_might_have_been_are_told() {
     let site = Fixture::with(|setup| {
@@ -149,7 +149,7 @@ fn open_streams_go_on_through_deployments_and_show_only_events() {
         json!([history[0], history[2]])
     );
 
-    // Under another state version, the watch must not fold new events into the old form.
+    // After `stateVersion` changes, the watch must not apply new events to the old state.
     let renamed = "t.stateVersion = 2; t.initial = {sum: 0};
         t.events.Added.evolve = (it, data) => ({sum: it.sum + data.amount});
         t.events.Cleared.evolve = () => ({sum: 0});";
@@ -159,7 +159,7 @@ fn open_streams_go_on_through_deployments_and_show_only_events() {
     assert_eq!(newest.unwrap()["state"], json!({"sum": 5}));
 }
 
-/// Fails unless each `$ref` below `value` leads somewhere in `document`.
+/// Asserts that each `$ref` in `value` resolves in `document`.
 fn assert_references_resolve(document: &Value, value: &Value) {
     if let Some(reference) = value["$ref"].as_str() {
         assert!(document.pointer(&reference[1..]).is_some(), "{reference}");

@@ -1,4 +1,4 @@
-//! The deployments that do not fit the cluster, and their neighbours that do.
+//! Incompatible deployments that are refused, and similar ones that are accepted.
 
 use harness::http::Request;
 use serde_json::json;
@@ -29,7 +29,7 @@ fn reader(kind: &str, name: &str, of: &str, accepts: &str) -> String {
 fn a_version_that_would_misread_history_or_strand_a_timer_is_refused() {
     let site = Fixture::with(two_shards);
     let amount = "t.events.Added.schema.properties.amount";
-    // The active version, the candidate, and the reason; none if it is accepted.
+    // The active version, the candidate, and the refusal reason (empty if accepted).
     let table = [
         ("", "m.aggregates.account = {};", "name-taken"),
         ("", "m.views.accounts = view;", "name-taken"),
@@ -80,7 +80,7 @@ fn a_version_that_would_misread_history_or_strand_a_timer_is_refused() {
             "pending-command",
         ),
         ("", NEW_EVENT, ""),
-        // None is stored.
+        // An event type that was never stored can be removed.
         (NEW_EVENT, "", ""),
         ("", RAISE_ADDED, ""),
         ("", &format!("t.stateVersion = 2; {DOUBLE}"), ""),
@@ -188,7 +188,7 @@ fn what_a_subscription_or_another_module_needs_stays() {
         );
     }
     site.deploy("tally", &raised);
-    // A new reader is written for the current version.
+    // A newly deployed view is assumed to expect the current event version.
     site.deploy("fresh", &reader("views", "fresh", "tally", ""));
     let third = "t.events.Added.version = 3; t.events.Added.upcast = {1: it => it, 2: it => it};";
     assert!(
@@ -210,7 +210,7 @@ fn a_module_cannot_take_over_the_streams_that_rust_wrote() {
         "{}",
         refused.text()
     );
-    // No stream of this sample was written.
+    // The Rust sample `order` stored no events, so its name is free.
     site.deploy("order", &tally("order", ""));
     site.add("order/a", 1);
 }

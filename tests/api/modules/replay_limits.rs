@@ -1,4 +1,4 @@
-//! What was accepted within the limits on CPU time and memory also replays within them.
+//! Events accepted within the CPU and memory limits also replay within them.
 
 use serde_json::json;
 

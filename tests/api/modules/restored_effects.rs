@@ -1,4 +1,4 @@
-//! The effects from and to aggregates that were erased after a restored point.
+//! Effects from and to aggregates that were erased after the restore point.
 
 use std::fs;
 
@@ -13,11 +13,11 @@ use super::backup::phalanx;
 use super::effects::with_replies;
 use super::{Modules as _, each, fixture};
 
-/// A backup, and room for nodes beside it.
+/// A temporary directory for a backup and its nodes.
 struct BackupHome(tempfile::TempDir);
 
 impl BackupHome {
-    /// With a node that serves `script`, and whose effects are paused.
+    /// Also starts a node that serves `script`, with effects paused.
     fn start() -> (Self, Node) {
         let site = Self(temp_dir());
         let node = site.backed_up("original").start();
@@ -164,7 +164,7 @@ fn the_pending_cascade_of_a_later_erasure_runs() {
     node.stop();
     phalanx(&["verify", "--data-dir", setup.data_dir.to_str().unwrap()]).ok();
 
-    // The tombstone that the restore has added is final.
+    // `--undo-erasures` cannot undo a tombstone that an earlier restore added.
     let arguments = ["--point", "cascaded", "--undo-erasures", "--shards", "2"];
     assert_eq!(
         report(&site.restore(&site.plain("c"), &arguments))["erased"],

@@ -1,4 +1,4 @@
-//! How many calls of an engine commands take.
+//! The number of engine calls per command.
 
 use serde_json::json;
 
@@ -41,18 +41,18 @@ pub(super) fn calls_of(site: &Fixture, work: impl FnOnce()) -> f64 {
 #[test]
 fn a_command_for_an_evicted_state_takes_one_call() {
     let site = serving(LARGE);
-    // A round evicts each state before its next turn.
+    // The cache holds fewer than 30 states, so each is evicted before its next command.
     let round = |name: &str, body: serde_json::Value| -> Vec<f64> {
         let run = |id| drop(site.run(&format!("tally/{id}"), name, body.clone()));
         (0..30).map(|id| calls_of(&site, || run(id))).collect()
     };
     round("Add", json!({"amount": 1}));
     round("Add", json!({"amount": 2}));
-    // An engine that is preempted while it folds hands the fold back, so any of them may take more.
+    // An engine preempted during replay needs extra calls, so require only one single-call command.
     let calls = round("Add", json!({"amount": 4}));
     assert!(calls.contains(&1.0), "{calls:?}");
     round("Check", json!({"total": 7}));
-    // At most eight events travel with a state, so ten more take a fold wherever its last one was.
+    // A call carries at most eight unapplied events, so ten commands force an extra replay call per state.
     let calls = calls_of(&site, || {
         for turn in 0..300 {
             site.add(&format!("tally/{}", turn % 30), 0);
@@ -65,7 +65,7 @@ fn a_command_for_an_evicted_state_takes_one_call() {
 
 #[test]
 fn events_that_fold_slowly_or_beyond_a_commands_limits_fail_no_later_command() {
-    // Only an engine that has not decided anything does this work.
+    // `work` runs only during replay in a restarted engine.
     for work in [
         "for (let turn = 0; turn < 1e6; turn++);",
         "new ArrayBuffer(12 << 20);",
@@ -86,7 +86,7 @@ fn events_that_fold_slowly_or_beyond_a_commands_limits_fail_no_later_command() {
 
 #[test]
 fn commands_that_wait_together_share_calls_and_keep_their_own_states_and_times() {
-    // A state that travels with each command, and one that is cached.
+    // A small state that is sent with each command, and a large one that the engine caches.
     for length in [0, 5000] {
         let site = serving(&format!(
             "{LARGE} t.initial.text = 'x'.repeat({length}); t.events.Added.schema = {{type: 'object'}};

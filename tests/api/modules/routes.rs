@@ -42,7 +42,7 @@ fn a_node_without_types_gets_a_module_a_second_version_and_a_rollback() {
     assert!(reply["heap_bytes"].as_u64() > Some(0), "{reply}");
     assert_eq!(site.answer(&hold).status, 201);
 
-    // Each request, its status and version, and then the active version.
+    // The request, the reply's status and version, and the active version afterwards.
     let steps = [
         (put("seats", &*first), 200, 1, 1),
         (put("seats?dry_run=true", &*second), 200, 2, 1),
@@ -174,7 +174,7 @@ fn a_node_without_types_gets_a_module_a_second_version_and_a_rollback() {
 #[test]
 fn a_module_that_does_not_load_or_has_the_wrong_form_is_refused_with_the_cause() {
     let site = Fixture::with(|setup| two_shards(setup).set("MODULES__CPU_LIMIT_MS", 50));
-    // The map says that line 1 comes from line 7 of `rules.ts`.
+    // The source map points line 1 at line 7 of `rules.ts`.
     let map = r#"{"version":3,"sources":["rules.ts"],"names":[],"mappings":"AAMA"}"#;
     let map = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, map);
     let mapped = format!(

@@ -18,14 +18,14 @@ fn module(name: &str) -> &'static str {
     rest.split_once("```").expect("its end").0
 }
 
-/// A node of one shard with a module of the page.
+/// A single-shard node that runs the page's module `name`.
 fn running(name: &str) -> Fixture {
     let site = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 1));
     assert_eq!(site.deploy(name, module(name))["warnings"], json!([]));
     site
 }
 
-/// Sends neighbouring requests from different clients at once, and counts the successes. All others are rejections.
+/// Spreads requests over concurrent clients, and counts the successes. The rest must be rejections.
 fn contend(site: &Fixture, requests: &[Request]) -> usize {
     let answers: Vec<Response> = thread::scope(|scope| {
         let mut clients = Vec::new();
@@ -77,7 +77,7 @@ fn no_course_and_no_student_exceeds_its_limit() {
             "command-rejected",
             "seats-in-use",
         );
-        // A refusal by the full course has cost no student a place.
+        // Rejections by the full course did not count against any student's limit.
         assert_eq!(all("Enrol", &courses), 24 * 2 - 5);
         assert_eq!(all("Unenrol", &["small"]), 5);
         assert_eq!(all("Unenrol", &courses), 24 * 2 - 5);

@@ -28,7 +28,7 @@ fn a_view_of_a_state_shows_its_fields_or_the_row_that_is_made_of_it() {
         charge(&site, "a", "ada", 5);
         charge(&site, "paid", "bob", 7);
         assert_eq!(ids(&site, "open_bills"), json!(["a", "paid"]));
-        // So that the states are read from the store.
+        // Restart, so that states are read from the database.
         site.kill_and_restart();
         charge(&site, "a", "eve", 6);
         charge(&site, "paid", "bob", -7);
@@ -217,7 +217,7 @@ fn an_erasure_deletes_the_owned_rows_and_a_purge_every_trace_without_a_replay() 
         assert_eq!(letters(&site, "bill_lines"), json!([]));
         assert_eq!(ids(&site, "bill_states"), json!(["ab", "p"]));
 
-        // A replay would give other rows.
+        // Change the handler, so that a rebuild would produce different rows.
         let changed = "m.views.bill_lines.on.bill.Charged = () => {};";
         site.deploy("owned?keep_rows=true", &patched(&fixture("owned"), changed));
         site.ok(&post("/v1/projections/bill_lines/pause", json!({})));

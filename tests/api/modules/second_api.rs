@@ -178,14 +178,14 @@ fn a_schema_that_reads_the_clock_takes_a_valid_body_from_every_sender() {
         "in the future",
     );
     site.ok(&begin(5));
-    // The effect, and the reply to the call.
+    // One note comes from the effect, and one from the call's reply.
     site.wait_for("/v1/aggregates/diary/a", "/state/notes", json!(2));
 
     site.deploy("script", &fixture("script"));
     let early = json!({"send": "diary", "id": "a", "command": "Note", "body": {"at": 1_i64 << 50}});
     site.run("script/a", "Run", json!({"effects": [early]}));
     site.wait_for("/v1/effects", "/totals/parked", json!(1));
-    // Each round over the parked effects runs the schema again. When the second does, the first is over.
+    // Each scan of parked effects reruns the schema. Seeing two runs proves that one scan finished.
     let calls = || site.node.metric("phalanx_module_calls_total");
     for _ in 0..2 {
         let before = calls();

@@ -55,7 +55,7 @@ fn pause(node: &impl Modules) {
     node.ok(&Request::new("POST", "/v1/effects/pause"));
 }
 
-/// `each.js`, whose transaction notes `moved` at this script alone.
+/// `each.js`, patched so that its transaction only sends the note `moved` to `script/{id}`.
 fn moved_to(id: &str) -> String {
     let statements = format!(
         "m.transactions.Each.participants = () => [{{type: 'script', id: '{id}'}}];

@@ -1,4 +1,4 @@
-//! Views whose rows are shared give the same rows in a rebuild, after a purge and after an import.
+//! Views whose rows combine several aggregates are reproduced by a rebuild, a purge and an import.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ use super::bills::{
 };
 use super::{Modules as _, each, item, text, transaction};
 
-/// A view in which a bill's row takes the name from its person's, which must be there.
+/// A view that copies a person's name into each bill's row, and fails if the person is missing.
 const NAMED: &str = "m.views.named = {key: 'id', columns: {id: 'text', name: 'text'}, on: {
     person: {Named: ({name}, {id}, rows) => rows.put({id, name})},
     bill: {Charged: ({person}, {id}, rows) => rows.put({id, name: rows.get(person).name})},
@@ -30,7 +30,7 @@ fn a_skip_outlasts_a_purge_a_rebuild_and_a_restart() {
         let before = site.get("/v1/views/bill_totals/a");
         attempt_all(&site, "bill_totals", "skip");
         let wanted = [json!({"id": "a", "total": 510})];
-        // The purge would report a later dead letter as its own.
+        // Wait for this dead letter, or the purge would report having caused it.
         assert_eq!(letters(&site, "person_totals")[0]["aggregate_id"], "a");
         purge(&site, "bill/other").ok();
         assert_eq!(rows(&site, "bill_totals"), wanted);
@@ -41,7 +41,7 @@ fn a_skip_outlasts_a_purge_a_rebuild_and_a_restart() {
         let counted = |view| site.get(&format!("/v1/views/{view}"))["lag"]["dead_letters"].take();
         assert_eq!(before["lag"]["dead_letters"], 1);
         assert_eq!(counted("bill_totals"), 0);
-        // A skip holds for one view.
+        // The skip does not apply to other views.
         assert_eq!(rows(&site, "person_totals")[0]["total"], 10);
         assert_eq!(counted("person_totals"), 1);
     });
@@ -85,7 +85,7 @@ fn a_purge_names_the_dead_letters_that_it_makes() {
         }
         assert_eq!(rows(&site, "named").len(), 2);
         charge(&site, "first", "ada", 1);
-        // It has dead letters before the purge.
+        // This bill's dead letters predate the purge.
         charge(&site, "unlucky", "bob", 13);
         for view in ["bill_totals", "person_totals"] {
             assert_eq!(letters(&site, view)[0]["aggregate_id"], "unlucky");
@@ -169,7 +169,7 @@ fn an_import_counts_undated_events_that_lose_their_place_and_its_remedy_works() 
         (said, setup)
     };
 
-    // Those at the end of the file keep their place.
+    // Undated events at the end of the file are not reordered.
     let (said, _) = import("undated", people(None) + &charges + &people(None));
     for words in [
         "48 events have no `time`",

@@ -1,4 +1,4 @@
-//! Named stores on one node: moves, outages, and purges of stores that are out of use.
+//! Named view stores on one node: moving views, outages, and purging unused stores.
 
 use std::fs;
 
@@ -28,7 +28,7 @@ fn next_total(site: &Fixture) -> Value {
     site.row("person_totals/ada", &reply)["total"].take()
 }
 
-/// Gives `person_totals` a row of the bill `secret` with the marker.
+/// Charges the bill `secret`, which puts `MARKER` into `person_totals`.
 fn plant(site: &Fixture) {
     charge(site, "secret", MARKER, 1);
     site.wait_for("/v1/views/person_totals", "/rows/0/id", json!(MARKER));
@@ -233,7 +233,7 @@ fn a_purge_waits_for_a_database_whose_nodes_are_no_members() {
     plant(&site);
     site.setup = site.setup.clone().set("STORES__REPORTS__NODES", 3);
     site.stop_and_restart();
-    // As after a restore, only the settings tell of the database.
+    // As after a restore, the node knows the database only from its settings.
     let file = format!("views-reports.{database}.postgres");
     fs::remove_file(site.setup.data_dir.join(&file)).unwrap();
     erase_and_start_purge(&mut site.node.client(), &["bill/secret"]);

@@ -7,7 +7,7 @@ use super::bills::{billing, bills, charge, letters, on_both_stores, rebuild, row
 use super::{Modules as _, put, reasons, text};
 use crate::cases::assert_problem;
 
-/// Sums that an erasure corrects, from each bill's share.
+/// A view of sums that tracks each bill's share, to subtract it on erasure.
 const SUMS: &str = "
     const add = (rows, id, amount) => rows.put({id, total: (rows.get(id)?.total ?? 0) + amount});
     m.views = {sums: {

@@ -13,7 +13,7 @@ use crate::cases::{Fixture, assert_problem};
 
 const SWEEP: &str = "/v1/transactions/Sweep";
 
-/// `Script` does what its body says, or else shows what `decide` gets.
+/// `Script` returns `body.result`, or else a rejection that echoes its states and context.
 const SCRIPT: &str = "export default {api: 2, transactions: {Script: {
     schema: {type: 'object', properties: {from: {type: 'string'}}},
     rejections: {shown: {}, strict: {required: ['why']}},

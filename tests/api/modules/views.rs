@@ -35,7 +35,7 @@ fn every_column_type_is_stored_read_back_and_queried() {
     }
     let noted = site.run("script/s", "Note", json!({"text": ""}));
     assert_eq!(site.row("note_counts/s", &noted)["notes"], 1);
-    // So that handlers read their rows from the store.
+    // Restart, so that handlers read their rows from the database.
     site.stop_and_restart();
     site.run(
         "script/s",
@@ -80,7 +80,7 @@ fn every_column_type_is_stored_read_back_and_queried() {
         "invalid-query",
     );
 
-    // Its handler catches the abort of `rows.get`.
+    // This view's handler catches the exception that `rows.get` throws for an unloaded row.
     let counted = site.row("note_counts/s", &noted);
     assert_eq!(
         (&counted["notes"], &counted["sequence"]),
@@ -162,7 +162,7 @@ fn a_failing_handler_makes_a_dead_letter_that_is_retried_after_a_fix() {
     site.row("things/later", &held_back);
 }
 
-/// A tally whose view adds each amount `factor` times, after a further change.
+/// A tally whose view multiplies amounts by `factor`, further patched by `change`.
 fn scaled(factor: i64, change: &str) -> String {
     let row = format!("{{id, total: (rows.get(id)?.total ?? 0) + {factor} * data.amount}}");
     tally(
@@ -229,7 +229,7 @@ fn a_changed_definition_rebuilds_a_view_while_queries_and_change_streams_go_on()
     site.stop_and_restart();
     assert_eq!(site.row("tally_totals/a", &added)["total"], sum + 100);
 
-    // A view that comes back has the events of the time between.
+    // A reactivated view includes the events stored while it was removed.
     site.deploy("tally", &tally("tally", "delete m.views;"));
     let added = site.add("tally/a", 1);
     site.ok(&activate("tally", 2));

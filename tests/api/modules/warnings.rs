@@ -20,7 +20,7 @@ fn a_change_that_no_check_can_judge_gets_a_warning() {
         )
     };
     let rare = "t.events.ReminderSet.evolve = it => ({total: it.total + 1});";
-    // The active version, the candidate, its aggregates, and words of the only warning.
+    // The active version, the candidate, the aggregate count, and the expected warning (empty for none).
     let table = [
         (field("note", "integer"), field("remark", "integer"), 1, ""),
         (

@@ -1,4 +1,4 @@
-//! What is acknowledged stays acknowledged, and a worker that has left holds nothing.
+//! Acknowledgements are durable, and a disconnected worker holds no lease.
 
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ fn a_worker_that_left_during_a_long_poll_is_leased_nothing() {
     for (amount, node) in [(1, leader), (2, leader % 3 + 1)] {
         leave_during_a_long_poll(cluster.node(node));
         client::store(&mut http, &client::deposit("a", amount));
-        // The event has an age once it can be leased. The worker that left would be quicker than the next.
+        // Let the event age first, so that the abandoned poll, if still active, would lease it.
         wait_status(&mut http, "s", |status| {
             status["lag"]["seconds"].as_f64() > Some(0.3)
         });

@@ -27,7 +27,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Returns once it listens.
+    /// Returns once the server listens.
     pub(super) fn spawn(command: Command, address: SocketAddr, directory: TempDir) -> Self {
         let mut server = Self {
             command,
@@ -62,7 +62,7 @@ impl Drop for Server {
     }
 }
 
-/// A certificate for loopback, and the keys with which a sink trusts it and logs in.
+/// A loopback certificate, and the sink settings to trust it and log in.
 fn credentials(directory: &Path) -> (Files, String) {
     let files = Authority::new("brokers").issue(directory, &Wish::name("127.0.0.1"));
     let password = directory.join("password");
@@ -74,7 +74,7 @@ fn credentials(directory: &Path) -> (Files, String) {
     (files, keys)
 }
 
-/// Its stream takes the subject `payments`, and those below it.
+/// A NATS server whose stream captures `payments` and its child subjects.
 pub(super) struct Nats {
     pub(super) server: Server,
     /// The section `[sinks.nats]`.
@@ -84,7 +84,7 @@ pub(super) struct Nats {
 }
 
 impl Nats {
-    /// With TLS and a password. `None` skips the test.
+    /// Starts a server with TLS and a password. `None` skips the test.
     pub(super) fn start(test: &str) -> Option<Self> {
         let directory = temp_dir();
         let (files, keys) = credentials(directory.path());
@@ -101,7 +101,7 @@ impl Nats {
         Some(nats)
     }
 
-    /// As `nats-server -js` runs: without TLS or a login.
+    /// Starts a server without TLS or a login, like `nats-server -js`.
     pub(super) fn plain(test: &str) -> Option<Self> {
         Self::configured(test, "", ConnectOptions::new())
     }
@@ -142,7 +142,7 @@ impl Nats {
 
     fn write_config(directory: &Path, address: SocketAddr, config: &str) -> PathBuf {
         let file = directory.join("nats.conf");
-        // Without limits, the server takes them from the free space, and refuses a reload because they changed.
+        // Default limits follow the free space, and the server refuses a reload if they change.
         let store = format!("store_dir: {directory:?}, max_mem: 64M, max_file: 2G");
         let text = format!("listen: \"{address}\"\njetstream {{ {store} }}\n{config}");
         fs::write(&file, text).unwrap();
@@ -237,12 +237,12 @@ impl Kafka {
         })
     }
 
-    /// Brokers without TLS or a login, with Kafka's defaults. Returns the first, which is the controller too, and the others.
+    /// Starts brokers with Kafka's defaults (no TLS or login). The first is also the controller.
     pub(super) fn plain(test: &str, brokers: usize) -> Option<(Self, Vec<Server>)> {
         Self::configured(test, brokers, |_, _, _| String::new())
     }
 
-    /// `overrides` gives properties for a broker's id, its address and that of the controller.
+    /// `overrides` maps (broker id, broker address, controller address) to extra properties.
     pub(super) fn configured(
         test: &str,
         brokers: usize,
@@ -286,7 +286,7 @@ impl Kafka {
         tools::run(program.args(command.split(' ')));
     }
 
-    /// The section of a sink without TLS or a login that writes to the topic of its name.
+    /// Settings for a sink that writes to the topic `name`, without TLS or a login.
     pub(super) fn plain_sink(&self, name: &str) -> String {
         let address = self.plaintext;
         format!("[sinks.{name}]\nkind = \"kafka\"\nbrokers = [\"{address}\"]\ntopic = \"{name}\"\n")
@@ -297,7 +297,7 @@ impl Kafka {
         self.server.directory.path().join("password")
     }
 
-    /// The section of a sink that writes to the topic of its name.
+    /// Settings for a sink that writes to the topic `name`.
     pub(super) fn sink(&self, name: &str, mechanism: &str) -> String {
         format!(
             "[sinks.{name}]\nkind = \"kafka\"\nbrokers = [\"{}\"]\ntopic = \"{name}\"\n\

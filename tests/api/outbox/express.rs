@@ -19,12 +19,12 @@ const TOKEN: &str = "first-token";
 /// `tests/clients/express_receiver.mjs`.
 struct Express {
     server: Server,
-    /// The listener of each certificate.
+    /// One listen address per certificate.
     tls: Vec<SocketAddr>,
 }
 
 impl Express {
-    /// Each certificate has a name, a subjectAltName and the year of its end. `None` skips the test.
+    /// Each certificate is (name, subjectAltName, expiry year). `None` skips the test.
     fn start(test: &str, certificates: &[(&str, &str, i32)]) -> Option<Self> {
         let directory = node_programs(test)?;
         let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
@@ -48,7 +48,7 @@ impl Express {
             command.arg(format!("{}:{name}", address.port()));
             tls.push(address);
         }
-        // The last to listen.
+        // This port opens last, so waiting for it covers the others.
         let address = ports::free_address();
         command
             .arg(address.port().to_string())
@@ -61,7 +61,7 @@ impl Express {
         self.server.directory.path().join(name)
     }
 
-    /// The section of a sink with the media type that Express wants, and the headers in this file.
+    /// Sink settings with the media type that Express expects. `headers` names the headers file.
     fn sink(&self, name: &str, url: &str, headers: &str) -> String {
         format!(
             "[sinks.{name}]\nkind = \"webhook\"\nurl = \"{url}\"\nsecret_files = [{:?}]\n\
@@ -75,14 +75,14 @@ impl Express {
         format!("ca_file = {:?}\n", self.file(&format!("{name}.crt")))
     }
 
-    /// The `event` and the `headers` of each request that it accepted.
+    /// The `event` and `headers` of each accepted request.
     fn accepted(&self) -> Vec<Value> {
         let lines = fs::read_to_string(self.file("accepted.jsonl")).unwrap_or_default();
         lines.lines().map(|line| line.parse().unwrap()).collect()
     }
 }
 
-/// A node with a subscription to each sink under its name, and one payment.
+/// A node with one payment, and a subscription named after each sink.
 fn subscribed(sinks: &[String]) -> Publisher {
     let mut site = Publisher::start(|_| sinks.concat());
     for sink in sinks {
@@ -180,7 +180,7 @@ fn a_self_signed_certificate_is_trusted_by_ca_file_and_tls_errors_are_plain() {
     assert_eq!(express.accepted().len(), 1);
 }
 
-/// With the login `phalanx:secret`. It tunnels only to this port.
+/// Starts a proxy with the login `phalanx:secret` that tunnels only to `port`.
 fn tinyproxy(test: &str, port: u16) -> Option<Server> {
     if Command::new("tinyproxy").arg("-v").output().is_err() {
         skipped(test, "no tinyproxy");

@@ -16,8 +16,8 @@ use super::support::{
     wait_status, webhook,
 };
 
-/// Subscribes to each sink under its name, and kills nodes under load. `outage` begins and ends
-/// each failure of the sinks. Returns when all have caught up.
+/// Creates a subscription per sink, and kills nodes under load. `outage` starts and stops
+/// sink failures. Returns when all subscriptions have caught up.
 fn run_with_kills(
     directory: &Path,
     config: &str,
@@ -161,7 +161,7 @@ fn kafka_refuses_a_large_record_and_takes_its_neighbours() {
     let mut site = Publisher::start(|_| kafka.sink("small", "plain"));
     subscribe(&mut site.http, "s", Some("small"));
     site.act("pause", json!({}));
-    // Keys of every length modulo four, in batches that are too large as a whole.
+    // Cover every key length modulo four, in batches that exceed the broker's size limit.
     let accounts = ["a", "ab", "abc", "abcd", "x~|z@", &"long".repeat(50)];
     for account in accounts {
         site.deposit(account, 1..=4);

@@ -1,4 +1,4 @@
-//! The failure policy: if other messages pass, a failure is the message's, and if all fail it is the sink's.
+//! A failure is blamed on the message if others succeed, and on the sink if all fail.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::support::{Publisher, SOON, amounts, assert_complete, is_caught_up, subscribe, webhook};
 
-/// A node with one shard, so that all aggregates share a window.
+/// A node with one shard, so that all aggregates share a delivery window.
 pub(super) fn one_shard(receiver: Option<&Receiver>) -> Publisher {
     let mut site = Publisher::with(|setup, directory| {
         let sink = receiver.map(|it| webhook(directory, "hook", it.address));
@@ -42,7 +42,7 @@ fn fail_bad(status: &'static str) -> impl FnMut(&Value) -> &'static str {
     }
 }
 
-/// Keeps a healthy account busy until the status holds.
+/// Deposits into a healthy account until the subscription's status satisfies `holds`.
 pub(super) fn with_traffic(site: &mut Publisher, holds: impl Fn(&Value) -> bool) -> Value {
     wait::until("the status under traffic", SOON, || {
         site.deposit("healthy", [1]);
@@ -61,7 +61,7 @@ fn a_receiver_that_refuses_everything_parks_nothing_and_heals() {
         site.deposit(account, [1]);
     }
     site.act("resume", json!({}));
-    // At most 13 requests precede the opening of the breaker.
+    // The circuit breaker opens after at most 13 requests.
     wait::until("a dozen probes", SOON, || {
         (receiver.received().len() >= 25).then_some(())
     });
@@ -115,7 +115,7 @@ fn a_message_that_gets_404_is_shown_holds_up_nobody_and_is_parked_once_others_pa
 
     site.deposit("other", 1..=20);
     receiver.wait_accepted(20);
-    // Nothing is repeated, although the checkpoint cannot move yet.
+    // A restart redelivers nothing, although the checkpoint cannot advance yet.
     site.node.stop();
     site.crash();
     with_traffic(&mut site, |status| status["parked"] == 1);
@@ -166,7 +166,7 @@ fn backlogs_of_failing_aggregates_leave_room_and_arrive_in_order() {
     assert_complete(&mut site.http, &accounts, &receiver.accepted());
 }
 
-/// A worker that crashes on the amount 13, while one shard has the amounts 8 to 18 of these accounts.
+/// Deposits 8 to 18 in one shard, and pulls them with a worker that crashes on 13.
 fn pull_with_crashes(account_of: impl Fn(i64) -> String) -> (Publisher, Vec<i64>) {
     let mut site = one_shard(None);
     for amount in 8..=18 {

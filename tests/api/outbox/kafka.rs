@@ -40,7 +40,7 @@ fn a_broker_with_a_quota_stores_each_payment_once() {
     };
     // The payments take about 300 kB, and the broker averages over ten seconds.
     kafka.administer("quota 15000");
-    // Shorter than the throttle times.
+    // The timeout is shorter than the broker's throttle delays.
     let mut site = Publisher::start(|_| kafka.plain_sink("payments") + "timeout_ms = 3000\n");
     subscribe(&mut site.http, "s", Some("payments"));
     site.act("pause", json!({}));
@@ -50,7 +50,7 @@ fn a_broker_with_a_quota_stores_each_payment_once() {
     }
     site.act("resume", json!({}));
     assert_eq!(site.wait_status(is_caught_up)["parked"], 0);
-    // Reading the topic writes to another one.
+    // Lift the quota, because the reader writes to another topic.
     kafka.administer("quota 1000000000");
     assert_stored_once(&kafka, &mut site, "payments", (&accounts, 20));
 }

@@ -1,4 +1,4 @@
-//! The examples of `docs/outbox.md`, run as they stand but for their addresses and paths.
+//! Runs the examples of `docs/outbox.md`, changing only addresses and paths.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
@@ -16,7 +16,7 @@ use crate::docs::history_page::has_curl_with_json;
 
 const PAGE: &str = include_str!("../../../docs/outbox.md");
 
-// Each example is found by a text that only it has.
+// Unique substrings that identify the examples.
 const START: &str = "phalanx serve";
 const RECEIVER: &str = "class Receiver";
 const SUBSCRIBE: &str = "create billing";
@@ -39,7 +39,7 @@ fn example(marker: &str) -> &'static str {
     found[0]
 }
 
-/// Replaces a text that must be there, so that no test uses an address of the page.
+/// Panics if `from` is missing, so that no test contacts the page's example addresses.
 fn replaced(text: &str, from: &str, to: impl ToString) -> String {
     assert!(text.contains(from), "no {from} in {text}");
     text.replace(from, &to.to_string())
@@ -133,7 +133,7 @@ fn the_webhook_and_the_pull_consumer_get_what_the_page_shows() {
     );
     wait_status(http, "worker", is_caught_up);
 
-    // An internal event is no gap, a seek past a payment is one, and a seek back fills it.
+    // An unpublished event causes no gap. Seeking past a payment does, and seeking back fills it.
     let act = |action: &str, body: &str| {
         Request::post(&format!("/v1/subscriptions/billing/{action}"), body)
     };
@@ -176,7 +176,7 @@ fn the_webhook_and_the_pull_consumer_get_what_the_page_shows() {
     assert!(lines[4].contains("'amount_cents': 5,"), "{lines:?}");
 }
 
-/// The one section of an example that has this text.
+/// The example's section that contains `marker`.
 fn section(marker: &str) -> &'static str {
     let mut sections = example(marker).split("\n\n");
     sections.find(|it| it.contains(marker)).unwrap()

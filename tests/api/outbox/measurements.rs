@@ -18,7 +18,7 @@ fn seconds() -> u64 {
     number_from_env("PHALANX_OUTBOX_SECONDS", 15)
 }
 
-/// Deposits as fast as the node takes them, until it is dropped.
+/// Sends deposits at full speed until dropped.
 struct FullLoad(Child);
 
 impl FullLoad {

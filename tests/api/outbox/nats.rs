@@ -65,7 +65,7 @@ fn the_answer_of_a_plain_subscriber_is_no_acknowledgement() {
     let mut service = TcpStream::connect(nats.server.address).unwrap();
     let lines = BufReader::new(service.try_clone().unwrap()).lines();
     service.write_all(b"CONNECT {}\r\nSUB rpc 1\r\n").unwrap();
-    // It ends with the server.
+    // The thread ends when the server stops.
     std::thread::spawn(move || {
         for line in lines.map_while(Result::ok) {
             if let ["MSG", _, _, reply, _] = line.split(' ').collect::<Vec<_>>()[..] {

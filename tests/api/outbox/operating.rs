@@ -15,7 +15,7 @@ fn pulled() -> Publisher {
     site
 }
 
-/// Pulls until the status holds, refuses the deposits of this amount, and returns the others.
+/// Pulls until the status satisfies `holds`. Refuses the amount `refused`, and returns the other events.
 fn work(site: &mut Publisher, refused: i64, holds: impl Fn(&Value) -> bool) -> Vec<Value> {
     let mut accepted = Vec::new();
     wait::until("the work is done", SOON, || {
@@ -34,7 +34,7 @@ fn work(site: &mut Publisher, refused: i64, holds: impl Fn(&Value) -> bool) -> V
     accepted
 }
 
-/// Parks six accounts at their deposit of 1, with one of 2 behind it.
+/// Gives six accounts a dead letter (a deposit of 1) that blocks a deposit of 2.
 fn with_dead_letters() -> Publisher {
     let mut site = pulled();
     for n in 0..6 {

@@ -96,7 +96,7 @@ fn several_consumers_share_a_subscription() {
     assert_complete(&mut site.http, &accounts, &handled);
 }
 
-/// Each acknowledgement is a record of the store, which moves to a new stream after 1,000.
+/// Each acknowledgement appends a record to an internal stream, which rolls over after 1,000.
 #[test]
 fn a_checkpoint_survives_the_next_generation_of_the_store() {
     let mut site = pulled();

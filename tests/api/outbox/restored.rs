@@ -1,4 +1,4 @@
-//! What a restored cluster delivers: what was owed, once, and under the ids that receivers know.
+//! A restored cluster delivers pending messages once, with their original ids.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 
 use super::support::{Publisher, SOON, is_caught_up, subscribe, webhook};
 
-/// The backup of every node lies in its own directory.
+/// Each node has its own backup directory.
 fn store(site: &Publisher) -> PathBuf {
     site.directory.path().join("store")
 }
 
-/// A node that ships only for points. `fill` gets its settings before it starts.
+/// A node that backs up only for restore points. `fill` runs before it starts.
 fn start(shards: u32, sinks: &dyn Fn(&Path) -> String, fill: impl FnOnce(&NodeSetup)) -> Publisher {
     Publisher::with(|setup, directory| {
         let setup = setup
@@ -61,7 +61,7 @@ fn amount(event: &Value) -> i64 {
     event["data"]["amount_cents"].as_i64().unwrap()
 }
 
-/// Pulls one batch, and acknowledges it but for the amount `refused`.
+/// Pulls and acknowledges one batch, refusing the amount `refused`.
 fn pull(site: &mut Publisher, refused: i64) -> Vec<Value> {
     let batch = site.act("pull?wait=100ms", json!({}));
     let events = batch["events"].as_array().unwrap().clone();
@@ -74,7 +74,7 @@ fn pull(site: &mut Publisher, refused: i64) -> Vec<Value> {
     events
 }
 
-/// Pulls until nothing is owed and no retry is under way.
+/// Pulls until the subscription has caught up and no retry is running.
 fn drain(site: &mut Publisher, refused: i64) -> Vec<Value> {
     let mut events = Vec::new();
     wait::until("the subscription catches up", SOON, || {
@@ -104,7 +104,7 @@ fn a_sink_at_lag_0_gets_nothing_again_with_more_shards() {
     let sinks = |directory: &Path| webhook(directory, "hook", receiver.address);
     let mut original = start(8, &sinks, |_| {});
     subscribe(&mut original.http, "s", Some("hook"));
-    // Events that are not published leave a checkpoint where it is.
+    // Unpublished events do not advance a checkpoint.
     original.deposit("idle", []);
     pay(&mut original, 1..101);
     original.wait_status(is_caught_up);
@@ -126,7 +126,7 @@ fn a_consumer_that_is_behind_gets_what_it_is_owed_through_two_changes() {
     let mut received = drain(&mut site, 0);
     pay(&mut site, 21..61);
     for shards in [12, 3] {
-        // Each pull takes all that one shard is owed, so that its checkpoint covers what was received.
+        // Each pull drains one shard, so its checkpoint covers everything received.
         let goal = received.len() + 10;
         wait::until("some shards catch up", SOON, || {
             received.extend(pull(&mut site, 0));
@@ -173,8 +173,8 @@ fn a_dead_letter_moves_with_its_aggregate() {
     assert_eq!(retried, [27, 47, 67]);
 }
 
-/// Restores without the payer's shard of a transfer of 5, which leaves the payee's deposit out. Returns what is
-/// delivered afterwards, when the payee gets 6. `consume` meets the 5, and a 7 before it in the same shard.
+/// Pays 7 and transfers 5 into one shard, then runs `consume`. Restores from a backup that lacks the
+/// transfer's withdrawal, which drops the 5. Pays the payee 6, and returns the amounts then delivered.
 fn delivered_after_a_cut(consume: impl FnOnce(&mut Publisher)) -> Vec<i64> {
     let mut original = pulled(4);
     let shard_of = |site: &mut Publisher, id: &str| {
@@ -182,7 +182,7 @@ fn delivered_after_a_cut(consume: impl FnOnce(&mut Publisher)) -> Vec<i64> {
         position.split_once(':').unwrap().0.to_owned()
     };
     let mut accounts = (0..).map(|n| format!("a-{n}"));
-    // Shard 0 has the definitions.
+    // Avoid shard 0, which stores the subscription definitions.
     let payer = accounts.find(|id| shard_of(&mut original, id) != "0");
     let payer = payer.unwrap();
     let stalled = shard_of(&mut original, &payer);
@@ -230,7 +230,7 @@ fn a_dead_letter_goes_with_an_event_that_the_cut_leaves_out() {
 #[test]
 fn an_acknowledgement_goes_with_an_event_that_the_cut_leaves_out() {
     let delivered = delivered_after_a_cut(|site| {
-        // This lease keeps the checkpoint before the 5.
+        // This lease keeps the checkpoint before the deposit of 5.
         let held = site.act("pull?wait=20s&limit=1&lease=600s", json!({}));
         assert_eq!(amount(&held["events"][0]), 7);
         let next = site.act("pull?wait=20s", json!({}));
@@ -273,12 +273,12 @@ fn a_transfer_that_is_pending_at_the_cut_is_published_under_the_same_id() {
 
     for shards in [4, 3] {
         let mut site = restored(&original, "pending", shards, &no_sinks);
-        // It takes the sequence number that a transfer's deposit had, and is another payment.
+        // This deposit reuses a lost deposit's sequence number, but must get a new message id.
         site.deposit("payee", [30]);
         let other = ids(drain(&mut site, 0));
         assert!(other.len() == 1 && other.is_disjoint(&published));
         assert_eq!(finish(&mut site), published);
-        // So is this one, although it has the id and the key of one that was lost.
+        // Reusing a lost transfer's id and idempotency key must also give a new message id.
         client::store(&mut site.http, &transfer("t-3", "payer", "payee", 2));
         ended(&mut site.http, "t-3");
         let other = ids(drain(&mut site, 0));

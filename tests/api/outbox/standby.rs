@@ -1,4 +1,4 @@
-//! Subscriptions are held on a standby, and go on after the switch with what is owed.
+//! A standby delivers nothing until the switch, and then delivers the pending messages.
 
 use std::ops::Range;
 

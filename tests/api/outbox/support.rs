@@ -19,7 +19,7 @@ pub(super) const SECRETS: [&str; 2] = [
     "whsec_YW4gb2xkIHNlY3JldCBvZiB0aGVzZSB0ZXN0cw==",
 ];
 
-/// The section of a webhook sink. Its second secret is saved as an editor on Windows would.
+/// Settings for a webhook sink. The second secret file has a BOM and CRLF.
 pub(super) fn webhook(directory: &Path, name: &str, address: SocketAddr) -> String {
     let (new, old) = (directory.join("new.key"), directory.join("old.key"));
     fs::write(&new, SECRETS[0]).unwrap();
@@ -30,7 +30,7 @@ pub(super) fn webhook(directory: &Path, name: &str, address: SocketAddr) -> Stri
     )
 }
 
-/// A node with a client, and the requests about its subscription `s`.
+/// A node and a client, with helpers for the subscription `s`.
 pub(super) struct Publisher {
     pub(super) node: Node,
     pub(super) setup: NodeSetup,
@@ -39,12 +39,12 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// Starts a node with the settings that `sinks` makes for its directory.
+    /// Starts a node. `sinks` gets its directory, and returns the sink settings.
     pub(super) fn start(sinks: impl FnOnce(&Path) -> String) -> Self {
         Self::with(|setup, directory| setup.with_config(&sinks(directory)))
     }
 
-    /// Starts a node with any other settings. `change` gets its directory too.
+    /// Starts a node configured by `change`, which also gets its directory.
     pub(super) fn with(change: impl FnOnce(NodeSetup, &Path) -> NodeSetup) -> Self {
         let directory = temp_dir();
         let setup = change(NodeSetup::new(directory.path()), directory.path());
@@ -177,7 +177,7 @@ pub(super) fn assert_complete(http: &mut Client, accounts: &[String], events: &[
         for event in events.iter().filter(|event| event["subject"] == **account) {
             let sequence: usize = event["sequence"].as_str().unwrap().parse().unwrap();
             assert_eq!(event["data"]["balance_cents"], balances[sequence]);
-            // The first event opens the account, and stays internal.
+            // The first event opens the account, and is not published.
             let previous = if sequence == 2 { 0 } else { sequence - 1 };
             assert_eq!(event["previoussequence"], format!("{previous:020}"));
         }

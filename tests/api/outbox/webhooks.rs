@@ -146,7 +146,7 @@ fn a_refused_message_parks_its_aggregate_until_it_is_retried_or_skipped() {
     let mut site = Publisher::subscribed(receiver.address);
     site.deposit("retried", [1, 13]);
     site.deposit("skipped", [1, 13, 2]);
-    // More than a retry reads at once.
+    // More events than a dead-letter retry reads at once.
     site.deposit("retried", 100..170);
     site.deposit("healthy", [1, 2]);
     site.wait_status(|status| status["parked"] == 2 && is_caught_up(status));

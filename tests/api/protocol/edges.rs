@@ -1,4 +1,4 @@
-//! Edges of what a query can say, and that two routes which take the same thing take it alike.
+//! Edge cases of query parameters, and their consistency across routes.
 
 use std::time::{Duration, Instant};
 
@@ -79,12 +79,12 @@ fn a_position_that_was_never_given_is_waited_for_and_no_longer() {
         }
     }
     assert!(began.elapsed() >= Duration::from_millis(400));
-    // No answer of before is given in its place, and the next one is answered at once.
+    // The timed-out waits do not affect the next query.
     let target = format!("/v1/views/accounts/e-1?after={position}&wait=5s");
     assert_eq!(http.send_once(&Request::get(&target)).status, 200);
 }
 
-/// The owners of all pages, each read with the cursor of the one before.
+/// Collects the owners from all pages.
 fn owners(http: &mut Client, query: &str) -> Vec<String> {
     let mut owners = Vec::new();
     let mut cursor = String::new();
@@ -135,7 +135,7 @@ fn a_cursor_that_was_given_can_be_sent_however_long_what_it_sorts_by_is() {
         all,
         "the other way round"
     );
-    // Where each row of a page is one that no cursor can stand behind, that is said.
+    // A page that needs a cursor fails if all its sort values are too long for one.
     let refused = http.get("/v1/views/accounts?sort=owner&limit=1&owner[gte]=b&owner[lt]=c");
     assert_eq!(refused.status, 200, "it is the only one");
     let refused = http.get("/v1/views/accounts?sort=owner&limit=1&owner[gte]=b");

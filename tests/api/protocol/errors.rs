@@ -1,4 +1,4 @@
-//! Chapter "Errors": each failure has one status and one code, and says what the client may do.
+//! Each failure has one status and one code, and says what the client may do.
 
 use harness::client;
 use harness::http::{Connection, Request};
@@ -194,7 +194,7 @@ fn too_large_requests_are_refused_by_their_part() {
             case("far above", open("e-2", 3 * 1024 * 1024), 413, "*"),
         ],
     );
-    // Where no body is expected, nothing is done either.
+    // The size limit also applies to routes that expect no body.
     let drain = |bytes: usize| Request::post("/v1/nodes/1/drain", "x".repeat(bytes));
     run(
         &fixture.node,

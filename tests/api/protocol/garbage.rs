@@ -1,5 +1,4 @@
-//! Requests that are none, or that two servers could read differently: refused, without effect, and
-//! without harm to the next client.
+//! Malformed or ambiguous requests are refused, without side effects or harm to the next client.
 
 use std::io;
 use std::time::Duration;
@@ -17,8 +16,7 @@ const DEPOSIT: &str = "POST /v1/aggregates/account/g-1/commands/Deposit HTTP/1.1
 const JSON: &str = "Content-Type: application/json\r\n";
 const FIVE: &str = r#"{"amount_cents":5}"#;
 
-/// Sends bytes and gives everything that comes back until the node closes the connection; `None`
-/// when it does not close in time.
+/// Sends `bytes`, and reads until the node closes the connection; `None` on timeout.
 fn exchange(fixture: &Fixture, bytes: &[u8]) -> Option<String> {
     let mut connection = Connection::open(fixture.node.address).expect("the node listens");
     connection
@@ -129,7 +127,7 @@ fn requests_that_two_servers_could_read_differently_are_refused_and_end_the_conn
     ];
     let mut failures = Vec::new();
     for (what, request) in cases {
-        // A second request rides behind: it must not be taken for one.
+        // Append a smuggled request, which must not be served.
         let smuggled = format!("{request}{DEPOSIT}{host}{JSON}{length}\r\n{FIVE}");
         match exchange(&fixture, smuggled.as_bytes()) {
             None => failures.push(format!("{what}: the connection stays open")),

@@ -1,5 +1,4 @@
-//! More requests than a node admits: refused at once and told when to come again, and nothing of
-//! what was admitted is lost.
+//! Under overload, excess requests are refused at once as retryable, and no admitted request is lost.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +11,8 @@ use crate::cases::{Fixture, problem_fault};
 
 const CLIENTS: i64 = 48;
 const COMMANDS_EACH: i64 = 25;
-/// The aim is 10 ms; this is an alarm for queueing, not a measurement: what waits in a queue waits for
-/// the time limit of its request.
+/// The target is 10 ms. This loose limit only detects queueing, since a queued request would wait
+/// until it times out.
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
 
 fn tiny_limits() -> Fixture {
@@ -25,7 +24,7 @@ fn tiny_limits() -> Fixture {
     })
 }
 
-/// What one client met until all its commands were stored.
+/// One client's observations while retrying until all its commands were stored.
 #[derive(Debug, Default)]
 struct Met {
     amounts: Vec<(u64, i64)>,
@@ -137,7 +136,7 @@ fn health_and_metrics_answer_while_commands_are_refused() {
     });
 }
 
-/// A node with a common soft limit and a large hard one.
+/// Uses a typical soft limit and a large hard limit.
 #[test]
 fn the_limit_of_open_files_is_raised_as_far_as_it_may_be() {
     let limit = ["prlimit", "--nofile=700:5000", "--"];
@@ -151,11 +150,11 @@ fn the_limit_of_open_files_is_raised_as_far_as_it_may_be() {
     assert_eq!(files[3..5], ["5000", "5000"], "{limits}");
 }
 
-/// More connections than the process may have files: what the journal needs is not theirs.
+/// Opens more connections than the file descriptor limit allows.
 #[test]
 fn idle_connections_leave_the_files_that_the_journal_needs() {
     let limit = ["prlimit", "--nofile=700:700", "--"];
-    // They stay idle for as long as it takes.
+    // Keep idle connections from timing out.
     let fixture = Fixture::with(|setup| {
         let setup = setup.wrapped_by(&limit);
         setup.set("HTTP__HEADER_TIMEOUT_MS", 600_000)
@@ -167,7 +166,7 @@ fn idle_connections_leave_the_files_that_the_journal_needs() {
     let open = || Connection::open(fixture.node.address).ok();
     let idle: Vec<Connection> = (0..800).filter_map(|_| open()).collect();
     assert!(idle.len() > 700, "only {} connections", idle.len());
-    // Tables are written and read, and the node goes on.
+    // The journal can still write and read its files.
     for amount in 1..=500 {
         client::expect_success(&mut http, &client::deposit("patient", amount));
     }
@@ -188,7 +187,7 @@ fn a_node_without_room_for_connections_is_alive_and_not_ready() {
         let setup = setup.wrapped_by(&["prlimit", "--nofile=1024:1024", "--"]);
         setup.set("HTTP__HEADER_TIMEOUT_MS", 600_000)
     });
-    // More than the limit, and than the node holds beyond it.
+    // Exceed both the connection limit and the overflow allowance.
     let open = |_| Connection::open(fixture.node.address).expect("the node listens");
     let _idle: Vec<Connection> = (0..500).map(open).collect();
     for (request, status) in [

@@ -39,7 +39,7 @@ fn a_node_that_is_told_to_stop_while_it_starts_ends_with_code_0() {
         let lock = fixture.setup.data_dir.join("lock");
         std::fs::remove_file(&lock).expect("nobody holds the directory");
         fixture.node = fixture.setup.spawn();
-        // From here on it opens its journal, which takes longer than the signal.
+        // After creating the lock, the node opens its journal. The signal arrives meanwhile.
         wait::until_closely("it starts", GRACE, || lock.exists().then_some(()));
         fixture.node.signal(signal);
         let status = fixture.node.wait_end(GRACE);
@@ -50,7 +50,7 @@ fn a_node_that_is_told_to_stop_while_it_starts_ends_with_code_0() {
         );
         let log = fixture.node.log();
         assert!(log.contains("asked to stop"), "{log}");
-        // What it says last: everything is flushed and closed.
+        // `stopped` is logged last, once everything is flushed and closed.
         assert!(log.contains("\"stopped\""), "{log}");
         fixture.node = fixture.setup.start();
     }
@@ -102,7 +102,7 @@ fn a_command_that_was_begun_is_finished_before_the_node_ends() {
     };
     let mut fixture = Fixture::with(slow);
     client::expect_success(&mut fixture.node.client(), &client::open("t-1"));
-    // An answer may arrive a moment before its request counts as over.
+    // A response may arrive just before the in-flight gauge drops.
     let over = wait::poll(GRACE, || {
         (fixture.node.metric("phalanx_requests_in_flight") == Some(0.0)).then_some(())
     });
@@ -115,7 +115,7 @@ fn a_command_that_was_begun_is_finished_before_the_node_ends() {
             let mut connection = Connection::open(address).expect("the node listens");
             connection.send(&request)
         });
-        // One that was over before anybody looked is over before the node is told to stop.
+        // The request may finish before a poll sees it in flight.
         wait::poll(Duration::from_secs(60), || {
             let begun = fixture.node.metric("phalanx_requests_in_flight") >= Some(1.0);
             (begun || client.is_finished()).then_some(())

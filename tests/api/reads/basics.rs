@@ -1,4 +1,4 @@
-//! Chapter "Fresh reads": the state from memory, and the reason that each read must give.
+//! Fresh reads: the state from memory, and the justification that each read needs.
 
 use harness::client;
 use harness::http::{Connection, Request, Response};
@@ -147,8 +147,7 @@ fn a_reason_over_its_rate_is_refused_for_a_while_and_counted() {
     let (fixture, reply) = opened();
     let mut http = fixture.node.client();
     let request = Request::get(TARGET).header("Phalanx-Justification", "teller-screen");
-    // 100 a second are allowed. They are asked for in one breath, so that the machine would have to be
-    // absurdly slow to answer them all.
+    // The limit is 100 reads a second. Pipelining exceeds it even on a slow machine.
     let mut allowed = 0;
     let mut refused = None;
     for _ in 0..20 {

@@ -1,4 +1,4 @@
-//! Chapter "History and time": events as CloudEvents, paging, and the state as it was.
+//! Histories: events as CloudEvents, paging, and past states.
 
 use harness::client;
 use harness::http::{Request, Response};
@@ -227,7 +227,7 @@ fn the_state_as_of_a_time_holds_the_events_up_to_it() {
     let fixture = five_events();
     let history = events(&fixture, "").json();
     let history = history.as_array().expect("an array");
-    // Times of different lengths: as texts they would not compare as they are.
+    // Timestamps vary in length, so they cannot be compared as strings.
     let instant = |event: &Value| -> jiff::Timestamp {
         let time = event["time"].as_str().expect("a time");
         time.parse().expect("a time")

@@ -1,4 +1,4 @@
-//! Positions and stream ids of another history are refused, and those of this one never are.
+//! Positions and SSE ids are refused exactly if they come from a different history.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ const EVENTS: &str = "/v1/events";
 const WATCH: &str = "/v1/aggregates/account/a/watch?checkpoints=true";
 const CHANGES: &str = "/v1/views/accounts/changes";
 
-/// The ids that each stream gives out after an event.
+/// An event's position, and its SSE id on each kind of stream.
 struct Ids {
     position: String,
     events: String,
@@ -59,7 +59,7 @@ fn resume(target: &str, id: &str) -> Request {
     Request::get(target).header("Last-Event-ID", id)
 }
 
-/// Every stream refuses its id, and the change stream goes on after its reset.
+/// Asserts that every stream refuses its id. The change stream resets and continues.
 fn assert_refused(fixture: &Fixture, ids: &Ids) {
     assert_unknown(fixture, &resume(EVENTS, &ids.events));
     for parameter in ["after", "lastEventId"] {
@@ -112,7 +112,7 @@ fn a_directory_that_was_put_back_refuses_what_came_after_the_copy() {
             .status,
         200
     );
-    // The log has not reached the others, with a checksum or without.
+    // The log has not reached the `lost` ids. They are refused with or without a checksum.
     assert_unknown(&fixture, &client::fresh_after("a", &lost.position));
     assert_unknown(&fixture, &resume(EVENTS, &lost.position));
     assert_unknown(&fixture, &resume(WATCH, "7"));
@@ -121,7 +121,7 @@ fn a_directory_that_was_put_back_refuses_what_came_after_the_copy() {
     let mut changes = Stream::open(fixture.node.address, CHANGES, Some(&plain));
     assert_eq!(changes.event()["reason"], "position-unknown");
     assert_refused(&fixture, &lost);
-    // It reaches them with other events, and then passes them.
+    // They stay refused when different events reach and pass those positions.
     assert_eq!(deposit(&fixture, 3).position, lost.position);
     assert_refused(&fixture, &lost);
     assert_refused(&fixture, &lost);

@@ -1,4 +1,4 @@
-//! Chapter "History and time": what would have been, two moments compared, and the edges of the past.
+//! What-if queries, diffs between past states, and their edge cases.
 
 use harness::client;
 use harness::http::{Client, Request, Response};
@@ -44,7 +44,7 @@ fn deposit(after: u64, cents: i64) -> Value {
     json!({"after_sequence": after, "type": "MoneyDeposited", "data": {"amount_cents": cents}})
 }
 
-/// Asks, and checks that the patch leads from the one state to the other.
+/// Runs a what-if query, and checks that `difference` turns `actual` into `hypothetical`.
 fn what_if(fixture: &Fixture, insert: &Value) -> Value {
     let reply = fixture.send(&question(insert));
     assert_eq!(reply.status, 200, "{}", reply.text());
@@ -74,7 +74,7 @@ fn balance(fixture: &Fixture) -> i64 {
 fn a_payment_found_three_months_late_is_put_right_to_the_cent() {
     let fixture = savings();
     assert_eq!(balance(&fixture), 16_476);
-    // 50.55 were paid right after the account was opened with 100.50, and nobody booked them.
+    // A deposit of 50.55, right after the initial 100.50, was never booked.
     let late = json!([deposit(2, 5_055)]);
     let answer = what_if(&fixture, &late);
     assert_eq!(answer["actual"]["balance_cents"], 16_476);
@@ -109,7 +109,7 @@ fn a_payment_found_three_months_late_is_put_right_to_the_cent() {
         fixture.send(&Request::get(&totals)).json()["balance_cents"],
         21_684
     );
-    // What happened is still what happened.
+    // Corrections leave past states unchanged.
     let past = fixture.send(&Request::get(&format!("{TARGET}?at_sequence=8")));
     assert_eq!(past.json()["state"]["balance_cents"], 16_476);
 }
@@ -124,7 +124,7 @@ fn events_are_inserted_where_they_are_said_to_belong() {
         (json!([deposit(8, 1)]), 16_477),
         (json!([deposit(0, 5_055)]), 21_684),
         (json!([deposit(2, 5_000), deposit(2, 55)]), 21_684),
-        // Not in the order of the history.
+        // Insertions may be listed out of order.
         (json!([deposit(8, 100), deposit(2, 5_055)]), 21_784),
         (json!([withdraw]), -14_485),
     ] {
@@ -138,7 +138,7 @@ fn events_are_inserted_where_they_are_said_to_belong() {
     };
     let answer = what_if(&fixture, &json!([opened(3, "bob"), opened(3, "eve")]));
     assert_eq!(answer["hypothetical"]["owner"], "eve");
-    // The schema of the event says so.
+    // The event's schema allows a null `reference`.
     let nothing_said = json!({"after_sequence": 8, "type": "MoneyDeposited",
         "data": {"amount_cents": 4, "reference": null}});
     let answer = what_if(&fixture, &json!([nothing_said]));

@@ -14,7 +14,7 @@ const TEXTS: [&str; 2] = ["daily", "bo\u{3}USD"];
 const ERASED: [&str; 2] = ["prescription/p-1", "account/a-2"];
 const KEPT: [&str; 3] = ["account/a-1", "order/o-1", "workshop_day/north@2026-11-21"];
 
-/// RocksDB's own diagnostics have an option with `daily` in its name, and no rows.
+/// Files that contain `text`, except RocksDB's diagnostics, where an option name contains `daily`.
 fn data_with(directory: &Path, text: &str) -> Vec<String> {
     let mut found = places(directory, text);
     found.retain(|place| !place.contains("/db/LOG") && !place.contains("/db/OPTIONS"));
@@ -27,7 +27,7 @@ fn history(http: &mut Client, aggregate: &str) -> (u16, String) {
     (answer.status, answer.text())
 }
 
-/// Erases the aggregates that every fixture has, and `more`, which `commands` make erasable.
+/// Erases `ERASED` and `more`. `commands` run first, to make `more` erasable.
 fn purge_from(
     format: &str,
     archives: &[&str],
@@ -82,7 +82,7 @@ fn what_the_first_release_stored_can_be_erased() {
     purge_from("1", &["data"], &[], &[], &[]);
 }
 
-/// The schedules of `saver` hold the last text, and lie in other shards than their target.
+/// The last of `texts` is in `saver`'s schedules, which are on different shards from `saver`.
 #[test]
 fn what_release_0_2_0_stored_and_backed_up_can_be_erased_with_its_schedules() {
     let commands = [

@@ -1,6 +1,6 @@
-//! What a fixture of format 3 or later also holds: modules, transactions, and erasures before and after their purge.
+//! Fixture contents added in format 3: modules, transactions, and erasures before and after their purge.
 //!
-//! The checks must hold for every such fixture, so change no step of the recording.
+//! Never change the recording steps: the checks must also fit existing fixtures.
 
 use std::path::Path;
 
@@ -49,8 +49,8 @@ fn retried_transaction() -> Request {
     top_up([KEPT, "wallet/acme!other"], 300)
 }
 
-/// Lets the release store all that needs effects, before those are paused. Each erased wallet shares a transaction
-/// with one that is kept.
+/// Records the steps that need effects, before effects are paused. Each erased wallet shares a transaction
+/// with a surviving wallet.
 pub(super) fn begin(setup: &NodeSetup) {
     let mut node = at(setup, "2009-12-31 00:00:00").start();
     let http = &mut node.client();
@@ -88,13 +88,13 @@ pub(super) fn begin(setup: &NodeSetup) {
     node.stop();
 }
 
-/// The steps for the year 2100, so that the key does not expire and the purge does not start by itself.
+/// Runs in the year 2100, so that the idempotency key does not expire and no automatic purge starts.
 pub(super) fn end(http: &mut Client) {
     expect_success(http, &retried_transaction());
     client::store(http, &erasure::erase_request(UNPURGED));
 }
 
-/// What the node says about all this, by path. Asking changes nothing.
+/// The responses to record or compare, by path. Changes no data.
 pub(super) fn answers(http: &mut Client) -> Value {
     let replay = expect_success(http, &retried_transaction());
     assert_eq!(replay.header("Idempotent-Replay"), Some("true"));
@@ -133,7 +133,7 @@ pub(super) fn answers(http: &mut Client) -> Value {
     answers
 }
 
-/// Asserts, once effects are resumed, that the modules go on and that a purge leaves nothing below `directory`.
+/// Call after resuming effects. Asserts that modules work, and that a purge leaves no erased data in `directory`.
 pub(super) fn finish(http: &mut Client, directory: &Path) {
     assert!(!places(directory, UNPURGED_OWNER).is_empty());
     erase_and_start_purge(http, &[]);
@@ -142,7 +142,7 @@ pub(super) fn finish(http: &mut Client, directory: &Path) {
     assert!(left.is_empty(), "the owner is left in {left:#?}");
     erasure::assert_purged(directory);
 
-    // Version 2 has decided the timer's command, and the stored version 3 decides this one.
+    // Version 2 handled the timer's command. The fixture's version 3 handles the next top-up.
     post(http, "/v1/modules/wallet/activate", &json!({"version": 3}));
     send(http, KEPT, "TopUp", &json!({"cents": 25_000}));
     assert_eq!(

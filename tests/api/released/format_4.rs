@@ -1,7 +1,7 @@
-//! What a fixture of format 4 or later also holds: a module of `api: 2` with scoped views, a named store, a recorded
+//! Fixture contents added in format 4: a module of `api: 2` with scoped views, a named store, a recorded
 //! skip and a cron timer. Its log and its backup are compressed.
 //!
-//! The checks must hold for every such fixture, so change no step of the recording.
+//! Never change the recording steps: the checks must also fit existing fixtures.
 
 use harness::backup::segments::{decompressed, objects};
 use harness::cluster::SOON;
@@ -19,10 +19,10 @@ const METER: &str = "meter/m-1";
 const SOURCE: &str = "/v1/modules/meter/versions/1";
 const HISTORY: &str = "/v1/aggregates/meter/m-1/events";
 const LETTERS: &str = "/v1/projections/readings/dead-letters";
-/// Part of each time at which the cron timer is due: noon of a leap day in Tokyo.
+/// A substring of every due time of the cron timer: noon in Tokyo on a leap day.
 const LEAP_DAY: &str = "-02-29T03:00:";
 
-/// The times at which the cron timer has fired, once the named store shows at least `count`.
+/// The cron timer's firing times, once the view shows at least `count`.
 fn bills(http: &mut Client, count: usize) -> Vec<String> {
     wait::until("the cron timer has fired", SOON, || {
         let mut row = http.get("/v1/views/meters/m-1").json();
@@ -37,7 +37,7 @@ fn cron_timer(page: &Value) -> &Value {
     timer.expect("the cron timer is pending")
 }
 
-/// Lets the release skip a reading and fire the timer once. Effects are paused before it is due again, in 2012.
+/// Records a skipped dead letter and one timer firing. Effects are paused before the next firing, in 2012.
 pub(super) fn begin(setup: &NodeSetup) {
     let mut node = at(setup, "2008-01-01 00:00:00").start();
     let http = &mut node.client();
@@ -57,7 +57,7 @@ pub(super) fn begin(setup: &NodeSetup) {
     node.stop();
 }
 
-/// What the node says about all this, by path. Asking changes nothing.
+/// The responses to record or compare, by path. Changes no data.
 pub(super) fn answers(http: &mut Client) -> Value {
     json!({
         SOURCE: reply(&http.send(&Request::get(SOURCE))),
@@ -66,10 +66,10 @@ pub(super) fn answers(http: &mut Client) -> Value {
     })
 }
 
-/// Asserts, once effects are resumed, that the timer fires once for all that it has missed, and that the views go on.
+/// Call after resuming effects. Asserts that missed occurrences fire the timer once, and that views still update.
 pub(super) fn finish(http: &mut Client) {
     let bills = bills(http, 2);
-    // A test that runs at that very moment sees a regular occurrence too.
+    // A test running at noon in Tokyo on a leap day also sees a regular firing.
     let is_regular = |time: &String| time.contains(LEAP_DAY);
     assert!(bills[2..].iter().all(is_regular), "{bills:?}");
     let effects = get(http, "/v1/effects");

@@ -1,6 +1,6 @@
-//! The work that a fixture of format 2 or later leaves unfinished, and how this build must finish it.
+//! Unfinished work in fixtures of format 2 or later, which the current binary must finish.
 //!
-//! It is recorded in 2010 and left paused. So its timers are due on any later day, except one of 2199.
+//! It is recorded with the clock at 2010 and left paused, so all timers are overdue, except one set for 2199.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +42,7 @@ fn schedule(http: &mut Client, year: u32) -> String {
     reply.header("Location").unwrap().to_owned()
 }
 
-/// An accepted and a rejected command under lasting keys.
+/// An accepted and a rejected command with non-expiring idempotency keys.
 fn lasting_batch(http: &mut Client) -> Value {
     let withdraw = |key: &str, amount_cents: i64| {
         json!({"aggregate_type": "account", "aggregate_id": "saver", "command": "Withdraw",
@@ -51,7 +51,7 @@ fn lasting_batch(http: &mut Client) -> Value {
     let commands = [withdraw("small", 1), withdraw("large", 5000)];
     let batch = json!({"keys": "lasting", "commands": commands});
     let mut results = post(http, "/v1/commands", &batch)["results"].take();
-    // Each request has its own.
+    // `trace_id` differs for each request.
     let rejection = results[1]["body"].as_object_mut().unwrap();
     rejection.remove("trace_id");
     results
@@ -87,7 +87,7 @@ fn parked_effect(http: &mut Client) -> String {
     })
 }
 
-/// Lets the release begin the work. The checks below must hold for every fixture, so change no step.
+/// Records the unfinished work. Never change these steps: the checks must also fit existing fixtures.
 pub(super) fn begin(setup: &NodeSetup) {
     let mut node = at(setup, "2010-01-01 00:00:00").start();
     let http = &mut node.client();
@@ -136,7 +136,7 @@ pub(super) fn begin(setup: &NodeSetup) {
     node.stop();
 }
 
-/// What the node says about the work before it goes on, by path. Asking changes nothing.
+/// The responses about the paused work, by path. Changes no data.
 pub(super) fn answers(http: &mut Client) -> Value {
     let targets = [
         "/v1/effects".to_owned(),
@@ -151,7 +151,7 @@ pub(super) fn answers(http: &mut Client) -> Value {
     answers
 }
 
-/// Asserts that every piece of work goes on from where it was, and happens once. Cron timers stay pending.
+/// Asserts that all work resumes and happens exactly once. Cron timers stay pending.
 pub(super) fn finish(http: &mut Client, cron_timers: usize) {
     post(http, &format!("{SUBSCRIPTION}/resume"), &json!({}));
     assert_eq!(drain(http, 2, ""), json!({"acked": [3], "a-1": [15000]}));

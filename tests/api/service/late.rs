@@ -10,7 +10,7 @@ use super::systemd::Supervisor;
 use super::wait_log;
 use crate::deploy::{has_namespaces, has_programs};
 
-/// Runs a command in the namespace of this kind that the node was started in.
+/// Runs a command in the node's namespace. `namespace` is an `nsenter` flag.
 fn run_beside(node: &Node, namespace: &str, command: &[&str]) {
     let process = node.process().to_string();
     let arguments = [&["--target", &process, namespace], command].concat();
@@ -104,7 +104,7 @@ fn a_volume_that_is_mounted_late_is_waited_for() {
         assert_eq!(fs::read_dir(&point).unwrap().count(), 0);
     }
 
-    // An obsolete line does not keep a node from the data that it has.
+    // A stale fstab entry does not stop a node from using its existing data.
     listing(&volume);
     wait_log(&mut booted.start(), "that is not mounted; using that data");
 }
@@ -127,7 +127,7 @@ fn neither_a_backup_nor_a_restore_is_written_below_a_missing_volume() {
     let booted = NodeSetup::new(directory.path());
     let booted = booted.wrapped_by(&["unshare", "--mount", "sh", "-c", script, &fstab]);
 
-    // An empty node would wait for the store before it founds a cluster.
+    // Bootstrap without a backup, since an empty node would wait for the backup store.
     booted.start().stop();
     let url = backup::file_url(&path("point/backup"));
     let mut node = booted.clone().set("BACKUP__URL", url).start();

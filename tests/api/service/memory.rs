@@ -13,11 +13,11 @@ use crate::deploy::has_namespaces;
 
 const LIMIT_BYTES: u64 = 256 << 20;
 
-/// A new cgroup below that of the tests, removed when it is dropped.
+/// A child of the test's cgroup, removed on drop.
 struct Cgroup(PathBuf);
 
 impl Cgroup {
-    /// `None` without root, or where version 2 does not hand the memory controller down.
+    /// `None` without root, or if cgroup v2 does not delegate the memory controller.
     fn limited() -> Option<Self> {
         let own = fs::read_to_string("/proc/self/cgroup").ok()?;
         let path_after = |mark| Some(own.lines().find_map(|it| it.split_once(mark))?.1);
@@ -66,7 +66,7 @@ fn forty_thousand_accounts_fit_into_a_small_container() {
     let resident = node.resident_bytes();
     measured("MiB for 40,000 accounts within 256", resident >> 20);
     assert!(resident < LIMIT_BYTES);
-    // With huge pages it comes so close to the limit that only some runs are killed.
+    // Check directly that huge pages are off: with them, only some runs would exceed the limit.
     let status = fs::read_to_string(format!("/proc/{}/status", node.process())).unwrap();
     assert!(status.contains("THP_enabled:\t0"), "{status}");
     wait_log(
@@ -75,7 +75,7 @@ fn forty_thousand_accounts_fit_into_a_small_container() {
     );
 }
 
-/// Version 2 as a container sees it, on a machine of either version.
+/// Fakes a container's cgroup v2 files, so it also runs on v1 hosts.
 #[test]
 fn defaults_shrink_and_a_size_that_is_set_stays_with_a_warning() {
     if !has_namespaces("the memory limit of cgroup v2") {

@@ -1,4 +1,4 @@
-//! The settings files and the exit codes of the releases mean what they meant.
+//! Released settings files and exit codes keep their meaning.
 
 use std::fs;
 use std::net::TcpListener;

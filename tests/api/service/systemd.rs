@@ -1,4 +1,4 @@
-//! What a node tells systemd, heard on a socket of the test's own.
+//! A node's systemd notifications, received on a test socket.
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
@@ -18,12 +18,12 @@ use crate::deploy::has_programs;
 /// Longer than a new node waits for its peers' answers.
 const A_NEWCOMERS_WAIT: Duration = Duration::from_secs(3);
 
-/// Stands where systemd would.
+/// A stand-in for systemd.
 pub(super) struct Supervisor {
     socket: UnixDatagram,
     name: String,
     heard: String,
-    /// Not below the build directory, because a socket's path is short.
+    /// Outside the build directory, because socket paths have a length limit.
     _directory: tempfile::TempDir,
 }
 
@@ -103,7 +103,7 @@ fn the_unit_is_valid_and_waits_for_the_notification() {
     let mut verify = Command::new("systemd-analyze");
     verify.arg("verify").arg(&unit);
     let ran = Ran::of(verify);
-    // A misspelt key is only a warning.
+    // Check stderr too, since a misspelt key only causes a warning.
     assert!(
         ran.code == Some(0) && !ran.err.contains("phalanx"),
         "{ran:?}"
@@ -132,7 +132,7 @@ fn a_node_is_started_when_it_serves_and_never_with_bad_settings() {
 fn founders_start_one_by_one_and_a_member_is_started_only_when_it_is_ready() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
-    // So that an election in which the emptied node voted would end within the wait below.
+    // With these timers, an election would finish within the wait below if the wiped node voted.
     cluster.set_up(NodeSetup::production_timers);
     let mut first = Supervisor::start(&mut cluster, 1);
     first.wait_for("READY=1\nSTATUS=not ready, waiting for nodes [2, 3]");
@@ -143,7 +143,7 @@ fn founders_start_one_by_one_and_a_member_is_started_only_when_it_is_ready() {
     }
     for setup in &cluster.setups {
         wait::until("the members are stored", SOON, || {
-            // Until then, the file holds only the founders' ids.
+            // Look for addresses: at first, the file holds only the initial members' ids.
             let stored = fs::read(setup.data_dir.join("members")).ok()?;
             let stored = String::from_utf8_lossy(&stored);
             let is_stored =
@@ -157,7 +157,7 @@ fn founders_start_one_by_one_and_a_member_is_started_only_when_it_is_ready() {
 
     let mut restarted = Supervisor::start(&mut cluster, 1);
     restarted.wait_for("STATUS=not ready, waiting for nodes [2, 3]");
-    // Node 2 has lost its disk, so it looks new to itself. It is no help, and the next restart must not follow.
+    // Wiped node 2 looks new to itself. It must not restore the quorum, or let a rolling restart continue.
     fs::remove_dir_all(&cluster.setups[1].data_dir).unwrap();
     let mut emptied = Supervisor::start(&mut cluster, 2);
     emptied.wait_for("was emptied or replaced");

@@ -1,4 +1,4 @@
-//! What the hidden aggregates hold goes on after a planned switch.
+//! Phalanx's internal state survives a planned switch.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use super::{assert_replays, balance, fund, move_money, post};
 const SCRIPT: &str = include_str!("../modules/js/script.js");
 const EACH: &str = include_str!("../modules/js/each.js");
 const BILLS: &str = include_str!("../modules/js/bills.js");
-/// Enough to meet several shards.
+/// Enough ids to span several shards.
 const IDS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 #[track_caller]
@@ -59,7 +59,7 @@ fn schedule(site: &Site, id: &str, delay: &str) -> String {
     reply.header("Location").unwrap().to_owned()
 }
 
-/// `pair` names two aggregates of a type that can share a transaction in both layouts.
+/// `pair` holds two ids that can share a transaction in both clusters.
 fn check_effects(source: &Site, standby: Site, pair: [&str; 2]) {
     deploy(source, "script", SCRIPT);
     deploy(source, "each", EACH);
@@ -210,7 +210,7 @@ fn unique_values_stay_taken_without_a_new_pass() {
         standby.ok(&take);
     }
     wait_for_pass(&standby);
-    // The source's pass ended before there was a user.
+    // The source finished its backfill pass before any user existed.
     assert_eq!(standby.get("/v1/modules/users")["unique"][0]["checked"], 0);
 }
 

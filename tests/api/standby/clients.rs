@@ -104,7 +104,7 @@ fn keys_etags_and_positions_stay_valid_across_two_switches() {
         ] {
             assert_problem(&standby.send(&unknown), 409, "position-unknown");
         }
-        // The predecessor and its backup are deleted here, and the successor starts without them.
+        // This deletes the old source and its backup. The promoted standby restarts without them.
         source = standby;
         source = source.serving();
         source.ok(&client::fresh_after("a", &sessions[0].2));
@@ -124,7 +124,7 @@ fn a_position_of_the_source_waits_for_a_view_that_lags_at_the_switch() {
     assert!(was_blocked(&refused), "{refused:?}");
 
     let position = client::store(&mut source.http(), &client::deposit("a", 2));
-    // Once the source is sealed, a blocker no longer stops the switch.
+    // Once the source is sealed, the paused view no longer blocks the switch.
     standby.ok(&promote_request(source.seal_for(&standby)));
     standby.cluster.wait_ready(1);
     let early = standby.http().send_once(&row_after(&position, "100ms"));

@@ -19,7 +19,7 @@ use super::{balance, fund};
 const PAYEES: u64 = 6;
 const FUNDS: i64 = 1_000_000;
 
-/// Restarts the node, and sends it the request until it dies at the crash point, after so many visits.
+/// Restarts the node, and sends `request` until it crashes at `point`. The first `passes` hits are ignored.
 fn crash_at(site: &mut Site, point: &str, passes: u64, request: &Request) {
     eprintln!("crashing at {point}");
     restart_with(
@@ -68,7 +68,7 @@ fn a_switch_goes_on_after_a_crash_at_each_step_and_applies_each_effect_once() {
     let seal = seal_request(standby.timeline());
     crash_at(&mut source, "switch::shard_sealed", 0, &seal);
     crash_at(&mut source, "switch::unseal_named", 0, &unseal_request());
-    // It completes the unseal by itself.
+    // The restarted source completes the unseal by itself.
     restart_with(&mut source.cluster, 1, "");
     source.status_when(|it| it["seal"].is_null());
     traffic.progress(6);
@@ -83,7 +83,7 @@ fn a_switch_goes_on_after_a_crash_at_each_step_and_applies_each_effect_once() {
     ] {
         crash_at(&mut standby, point, 0, &promote_request(2));
     }
-    // It completes the promotion by itself, and the command can still be repeated.
+    // The restarted standby completes the promotion, and `promote` can still be repeated.
     restart_with(&mut standby.cluster, 1, "");
     standby.status_when(|it| it["state"] == "promoted");
     promote(standby.address(), source.address()).ok();

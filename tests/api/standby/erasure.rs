@@ -21,7 +21,7 @@ fn planted() -> (Site, Site) {
     (source, standby)
 }
 
-/// Kills the standby, and waits until a purge lacks only its confirmation.
+/// Kills the standby, and runs a purge until it waits only for that standby.
 fn purge_without(source: &Site, standby: &mut Site) {
     let obstacle = format!("standby-{}", standby.timeline());
     standby.kill();

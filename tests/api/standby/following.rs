@@ -1,4 +1,4 @@
-//! What a standby follows through, and what makes it fail.
+//! Disruptions that a standby survives, and those that make it fail.
 
 use std::fs;
 
@@ -116,7 +116,7 @@ fn of_several_standbys_only_one_succeeds_the_source() {
     let mut namesake = Site::new(1, 2).standby_of(&source);
     namesake.restart();
     wait_failing(&namesake, "forget");
-    // It never completes its first copy.
+    // `namesake` never completes its initial copy, so it serves no reads.
     for target in [
         "/v1/views/accounts",
         "/v1/views/not_copied",

@@ -26,7 +26,7 @@ fn promote_alone(standby: &Site, exit_code: i32) -> Ran {
     ran
 }
 
-/// Returns a standby of the source, which is killed after `work`. The backup lacks what that stored in one shard.
+/// Runs `work`, kills the source, and returns its standby. The backup lacks `work`'s writes to `shard`.
 fn lose(source: &mut Site, shard: u64, standby_shards: u64, work: impl FnOnce(&Site)) -> Site {
     point(&mut source.http(), "before");
     let mut standby = source.standby(standby_shards);

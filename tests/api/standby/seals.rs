@@ -1,4 +1,4 @@
-//! Seals and unseals: exactly one of the two clusters goes on.
+//! Seals and unseals: exactly one of the two clusters ends up serving.
 
 use std::thread;
 use std::time::Duration;
@@ -64,7 +64,7 @@ fn of_an_unseal_and_a_promotion_at_once_exactly_one_succeeds() {
     let source = Site::source(2);
     source.ok(&client::open("a"));
     let standby = source.standby(4);
-    // The unseal comes later in each round, until it loses.
+    // Delay the unseal more each round, until the promotion wins the race.
     for round in 1..=16_u64 {
         source.ok(&client::deposit("a", 1));
         assert_eq!(source.seal_for(&standby), round);

@@ -8,7 +8,7 @@ use harness::standby::Site;
 use harness::{build, client, wait};
 use serde_json::json;
 
-/// Counts the steps, and those that came in their turn.
+/// A module whose view counts all steps, and those that arrived in order.
 const STEPS: &str = r#"
 const schema = { type: "object", properties: { number: { type: "integer" } }, required: ["number"], additionalProperties: false };
 export default {
@@ -65,7 +65,7 @@ fn the_order_of_one_shard_holds_in_the_first_copy_under_traffic_and_at_the_switc
     }
     let source = source_with_steps(1);
     take_steps(&source, 0..1000);
-    // Small rounds, whose batches reach their leaders one after the other.
+    // Copy in small batches, which reach the shard leaders at different times.
     let standby = Site::new(3, 4).standby_of(&source).with(|setup| {
         setup
             .set("RAFT__MAX_BATCH_BYTES", 4096)

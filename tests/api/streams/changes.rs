@@ -1,5 +1,5 @@
-//! Chapter "Following a view": which rows have changed, after they are stored, resumed without a gap
-//! or a repeat, or with a plain word that there is one.
+//! A view's change stream reports rows after they are stored. It resumes without gaps or duplicates,
+//! or else sends `reset`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -24,7 +24,7 @@ fn shard_and_number(position: &Value) -> (u64, u64) {
     )
 }
 
-/// A stream that has begun, and the positions that the rows must show.
+/// Opens a change stream. Also returns the positions of its initial `reset`.
 fn begin(fixture: &Fixture, target: &str) -> (Stream, String) {
     let mut stream = Stream::open(fixture.node.address, target, None);
     let reset = stream.told();
@@ -55,7 +55,7 @@ fn a_change_is_told_with_its_position_once_the_row_can_be_read() {
             client::store(http, &client::open(id));
         }
         let at = client::store(http, &client::deposit(id, cents));
-        // A row that was changed twice by then may be told of once.
+        // Two changes to a row may be reported as one.
         let told = loop {
             let told = change(&mut stream);
             if told["position"] == at {
@@ -101,8 +101,8 @@ fn a_follower_that_is_cut_at_random_misses_no_row_and_is_told_nothing_twice() {
                     let mut http = fixture.node.client();
                     let mut newest = BTreeMap::new();
                     while !done.load(Ordering::Relaxed) {
-                        // The follower reads no more than a third of that, however slow it is, and
-                        // is not left behind by more than a node keeps.
+                        // Cap the writes, so that a slow reader stays within the node's change
+                        // buffer. The reconnect loop below needs at most a third of them.
                         if written.fetch_add(accounts.len(), Ordering::Relaxed) > 6_000 {
                             wait::let_pass(Duration::from_millis(5));
                             continue;
@@ -167,13 +167,13 @@ fn a_rebuild_and_a_restart_are_survived_and_an_old_id_is_told_so() {
     assert_eq!(begun.status, 200, "{}", begun.text());
     let rebuilt = loop {
         let told: Message = stream.told();
-        // While the rows are built anew, the present ones go on.
+        // The old rows may still report changes during the rebuild.
         if told.kind == "reset" {
             break told.json();
         }
     };
     assert_eq!(rebuilt["reason"], "rebuilt");
-    // Who reads the rows now sees at least what the reset names, and later changes follow.
+    // Queries now include the reset's positions, and the stream reports later changes.
     let positions = rebuilt["positions"].as_str().expect("positions");
     let rows = http.get(&format!("/v1/views/accounts?after={positions}&wait=9s"));
     assert_eq!(
@@ -190,15 +190,14 @@ fn a_rebuild_and_a_restart_are_survived_and_an_old_id_is_told_so() {
         (told.kind.as_str(), &told.json()["reason"]),
         ("reset", &json!("too-old"))
     );
-    // A place holds over a restart, as long as nothing is missing.
+    // An SSE id survives a restart if the client missed no change.
     let place = stream.last_id.clone();
     fixture.stop_and_restart();
     let http = &mut fixture.node.client();
     let mut stream = Stream::open(fixture.node.address, TARGET, Some(&place));
     let at = client::store(http, &client::deposit("c-1", 3));
     assert_eq!(change(&mut stream)["position"], at);
-    // What happens while the follower is away, and is stored by a node that then stops, is not known
-    // any more.
+    // A restart discards the changes that a disconnected client has missed.
     let place = stream.last_id.clone();
     drop(stream);
     let at = client::store(http, &client::deposit("c-1", 4));
@@ -220,7 +219,7 @@ fn rows_that_were_set_aside_and_are_taken_in_late_are_not_passed_over() {
     client::store(http, &client::open("c-1"));
     client::store(http, &client::open("c-2"));
     let rich = client::store(http, &client::deposit("c-1", i64::MAX));
-    // They may lie in two shards, which a projection reads side by side.
+    // Wait for this deposit first: the accounts may be in different shards, which are read concurrently.
     let taken = http.get(&format!("/v1/views/account_totals?after={rich}&wait=9s"));
     assert_eq!(taken.status, 200, "{}", taken.text());
     client::store(http, &client::deposit("c-2", 7));

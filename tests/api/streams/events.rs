@@ -1,4 +1,4 @@
-//! Chapter "Events as a stream": server-sent events that resume without a gap or a repeat.
+//! Server-sent events that resume without gaps or duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::cases::{Fixture, case, run};
 
-/// How long a node that ends waits for what is under way.
+/// The shutdown grace period.
 const GRACE_MS: u64 = 25_000;
 
 pub(super) fn id(event: &Value) -> String {
@@ -41,7 +41,7 @@ pub(super) fn fill(
     ids
 }
 
-/// Waits until the node closes a new connection for being idle. Any older one has met the limit by then.
+/// Waits until a new connection times out as idle. By then, any older one has reached the timeout too.
 pub(super) fn outlast_idle_timeout(fixture: &Fixture) {
     let mut idle = Connection::open(fixture.node.address).expect("the node listens");
     let closed = idle
@@ -50,7 +50,7 @@ pub(super) fn outlast_idle_timeout(fixture: &Fixture) {
     closed.expect("the node answers, and closes later");
 }
 
-/// In each shard, positions follow each other.
+/// Asserts that positions increase within each shard.
 pub(super) fn assert_in_order(events: &[Value]) {
     let mut last: BTreeMap<u64, u64> = BTreeMap::new();
     for event in events {
@@ -134,7 +134,7 @@ fn filters_leave_out_and_what_was_left_out_is_not_seen_after_a_resumption_either
     assert_eq!(id(&resumed.event()), "account/f-9/1");
 }
 
-/// A client that loses the connection before the first event comes back with what it was told at once.
+/// A stream sends an id on opening, so a client can resume even before the first event.
 #[test]
 fn a_reader_that_is_cut_before_the_first_event_misses_none() {
     let fixture = Fixture::new();
@@ -147,7 +147,7 @@ fn a_reader_that_is_cut_before_the_first_event_misses_none() {
     };
     let mut http = fixture.node.client();
     let mut missed = Vec::new();
-    // Of an empty node, and of one with events.
+    // First on an empty node, then on one with events.
     for account in ["first", "second"] {
         let last_id = open(None).last_id;
         client::expect_success(&mut http, &client::open(account));
@@ -246,13 +246,13 @@ fn an_idle_stream_outlives_the_limits_of_its_connection_and_ends_with_the_node()
     assert_eq!(id(&stream.event()), "account/late/1");
     let began = Instant::now();
     fixture.node.stop();
-    // A stream that was waited for would take all of it.
+    // Waiting for the stream would take the whole grace period.
     let limit = Duration::from_millis(GRACE_MS - 1_000);
     stream.drain(limit);
     assert!(began.elapsed() < limit, "{:?}", began.elapsed());
 }
 
-/// Well before a comment is due, which could not be sent.
+/// The slot is freed well before a failed heartbeat would reveal the disconnect.
 #[test]
 fn a_client_that_leaves_a_silent_stream_gives_its_place_back() {
     let fixture = Fixture::with(|setup| setup.set("HTTP__MAX_EVENT_STREAMS", 1));
@@ -316,13 +316,13 @@ fn a_hundred_cuts_at_random_moments_while_events_come_lose_and_repeat_nothing() 
     assert_eq!((unique.len(), unique), (seen.len(), expected));
 }
 
-/// Thirty readers that read nothing, each with 30 MB before it.
+/// Thirty stalled readers, each with a 30 MB backlog.
 #[test]
 fn readers_that_do_not_read_cost_no_memory_and_are_cut_where_they_can_go_on() {
     let readers = 30;
     let fixture = Fixture::with(|setup| {
         setup
-            // Those who write have as long, on a busy machine as well.
+            // This also limits the test's uploads, so allow for a busy machine.
             .set("HTTP__BODY_TIMEOUT_MS", 3_000)
             .set("HTTP__MAX_EVENT_STREAMS", readers)
     });
@@ -342,19 +342,19 @@ fn readers_that_do_not_read_cost_no_memory_and_are_cut_where_they_can_go_on() {
     let mut slow: Vec<Stream> = (0..readers)
         .map(|_| Stream::open(fixture.node.address, "/v1/events", None))
         .collect();
-    // All places are taken until the first one is cut, which may be before the last one has come: that
-    // there are no more is shown by a stream that is not cut. Memory is looked at meanwhile.
+    // Track peak memory until the readers are disconnected. The stream limit is tested elsewhere,
+    // since the first reader may be disconnected before the last connects.
     let mut most = before;
     wait::until("the readers are cut", Duration::from_secs(120), || {
         most = most.max(fixture.node.resident_bytes());
-        // Those that look are left.
+        // The test's own connections remain.
         let connections = fixture.node.metric("phalanx_http_connections");
         connections.is_some_and(|open| open <= 3.0).then_some(())
     });
     let grown = most.saturating_sub(before);
     measured("memory for 30 readers that do not read, MiB", grown >> 20);
     assert!(grown < 150 << 20, "{grown} bytes for {readers} readers");
-    // One of them wakes up: what the node sent before it gave up is still in the socket.
+    // A reader wakes up. Data sent before the disconnect is still in its socket.
     let mut late = slow.swap_remove(0);
     let sent = late.drain(Duration::from_secs(60));
     let told = sent.iter().filter(|message| !message.data.is_empty());

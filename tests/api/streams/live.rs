@@ -79,7 +79,7 @@ fn a_write_reruns_only_the_queries_of_its_row_and_equal_ones_once() {
     };
     let before = runs_until(&at);
     let runs = runs_until(&store(&site, &deposit("a-1", 1))) - before;
-    // A run that times out is repeated.
+    // Allow extra runs, since a query that times out is repeated.
     assert!((1.0..10.0).contains(&runs), "{runs}");
 }
 

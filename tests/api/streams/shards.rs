@@ -25,7 +25,7 @@ fn open(fixture: &Fixture, query: &str, last_id: Option<&str>) -> Stream {
     stream
 }
 
-/// Stores events in every shard, and returns them as the stream of all shards shows them.
+/// Stores events in every shard, and reads them back from an unfiltered stream.
 fn store(fixture: &Fixture, prefix: &str) -> Vec<Value> {
     let mut all = open(fixture, "after=now", None);
     let events = all.events(fill(fixture, prefix, ACCOUNTS, 1).len());
@@ -39,7 +39,7 @@ fn ids_in(events: &[Value], shards: &[u32]) -> BTreeSet<String> {
     selected.map(id).collect()
 }
 
-/// The next events of a stream are exactly those of these shards.
+/// Asserts that the stream next delivers exactly the `stored` events of `shards`.
 #[track_caller]
 fn assert_next(stream: &mut Stream, stored: &[Value], shards: &[u32]) {
     let expected = ids_in(stored, shards);
@@ -105,7 +105,7 @@ fn an_id_of_some_shards_never_resumes_others() {
             assert!(detail.contains(missing), "{detail}");
         }
     }
-    // As the refusal suggests.
+    // Add the missing shard to the id, as the error suggests.
     let mut wider = open(&fixture, "shards=0,1,3", Some(&format!("{last_id},1:0")));
     assert_next(&mut wider, &old, &[1]);
     let new = store(&fixture, "b");

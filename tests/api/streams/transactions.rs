@@ -1,4 +1,4 @@
-//! Streams deliver the events of a transaction singly, and never its header.
+//! Streams deliver a transaction's events individually, and never its header record.
 
 use harness::client;
 use harness::http::Request;

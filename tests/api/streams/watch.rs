@@ -1,5 +1,4 @@
-//! Chapter "Watching an aggregate": its state now, then each change, resumed without a gap or a
-//! repeat.
+//! Watching an aggregate: its current state, then each change, resumed without gaps or duplicates.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::cases::{Fixture, assert_problem, case, run};
 
-/// How long a node that ends waits for what is under way.
+/// The shutdown grace period.
 const GRACE_MS: u64 = 25_000;
 
 fn target(id: &str) -> String {
@@ -47,7 +46,7 @@ fn the_state_comes_first_and_then_each_change_with_the_state_after_it() {
         .remove("served_by");
     assert_eq!(first.json(), fresh, "the form of a fresh read");
 
-    // What happens to others is none of its business.
+    // Other aggregates' events are not reported.
     client::expect_success(http, &client::open("w-2"));
     let at = client::expect_success(http, &client::deposit("w-1", 7)).json();
     let change = stream.told();
@@ -63,7 +62,7 @@ fn the_state_comes_first_and_then_each_change_with_the_state_after_it() {
         "events": [{"type": "MoneyDeposited", "sequence_number": 3}],
     });
     assert_eq!(told, expected);
-    // A refused command changes nothing; the next message is that of the next event.
+    // A rejected command produces no message.
     assert_eq!(http.send(&client::overdraw("w-1")).status, 422);
     client::expect_success(http, &client::deposit("w-1", 1));
     assert_eq!(numbers(&stream.event()), [4]);
@@ -97,7 +96,7 @@ fn a_watcher_that_is_cut_at_random_is_told_of_each_event_once_and_in_order() {
             for _ in 0..random.random_range(0..4) {
                 let change = stream.event();
                 seen.extend(numbers(&change));
-                // Opened by the first event, one cent by each later one.
+                // The first event opens the account, and each later one adds a cent.
                 let last = change["sequence_number"].as_u64().unwrap();
                 assert_eq!(change["state"]["balance_cents"], last - 1, "{change}");
             }
@@ -188,19 +187,19 @@ fn watches_count_as_event_streams_and_end_with_the_node() {
     assert_eq!(stream.event()["state"]["balance_cents"], 3);
     let began = Instant::now();
     fixture.node.stop();
-    // A stream that was waited for would take all of it.
+    // Waiting for the stream would take the whole grace period.
     let limit = Duration::from_millis(GRACE_MS - 1_000);
     stream.drain(limit);
     let took = began.elapsed();
     assert!(took < limit, "{took:?}");
 }
 
-/// Each event of somebody else would be a thousand wake-ups if watchers listened themselves.
+/// If each watcher followed the shard itself, every unrelated event would cause a thousand wake-ups.
 #[test]
 fn a_thousand_watchers_of_an_aggregate_at_rest_cost_nothing_while_another_is_busy() {
     let fixture = Fixture::new();
     let http = &mut fixture.node.client();
-    // Both lie in one shard, so that the watchers could hear of the other.
+    // Put both accounts in one shard, where the busy one could wake the watchers.
     let shard = |http: &mut harness::http::Client, id: &str| {
         let reply = client::expect_success(http, &client::open(id));
         let position = reply.header("Phalanx-Position").expect("a position");
@@ -226,9 +225,9 @@ fn a_thousand_watchers_of_an_aggregate_at_rest_cost_nothing_while_another_is_bus
     for watcher in &mut watchers {
         assert_eq!(watcher.told().kind, "state");
     }
-    // Their second look is over.
+    // Wait out the watchers' recheck of their initial state.
     harness::wait::let_pass(Duration::from_millis(1_500));
-    // The node's own affairs fall into one of them or another.
+    // Take the best of three, since background work can inflate a run.
     let watched = (0..3).map(|_| work()).min().expect("three");
     measured("500 commands alone, processor ms", alone.as_millis());
     measured(

@@ -56,7 +56,7 @@ struct Project {
 
 impl Project {
     fn new(build_script: &str) -> Self {
-        // Outside the checkout, whose configuration cargo would find.
+        // Outside the checkout, so that cargo does not inherit its configuration.
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("my shop");
         let sys = "[package]\nname = 'librocksdb-sys'\nedition = '2024'";
@@ -158,7 +158,7 @@ fn the_program_is_optimised_for_its_training_and_no_step_is_repeated() {
 #[test]
 fn without_a_matching_llvm_profdata_only_pgo_no_builds() {
     let project = Project::new("build.rs");
-    // As in Phalanx, RocksDB is there by default.
+    // As in Phalanx, the default features include RocksDB.
     let manifest = MANIFEST.replace("[features]", "[features]\ndefault = ['server']");
     let manifest = manifest.replace("lto = 'thin'", "");
     write(&project.root.join("Cargo.toml"), &manifest);

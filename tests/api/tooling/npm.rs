@@ -72,7 +72,7 @@ fn the_launcher_becomes_the_node_of_its_platform_or_names_the_missing_package() 
         .spawn()
         .unwrap();
 
-    // With the same process id, every signal reaches the node.
+    // The node keeps the launcher's process id, so it gets every signal.
     let expected = format!("{} 2 a b\n", child.id());
     let output = child.wait_with_output().unwrap();
     assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);

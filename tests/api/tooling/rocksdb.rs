@@ -1,4 +1,4 @@
-//! A prebuilt RocksDB: `setup-rocksdb`, the build scripts, and what `phalanx new` and `.ci/dist` make of it.
+//! A prebuilt RocksDB: `setup-rocksdb`, the build scripts, and its use by `phalanx new` and `.ci/dist`.
 //!
 //! The real cargo and linker build a project of a few lines. The installer is a script, and the library has one function.
 
@@ -31,7 +31,7 @@ struct Machine {
 
 impl Machine {
     fn new() -> Self {
-        // Outside the checkout, whose configuration cargo would find.
+        // Outside the checkout, so that cargo does not inherit its configuration.
         let directory = tempfile::tempdir().unwrap();
         let home = directory.path().join("a \"home\", with spaces");
         let machine = Self {
@@ -105,7 +105,7 @@ impl Machine {
         directory
     }
 
-    /// A command that runs in `directory` of the home.
+    /// A command that runs in `$HOME/{directory}`.
     fn command(&self, directory: &str, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new(program.as_ref());
         command
@@ -125,7 +125,7 @@ impl Machine {
         Ran::of(command)
     }
 
-    /// What the script says, after it succeeded.
+    /// Runs `setup-rocksdb`, expects success, and returns stderr.
     fn setup(&self) -> String {
         let ran = self.setup_with(&[]);
         assert_eq!((ran.code, ran.out.as_str()), (Some(0), ""), "{ran:?}");
@@ -192,7 +192,7 @@ fn a_deleted_cache_is_reported_by_cargo_and_installed_again() {
     machine.setup();
     Ran::of(machine.cargo("checkout", "run")).ok();
 
-    // Without an installer, cargo must not be left with the old directory.
+    // Without an installer, setup must stop pointing cargo at the deleted library.
     fs::remove_dir_all(machine.path(".cache")).unwrap();
     fs::remove_file(machine.path("bin/micromamba")).unwrap();
     let said = machine.setup();
@@ -291,7 +291,7 @@ fn a_new_project_and_its_clone_use_the_prebuilt_library() {
     };
     build_and_start();
 
-    // A clone lacks this file.
+    // A fresh git clone lacks this file.
     fs::remove_file(machine.path("shop/.cargo/rocksdb.toml")).unwrap();
     Ran::of(machine.cargo("shop", "check --features server")).fails(0, "./setup-rocksdb");
     run(&mut machine.command("shop", machine.path("shop/setup-rocksdb")));

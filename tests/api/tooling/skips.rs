@@ -1,4 +1,4 @@
-//! `.ci/run` fails on a skip that is not listed, while `.ci/test` only counts skips.
+//! `.ci/run` fails on an unlisted skipped test, while `.ci/test` only counts skips.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use harness::temp_dir;
 
 use super::{run, source, write, write_script};
 
-/// Runs a script of `.ci` in a checkout whose tests and whose `make check` are these shell commands.
+/// Runs a `.ci` script in a fake checkout. The shell commands `tests` and `check` replace the real steps.
 fn ci(script: &str, tests: &str, check: &str) -> Ran {
     let directory = temp_dir();
     let root = directory.path();

@@ -27,7 +27,7 @@ fn start_cluster(directory: &Path, endpoint: &str, webhook: &Recorder) -> Cluste
     })
 }
 
-/// The spans from the caller down to the one that `request` names; `None` while one is missing.
+/// The span chain from the caller to `request`'s `traceparent`; `None` while incomplete.
 fn ancestry(spans: &[Span], request: &Posted) -> Option<Vec<Span>> {
     let is_named = |it: &&Span| it.traceparent() == request.headers["traceparent"];
     let mut chain = vec![spans.iter().find(is_named)?.clone()];
@@ -50,7 +50,7 @@ fn follow_a_transfer(endpoint: &str, recorder: &Recorder) -> Vec<Span> {
     let mut http = cluster.anywhere();
     cluster.open_accounts(2);
     client::store(&mut http, &client::deposit("a-0", 100).key("funds"));
-    // Opens the format gate, so that no later attempt is refused by it.
+    // Wait for the storage format upgrade, so that the traced transfer needs no retry.
     client::store(&mut http, &backup::transfer("first", "a-0", "a-1", 1));
     backup::ended(&mut http, "first");
     let subscribe = Request::new("PUT", "/v1/subscriptions/s")
@@ -133,7 +133,7 @@ fn the_opentelemetry_collector_receives_it() {
         "exporters": {"otlp_http": {"endpoint": recorder.url(), "compression": "none"}},
         "service": {
             "pipelines": {"traces": {"receivers": ["otlp"], "exporters": ["otlp_http"]}},
-            // Otherwise it serves its own metrics on a fixed port.
+            // Otherwise the collector serves its own metrics on a fixed port.
             "telemetry": {"metrics": {"level": "none"}},
         },
     });

@@ -30,7 +30,7 @@ fn a_list_runs_in_order_and_has_a_result_for_each_item() {
     });
     let items = [
         item("acme!a", "Deposit", 50),
-        // Only the deposit before it makes this possible.
+        // This withdrawal needs the preceding deposit.
         with(item("acme!a", "Withdraw", 150), "if_match", 3),
         order,
         condition("acme!b", 2),
@@ -66,7 +66,7 @@ fn a_list_runs_in_order_and_has_a_result_for_each_item() {
     );
     assert_eq!(results[1]["events"][0]["data"]["amount_cents"], 150);
 
-    // The one position serves every participant and every view.
+    // The transaction's position works as `after` for every participant and view.
     let mut http = fixture.node.client();
     let mut get = |target: &str| client::expect_success(&mut http, &Request::get(target)).json();
     for (id, cents) in [("acme!a", 0), ("acme!b", 100)] {
@@ -153,7 +153,7 @@ fn an_item_that_fails_has_its_own_problem_with_its_index_and_nothing_is_stored()
             ("retryable", json!(false)),
         ),
     ] {
-        // A transaction that failed does not use up its key.
+        // A failed transaction does not use up its idempotency key.
         let request = list("", &[item("acme!a", "Deposit", 1), failing]).key("k");
         let answer = fixture.send(&request);
         assert_problem(&answer, status, code);
@@ -210,7 +210,7 @@ fn a_list_of_the_wrong_shape_is_refused_whole() {
 
 #[test]
 fn several_aggregates_need_one_partition_unless_there_is_one_shard() {
-    // Of any three, two share one of the two shards.
+    // With two shards, at least two ids of each triple share a shard.
     let triples = [["acme!a", "globex!a", "initech!a"], ["x", "y", "acme"]];
     let ids = triples.concat();
     let both = |a: &str, b: &str| list("", &[item(a, "Withdraw", 1), item(b, "Deposit", 1)]);
@@ -253,7 +253,7 @@ fn a_retry_gets_the_first_reply_also_after_a_crash() {
             assert_eq!(again.header("Idempotent-Replay"), Some("true"));
             assert_eq!(again.text(), first.text());
         }
-        // The key belongs to the first aggregate, whatever else is sent to it.
+        // The idempotency key is stored with the first aggregate, so other requests to it cannot reuse the key.
         for other in [list("", &transfer(11)), client::deposit("acme!a", 1)] {
             let reused = http.send(&other.key("k"));
             assert_problem(&reused, 422, "idempotency-key-reused");
@@ -269,7 +269,7 @@ fn a_retry_gets_the_first_reply_also_after_a_crash() {
 #[test]
 fn the_same_items_in_another_order_are_refused_under_their_key() {
     let mut fixture = with_accounts();
-    // Nine items of one aggregate have more orders than are tried.
+    // Nine items of one aggregate have more permutations than the node compares.
     let lists = [1, 3, 9].map(|count| {
         let mut items = vec![item("acme!a", "Withdraw", 1)];
         items.extend((1..=count).map(|cents| item("acme!b", "Deposit", cents)));

@@ -1,4 +1,4 @@
-//! Restores and imports. Their sources ship only for points, so that a test decides where each shard ends.
+//! Unique values in restores and imports. Nodes back up only for restore points, so tests control the cutoff.
 
 use std::fs;
 use std::path::Path;
@@ -86,7 +86,7 @@ fn an_undone_erasure_undoes_the_takeover_of_its_value() {
     point(&mut site.node.client(), "after");
     drop(site);
 
-    // The arguments, the exit code, and who has the address.
+    // The restore arguments, the exit code, and the email address's owner.
     let targets: [(&[&str], i32, Option<&str>); 3] = [
         (&["--point", "after"], 0, Some("eve")),
         (&["--point", "after", "--undo-erasures"], 3, Some("ada")),

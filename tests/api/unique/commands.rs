@@ -93,7 +93,7 @@ fn a_list_is_taken_whole_or_not_at_all_and_has_a_limit() {
         set(id, &json!({"handles": list}))
     };
     ok(node, &handles("ada", "aab"));
-    // Each function has its own values.
+    // Each `unique` function has its own namespace.
     ok(node, &set_email("bob", "a"));
     taken(node, &handles("bob", "bcdefghi"), "handle");
     ok(node, &handles("eve", "cdefghi"));
@@ -153,7 +153,7 @@ fn only_a_lasting_key_remembers_the_rejection_and_no_retry_takes_a_value_back() 
 fn effects_schedules_and_inboxes_get_the_same_verdicts() {
     let site = serving(USERS);
     let (node, mut http) = (&site.node, site.node.client());
-    // Takeovers, whose records have a dependency beside their cause.
+    // Give the addresses a former owner, so that the records below have a restore dependency as well as a cause.
     for email in ["effect@x", "schedule@x", "inbox@x", "last@x"] {
         ok(node, &set_email("former", email));
     }

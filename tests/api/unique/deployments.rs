@@ -1,4 +1,4 @@
-//! Code that adds, changes or removes a function while aggregates exist.
+//! Deployments that add, change or remove a `unique` function while aggregates exist.
 
 use harness::cluster::SOON;
 use harness::http::Request;
@@ -10,7 +10,7 @@ use super::{email_of, ok, serving, set_email, taken, try_email, without_unique};
 
 #[test]
 fn a_function_that_is_added_later_covers_every_state_and_keeps_duplicates() {
-    // More than one page of one shard's pass.
+    // More than one page of a shard's backfill pass.
     const USERS_IN_SHARD: u32 = 70;
     let site = serving(&without_unique());
     let node = &site.node;
@@ -41,7 +41,7 @@ fn a_function_that_is_added_later_covers_every_state_and_keeps_duplicates() {
 fn the_last_of_more_duplicates_than_a_claim_lists_keeps_the_value() {
     let site = serving(&without_unique());
     let node = &site.node;
-    // The last one is checked in a later page, when the list is full.
+    // The backfill pass reaches the last user on a later page, when the claim's duplicate list is full.
     let ids = Vec::from_iter((0..65).map(|number| format!("t!{number:02}")));
     for id in &ids {
         ok(node, &set_email(id, "none"));

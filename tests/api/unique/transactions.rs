@@ -1,4 +1,4 @@
-//! A transaction is judged by its resulting states.
+//! Uniqueness is checked on a transaction's final states.
 
 use harness::http::Request;
 use harness::unique::{USERS, set, set_each, set_together};
@@ -15,7 +15,7 @@ fn values_move_and_are_swapped_between_participants() {
     let site = serving(USERS);
     let node = &site.node;
     ok(node, &set_email("t!ada", "a@x"));
-    // The gain comes before the loss.
+    // Bob claims the address before Ada releases it.
     ok(node, &set_emails([("t!bob", "a@x"), ("t!ada", "b@x")]));
     ok(
         node,
@@ -46,7 +46,7 @@ fn a_refused_transaction_or_a_dry_run_leaves_every_value_where_it_was() {
     ]);
     assert_eq!(taken(node, &kept, "email")["index"], 1);
 
-    // The move has claimed its address by the time that the handle is refused.
+    // The transaction has already claimed the email address when the handle is refused.
     ok(node, &set("eve", &json!({"handles": ["e"]})));
     let moving = |handle: &str| {
         [

@@ -1,4 +1,4 @@
-//! A data directory is put back from a copy, and the newer file of read models stays.
+//! A data directory is reverted to an older copy, but keeps its newer view database.
 
 use std::fs;
 

@@ -108,7 +108,7 @@ fn transaction_mode_is_refused_before_anything_is_changed() {
         Ok(pooler) => pooler,
         Err(why) => return skipped("PgBouncer in transaction mode", &why),
     };
-    // Not a `Fixture`, which waits for whole views.
+    // Not a `Fixture`, which would wait for the views to catch up.
     let directory = temp_dir();
     let node = NodeSetup::new(directory.path())
         .set("PROJECTIONS__STORE", &pooler.url)

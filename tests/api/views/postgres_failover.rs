@@ -53,7 +53,7 @@ impl Replicated {
     }
 }
 
-/// Moves the database's address, as a name or a virtual address moves: open connections stay where they are.
+/// Redirects new connections to `server`, like a DNS or virtual IP change. Open connections are unaffected.
 fn point_at(directory: &tempfile::TempDir, server: &Postgres) {
     let socket = server.home().join(format!(".s.PGSQL.{}", server.port()));
     let draft = directory.path().join("draft");
@@ -61,7 +61,7 @@ fn point_at(directory: &tempfile::TempDir, server: &Postgres) {
     fs::rename(draft, directory.path().join(".s.PGSQL.1")).expect("it is moved");
 }
 
-/// The balance and lag of the first answer that is no refusal.
+/// The balance and lag of the first successful response.
 fn answer(http: &mut Client, target: &str) -> (i64, u64) {
     let found = http.get(target).json();
     let row = found.get("rows").map_or(&found, |rows| &rows[0]);
@@ -88,7 +88,7 @@ fn readers_leave_a_former_primary_that_returns_as_a_standby() {
     site.old.down();
     site.new.promote();
     site.old.up_as_standby_of(&site.new);
-    // The address still leads there, and a standby's rows are better than none.
+    // The address still points to the demoted server, whose rows are better than none.
     site.wait_for_standing(|standing| standing.contains("read-only"));
     assert_eq!(answer(http, "/v1/views/accounts/a"), (5, 0));
     site.old.sql("postgres", "SELECT pg_wal_replay_pause()");

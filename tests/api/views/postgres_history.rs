@@ -1,4 +1,4 @@
-//! A node serves no rows from another history than its own, and leaves them as they are.
+//! A node neither serves nor changes rows that come from a different event history.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ use super::postgres_urls::connects;
 const SOON: Duration = Duration::from_secs(60);
 const DROP: &str = "DROP SCHEMA phalanx CASCADE";
 
-/// A database, and room for clusters of one that all have the default name.
+/// A database shared by single-node clusters that all have the default name.
 struct SharedDatabase {
     server: &'static Postgres,
     database: String,
@@ -59,7 +59,7 @@ fn deposit(node: &Node, cents: i64) -> i64 {
     balance.expect("a number")
 }
 
-/// Checks that the node refuses every query, until it gives this reason and the way out.
+/// Polls until the error gives `reason` and the remedy. Every query must get 503.
 fn refuses(node: &Node, reason: &str) {
     let http = &mut node.client();
     wait::until("the node names the cause", SOON, || {
@@ -78,7 +78,7 @@ fn an_emptied_node_refuses_the_old_rows_until_they_are_dropped() {
     };
     let setup = site.setup("node");
     assert_eq!(deposit(&setup.start(), 5), 5);
-    // Earlier releases do not note the newest records. Their tables go on working.
+    // Earlier releases did not write the `last ...` keys. Their tables must keep working.
     let as_released = "DELETE FROM phalanx.phalanx_store WHERE key LIKE 'last %'";
     site.sql(as_released);
     let builds = "SELECT id, state FROM phalanx.phalanx_builds ORDER BY id";
@@ -127,7 +127,7 @@ fn a_second_cluster_on_the_database_shows_none_of_its_rows_and_changes_nothing()
     };
     let owner = site.setup("owner").start();
     assert_eq!(connects(&owner), Ok(()));
-    // Nothing tells them apart while both are empty.
+    // The two clusters are indistinguishable while both are empty.
     let other = site.setup("other").start();
     assert!(views::rows(&mut other.client(), "accounts", &["0:0".to_owned()]).is_empty());
 

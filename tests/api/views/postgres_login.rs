@@ -1,4 +1,4 @@
-//! URLs and password files that `psql` takes work, and a refusal names its cause.
+//! The node accepts the same URLs and password files as `psql`, and explains login failures.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,7 +13,7 @@ use harness::{client, skipped, temp_dir, views, wait};
 
 use super::postgres_urls::connects;
 
-/// With characters that end a part of a web URL.
+/// Contains the URL delimiters `?` and `#`.
 const PASSWORD: &str = "s3?cr#et";
 
 /// A user who owns a database of the same name.
@@ -50,7 +50,7 @@ impl DatabaseUser {
             .replace("HOME", &self.home())
     }
 
-    /// As in the package, the home is the data directory.
+    /// `HOME` is the data directory, as in the packaged service.
     fn home(&self) -> String {
         self.directory.path().join("data").display().to_string()
     }
@@ -181,7 +181,7 @@ fn a_latin1_database_is_named_at_the_start_and_only_existing_tables_are_used() {
     let (database, directory) = (server.database(), temp_dir());
     let setup = NodeSetup::new(directory.path()).set("PROJECTIONS__STORE", server.url(&database));
     assert_eq!(connects(&setup.start()), Ok(()));
-    // As if an earlier release had made its tables in such a database.
+    // Simulate tables that an earlier release created in a LATIN1 database.
     server.sql(
         "postgres",
         &format!(

@@ -1,4 +1,4 @@
-//! PostgreSQL URLs: TLS verifies no less than libpq does.
+//! PostgreSQL URLs: TLS verification is at least as strict as libpq's.
 
 use std::fs;
 use std::path::Path;
@@ -52,7 +52,7 @@ fn parameters(subject: &str, is_authority: bool) -> CertificateParams {
     parameters
 }
 
-/// Makes an authority, and writes its certificate to `<name>.pem`.
+/// Creates a CA, and writes its certificate to `<name>.pem`.
 fn authority(directory: &Path, name: &str) -> Issuer<'static, KeyPair> {
     let (parameters, key) = (parameters(name, true), KeyPair::generate().expect("a key"));
     let root = parameters.self_signed(&key).expect("a certificate");
@@ -70,7 +70,7 @@ fn issue(subject: &str, issuer: &Issuer<'_, KeyPair>) -> (String, String) {
     )
 }
 
-/// A server with a certificate for `db.example` from the authority `right`, which the system trusts too.
+/// A server whose certificate for `db.example` is signed by the system-trusted CA `right`.
 struct TlsServer {
     server: Postgres,
     database: String,
@@ -125,7 +125,7 @@ impl TlsServer {
         variables.iter().fold(setup, with).start()
     }
 
-    /// Checks that a node connects, or else gives this reason.
+    /// Asserts that the node connects, or fails with `refusal` if one is given.
     fn expect(&self, host: &str, query: &str, variables: &str, refusal: Option<&str>) {
         let node = self.node(host, query, variables);
         let outcome = connects(&node);
@@ -137,7 +137,7 @@ impl TlsServer {
         assert!(!node.log().contains(PASSWORD), "the log shows the password");
     }
 
-    /// The same, and that libpq decides alike.
+    /// Like `expect`, and also asserts that libpq agrees.
     fn expect_as_libpq(&self, host: &str, query: &str, variables: &str, refusal: Option<&str>) {
         self.expect(host, query, variables, refusal);
         let (url, environment) = self.case(host, query, variables);

@@ -1,4 +1,4 @@
-//! SQLite lists that do not end by themselves are interrupted, and leave room for other queries.
+//! Endless SQLite list queries are interrupted, and do not starve other queries.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::cases::Fixture;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// A list that has to look at every row.
+/// A query that scans every row.
 const SCAN: &str = "/v1/views/accounts?owner=nobody";
 
 /// Runs statements on the node's file; gives the first value of the last row.
@@ -30,7 +30,7 @@ fn sql(file: &Path, text: &str) -> Option<i64> {
     })
 }
 
-/// Appends endless rows to the accounts. A query by key passes them by.
+/// Makes scans of `accounts` endless. Lookups by key still finish.
 fn make_endless(file: &Path) {
     let live = "SELECT id FROM phalanx_builds WHERE projection = 'accounts' AND state = 'live'";
     let table = format!("b{}_accounts", sql(file, live).expect("a build"));
@@ -90,7 +90,7 @@ fn slow_lists_leave_room_for_other_views_and_for_rows_by_key() {
             let answers = answers.clone();
             scope.spawn(move || answers.send(Client::new(address).try_send(&Request::get(SCAN))));
         }
-        // Two run for ever, and the rest find no room.
+        // Two queries run forever, and the rest are refused.
         for _ in 0..8 {
             let answer = answered.recv_timeout(SOON).expect("a list is refused");
             assert_eq!(answer.expect("an answer").code(), "overloaded");

@@ -1,4 +1,4 @@
-//! Searches for words with symbols and ligatures. `PHALANX_RELEASE_0_4` names a build that fills the view first.
+//! Searches for words with symbols and ligatures. `PHALANX_RELEASE_0_4` names a binary that fills the view first.
 
 use harness::cluster::SOON;
 use harness::http::Request;

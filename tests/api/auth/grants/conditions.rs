@@ -36,7 +36,7 @@ fn exists(secured: &Secured, transfer: &str) -> bool {
     status == 200
 }
 
-/// Bodies that the command's parser takes for a payment out of this account.
+/// Different encodings of the same payment out of `from`.
 fn spellings(from: &str) -> Vec<Vec<u8>> {
     let plain = payment(from, "x");
     let marked = format!("\u{feff}{plain}");
@@ -129,7 +129,7 @@ fn a_condition_holds_in_batches_retries_and_for_stored_schedules() {
     let listed = secured.get("ada", "/v1/scheduled").json();
     assert_eq!(listed["schedules"][0]["aggregate_id"], "later");
 
-    // A stored reply is no way around a condition that has changed.
+    // A retry must meet the changed condition, even though its reply is stored.
     let changed = policy.replace("{subject}", "savings");
     fs::write(&secured.policy, with_root(&changed)).unwrap();
     wait::until("the retry is refused", SOON, || {
@@ -166,7 +166,7 @@ allow = [
         let answer = secured.send("ada", start_transfer(&format!("t-{n}"), "", body));
         assert_eq!(answer.status, status, "{n}: {}", answer.text());
     }
-    // A field that the command does not have meets no condition.
+    // A field outside the command's schema cannot satisfy a condition.
     let body = r#"{"amount_cents":1,"owner":"ada"}"#;
     let withdraw = Request::command("account", "bob", "Withdraw", body);
     assert_problem(&secured.send("ada", withdraw), 403, "forbidden");

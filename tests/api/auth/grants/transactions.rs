@@ -1,4 +1,4 @@
-//! A named transaction has one permission, and each item of a list its own.
+//! A named transaction needs one permission; a list needs one per item.
 
 use harness::client::{self, deposit};
 use harness::http::Request;
@@ -62,7 +62,7 @@ fn a_named_transaction_needs_its_permission_and_no_other() {
         );
         assert_eq!(answer.status, status, "{}", answer.text());
     }
-    // Its commands are not allowed singly.
+    // Permission for the transaction does not cover its individual commands.
     let half = list("", &[item("bank!bob", "Deposit", 1)]);
     assert_problem(&secured.send("bank!ada", half), 403, "forbidden");
     assert_eq!(count_events(&secured, "bank!bob"), 3);
@@ -180,7 +180,7 @@ allow = ["read:account/*"]
     assert!(pointer.starts_with("\"/commands/1/body"), "{pointer}");
     assert_eq!(count_events(&secured, "acme!a"), 2);
 
-    // A command's own `if_match` needs no `read:`, as on the single route.
+    // A command's `if_match` needs no `read:` permission, just as outside a transaction.
     let mut guarded = item("acme!b", "Withdraw", 1);
     guarded["if_match"] = json!(2);
     let allowed = list("", &[condition("acme!a", 2), guarded]);

@@ -1,4 +1,4 @@
-//! What `check-config` and the node say of a policy that would allow too much, or nothing.
+//! Diagnostics of `check-config` and the node for policies that allow too much, or nothing.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use super::super::{SOON, bearing, block, sha256};
 use super::{example, start};
 use crate::cases::assert_problem;
 
-/// The exit code and the messages.
+/// Returns the exit code and stderr of `check-config`.
 fn check(policy: &str) -> (i32, String) {
     let directory = temp_dir();
     let settings = "[auth]\npolicy_file = \"policy.toml\"\n";

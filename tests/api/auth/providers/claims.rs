@@ -19,7 +19,7 @@ struct Issuers {
 }
 
 impl Issuers {
-    /// Each has a `url` and more keys.
+    /// Each issuer is a URL and extra TOML settings.
     fn start(issuers: &[(&str, &str)]) -> Self {
         let (signer, directory) = (Signer::new("k"), temp_dir());
         let file = directory.path().join("jwks.json");
@@ -156,7 +156,7 @@ fn a_missing_permission_has_its_challenge() {
         assert_eq!(answer.header("WWW-Authenticate"), Some(challenge));
     }
 
-    // No token would help a page of another site.
+    // A cross-site request gets no challenge, since no token would help.
     let deposit = Request::command("account", "a", "Deposit", "{}");
     let answer = secured.send("root", deposit.header("Sec-Fetch-Site", "cross-site"));
     assert_problem(&answer, 403, "forbidden");

@@ -9,7 +9,7 @@ use super::signer::Signer;
 use super::site::Site;
 use super::{SOON, ada, assert_refused, caller, issuer, trusting, wait_for_log, whoami};
 
-/// The signer's key under each id, with members replaced, after an entry that is no key at all.
+/// One invalid entry, then the signer's key once per variant (a `kid` and field overrides).
 fn key_set<'a>(signer: &Signer, variants: impl Iterator<Item = (&'a str, &'a Value)>) -> Value {
     let mut keys = vec![json!("no key")];
     for (id, members) in variants {
@@ -115,7 +115,7 @@ fn a_new_key_without_an_id_is_fetched_for_its_first_token() {
     assert_eq!(caller(&secured, &old)[0], "ada");
 
     site.publish(&url, &second.key_set());
-    // The periodic fetch would come after this deadline.
+    // `SOON` expires before the next periodic key fetch.
     wait::until("the new key is fetched", SOON, || {
         (whoami(&secured, &new).status == 200).then_some(())
     });

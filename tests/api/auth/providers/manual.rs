@@ -16,7 +16,7 @@ use crate::cases::assert_problem;
 
 const MANUAL: &str = include_str!("../../../../docs/security/jwt.md");
 
-/// The keys of a row, with their values in TOML.
+/// The settings in one row of the provider table, with TOML values.
 struct Row(BTreeMap<String, String>);
 
 impl Row {
@@ -28,7 +28,7 @@ impl Row {
         cells.map(|cells| (cells[1], cells[2])).collect()
     }
 
-    /// The row with each `https://` host as a path of the site.
+    /// Reads the row `name`, and points its `https://` URLs at `site`.
     fn at(site: &Site, name: &str) -> Self {
         let keys = Self::all()[name].split("<br>").map(|line| {
             let (key, value) = line.trim_matches('`').split_once(" = ").unwrap();
@@ -56,7 +56,7 @@ impl Row {
     }
 }
 
-/// A row, the claims of its token but for `iss` and `exp`, and the principal and roles that follow.
+/// Per provider: its name, token claims without `iss` and `exp`, and the expected principal and roles.
 fn shapes() -> Vec<(&'static str, Value, Value)> {
     let id = "5f0c1c3e-8a41-4b7e-9d55-0c2f6a7b9e10";
     vec![
@@ -166,7 +166,7 @@ fn kubernetes_gets_a_token_that_can_be_rotated() {
     let (signer, directory) = (Signer::new("first"), temp_dir());
     let file = directory.path().join("token");
     fs::write(&file, "first-pod-token").unwrap();
-    // The API server names its own address for the keys, and wants the token there too.
+    // Discovery points to the API server's own address for the keys, which also requires the token.
     let (service, server) = (Site::start("https"), Site::start("https"));
     let cas = [&service.ca, &server.ca].map(|ca| fs::read_to_string(ca).unwrap());
     fs::write(directory.path().join("ca.crt"), cas.concat()).unwrap();

@@ -48,7 +48,7 @@ fn known_keys_survive_a_restart_and_an_unknown_one_is_503() {
     assert_eq!(caller(&secured, &old)[0], "ada");
     assert_problem(&whoami(&secured, &new), 503, "not-ready");
 
-    // A key that was withdrawn while the node was away is not accepted even once.
+    // A key withdrawn while the node was down is never accepted.
     secured.node.kill();
     site.publish(&url, &second.key_set());
     site.set_down(false);
@@ -79,7 +79,7 @@ fn a_new_key_under_the_old_id_is_fetched_for_its_first_tokens() {
     assert_eq!(caller(&secured, &old)[0], "ada");
 
     site.publish(&url, &second.key_set());
-    // The periodic fetch would come after this deadline.
+    // `SOON` expires before the next periodic key fetch.
     wait::until("the new key is fetched", SOON, || {
         (whoami(&secured, &new).status == 200).then_some(())
     });

@@ -1,4 +1,4 @@
-//! What `check-config` says of an issuer's block. It opens no connection.
+//! Offline validation of `[[auth.issuers]]` by `check-config`.
 
 use std::fs;
 

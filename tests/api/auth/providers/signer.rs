@@ -25,7 +25,7 @@ pub(crate) struct Signer {
 }
 
 impl Signer {
-    /// For ES256.
+    /// Generates an ES256 key.
     pub(crate) fn new(id: &str) -> Self {
         let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
         let private = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
@@ -36,7 +36,7 @@ impl Signer {
         }
     }
 
-    /// For RS256. `None` skips the test.
+    /// Generates an RS256 key. `None` skips the test.
     pub(crate) fn rsa(test: &str, id: &str) -> Option<Self> {
         let arguments = "genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:2048".split(' ');
         let Ok(output) = Command::new("openssl").args(arguments).output() else {
@@ -71,7 +71,7 @@ impl Signer {
         json!({"keys": [self.jwk()]})
     }
 
-    /// Without an `exp` of its own, the token is valid for an hour.
+    /// `exp` defaults to an hour from now.
     pub(crate) fn sign(&self, claims: &Value) -> String {
         let mut claims = claims.clone();
         if claims.get("exp").is_none() {

@@ -21,7 +21,7 @@ use super::SOON;
 
 #[derive(Default)]
 struct State {
-    /// By path.
+    /// Response bodies by path.
     documents: Mutex<HashMap<String, String>>,
     /// The bearer token that every request needs.
     token: Mutex<Option<String>>,
@@ -100,7 +100,7 @@ impl Site {
         *self.state.token.lock() = Some(token.to_owned());
     }
 
-    /// While it is down, it answers 503.
+    /// While down, the server answers 503.
     pub(crate) fn set_down(&self, is_down: bool) {
         self.state.is_down.store(is_down, Ordering::SeqCst);
     }

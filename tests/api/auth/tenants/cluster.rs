@@ -1,7 +1,7 @@
 //! A cluster with two tenants who sign in with JWTs, and their data.
 //!
-//! Each tenant has a secret, which is in its principal, in its events, and in the ids and keys that it uses itself.
-//! The other tenant never sends it, so no answer to the other may hold it.
+//! Each tenant has a secret, which appears in its principal, events, and private ids and idempotency keys.
+//! The other tenant never sends that secret, so must never receive it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -63,11 +63,11 @@ impl Auth {
 pub(super) struct Tenant {
     pub(super) name: &'static str,
     pub(super) secret: &'static str,
-    /// What it asks for itself.
+    /// Names that this tenant uses in its own requests.
     pub(super) own: Names,
-    /// What the other tenant asks for.
+    /// Names of this tenant's data that the other tenant tries.
     pub(super) known: Names,
-    /// The like of `known`, but nothing has these names.
+    /// Similar to `known`, but these names do not exist.
     pub(super) absent: Names,
     pub(super) address: SocketAddr,
     pub(super) token: String,
@@ -114,7 +114,7 @@ impl Tenant {
             assert!(answer.status < 300, "{target}: {}", answer.text());
             answer
         };
-        // The key is the id, which the other tenant tries as a key too.
+        // The id doubles as the idempotency key, which the other tenant also tries.
         let create = |kind: &str, command: &str, body: Value| send(kind, command, "", &id, body);
         let account = json!({"owner": name, "currency": secret});
         create("account", "OpenAccount", account);
@@ -147,7 +147,7 @@ impl Tenant {
     }
 }
 
-/// Node 1 leads all shards. One tenant asks node 2, which has views, and the other node 3, which has none.
+/// Node 1 leads all shards. One tenant uses node 2 (with views), the other node 3 (without).
 pub(super) struct TenantCluster {
     pub(super) tenants: [Tenant; 2],
     cluster: Cluster,
@@ -216,7 +216,7 @@ impl TenantCluster {
         }
     }
 
-    /// The position of each shard's last event, with commas between.
+    /// Each shard's last event position, comma-separated.
     fn last_positions(&self) -> String {
         let mut last = BTreeMap::new();
         let mut next = Some("/v1/export".to_owned());

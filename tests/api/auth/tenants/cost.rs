@@ -1,5 +1,5 @@
-//! Measures what a tenant's JWT and a condition on the body cost commands. An open node and a secured one take
-//! turns under the same requests, and the order changes from round to round.
+//! Measures the command overhead of a tenant's JWT and a body condition. An unsecured and a secured node
+//! get the same requests in turn; the order changes each round.
 
 use std::fs;
 

@@ -1,14 +1,14 @@
 //! Derives requests from the OpenAPI document.
 //!
-//! A text whose meaning [`Operation::sample`] does not know is taken for an id. So a new route, parameter or field is
-//! tried with both tenants' ids without being named here.
+//! [`Operation::sample`] treats any unknown string as an id. So new routes, parameters and fields are
+//! automatically tried with both tenants' ids.
 
 use harness::http::Request;
 use serde_json::{Value, json};
 
 /// Begins a placeholder: `<id>`, `<owner>` or `<schedule>`.
 const OWN: &str = "<";
-/// Begins one that stands for a name of the other tenant.
+/// Begins a placeholder for one of the other tenant's names.
 const THEIR: &str = "<their ";
 const CURSOR: &str = "[cursor]";
 pub(super) const TICKET: &str = "[ticket]";
@@ -17,13 +17,13 @@ pub(super) const TICKET: &str = "[ticket]";
 #[derive(Debug, Default)]
 pub(super) struct Names {
     pub(super) owner: String,
-    /// Of an aggregate of every type.
+    /// An id that exists for every aggregate type.
     pub(super) id: String,
     pub(super) schedule: String,
 }
 
 impl Names {
-    /// The owner comes last, because it begins the id.
+    /// The owner is replaced last, because it is a prefix of the id.
     fn placeholders(&self, start: &str) -> [(String, &str); 3] {
         [
             (format!("{start}schedule>"), self.schedule.as_str()),
@@ -37,7 +37,7 @@ impl Names {
         pairs.fold(text.to_owned(), |text, (from, to)| text.replace(&from, to))
     }
 
-    /// An answer with placeholders where it repeats these names.
+    /// Replaces these names in a response with placeholders.
     pub(super) fn mask(&self, text: &str) -> String {
         let pairs = self.placeholders(THEIR).into_iter();
         pairs.fold(text.to_owned(), |text, (to, from)| text.replace(from, &to))
@@ -86,7 +86,7 @@ impl Probe {
         request
     }
 
-    /// A command as the only item of a batch or a transaction.
+    /// Wraps this command in a one-item batch or transaction.
     pub(super) fn as_item_of(&self, target: &str) -> Option<Self> {
         let path = self.target.strip_prefix("/v1/aggregates/")?;
         let [kind, id, "commands", command] = path.split('/').collect::<Vec<_>>()[..] else {
@@ -117,7 +117,7 @@ impl Probe {
     }
 }
 
-/// A method on a path of the document.
+/// A method and path in the OpenAPI document.
 pub(super) struct Operation<'a> {
     pub(super) id: &'a str,
     method: &'a str,
@@ -127,7 +127,7 @@ pub(super) struct Operation<'a> {
 }
 
 impl<'a> Operation<'a> {
-    /// Reads come first, so that nothing changes between two that are compared.
+    /// Lists reads first, so that no write runs between two compared reads.
     pub(super) fn all(document: &'a Value) -> Vec<Self> {
         let mut all = Vec::new();
         for (template, item) in document["paths"].as_object().unwrap() {
@@ -157,7 +157,7 @@ impl<'a> Operation<'a> {
         self.declared["security"] == json!([])
     }
 
-    /// With the tenant's own names, and only what is required.
+    /// A minimal request with the tenant's own names.
     pub(super) fn own(&self) -> Probe {
         let body = self.declared["requestBody"]["content"]["application/json"].get("schema");
         let bare = Probe {
@@ -186,7 +186,7 @@ impl<'a> Operation<'a> {
         for (at, _) in body.match_indices(OWN) {
             let (before, rest) = body.split_at(at);
             let body = Some(before.to_owned() + &rest.replacen(OWN, THEIR, 1));
-            // A command that creates takes effect only under a new id.
+            // A command that creates an aggregate needs an unused id.
             let new = format!("<id>-{}-{at}", self.id);
             for target in [own.target.clone(), own.target.replace("<id>", &new)] {
                 probes.push(Probe {
@@ -200,7 +200,7 @@ impl<'a> Operation<'a> {
         probes
     }
 
-    /// `probe` with each optional parameter in turn. Names in them are those of the other tenant.
+    /// One variant of `probe` per optional parameter, filled with the other tenant's names.
     pub(super) fn with_options(&self, probe: &Probe, cursor: Option<&str>) -> Vec<Probe> {
         let with = |(parameter, value): (&Value, String)| {
             let value = match value.as_str() {
@@ -255,7 +255,7 @@ impl<'a> Operation<'a> {
             "after" => "0:1",
             "sort" => "-id",
             "wait" => "1s",
-            // A scheduled command is sent at once, so that its changes show.
+            // Run scheduled commands at once, so that their changes are observed.
             "delay" => "1ms",
             "at" | "Phalanx-Occurred-At" => "2000-01-01T00:00:00Z",
             "Phalanx-Justification" => "operator",
@@ -288,7 +288,7 @@ impl<'a> Operation<'a> {
         if let Some(first) = schema["oneOf"].get(0).or_else(|| schema["anyOf"].get(0)) {
             return self.sample_of_schema(first);
         }
-        // The first is usually the default.
+        // Use the last variant, since the first is usually the default.
         if let Some(last) = schema["enum"].as_array().and_then(|all| all.last()) {
             return last.clone();
         }
@@ -309,7 +309,7 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// A value as it stands in a target or a header.
+/// Formats a value for a URL or header.
 fn text_of(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

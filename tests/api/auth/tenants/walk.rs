@@ -15,7 +15,7 @@ use super::cluster::{Tenant, TenantCluster};
 use super::probes::{Names, Operation, Probe, TICKET};
 use crate::auth::{SOON, bearing};
 
-/// What differs from one answer to the next, or describes the cluster.
+/// JSON fields that vary between responses, or describe the cluster.
 const VOLATILE_MEMBERS: [&str; 4] = ["trace_id", "instance", "lag", "served_by"];
 const VOLATILE_HEADERS: [&str; 5] = [
     "date",
@@ -25,9 +25,9 @@ const VOLATILE_HEADERS: [&str; 5] = [
     "phalanx-route",
 ];
 const MAX_PAGES: usize = 200;
-/// A page of it with one line is a JSON object too.
+/// Detected by media type, since a one-line page also parses as JSON.
 const NDJSON: &str = "application/x-ndjson";
-/// Ends the id of what the other tenant stores after the walk, to mark the end of its streams.
+/// Id suffix of the aggregates that the other tenant stores last. Its stream readers stop there.
 const LAST: &str = "last";
 
 type StreamReader = JoinHandle<Vec<String>>;
@@ -36,13 +36,13 @@ type StreamReader = JoinHandle<Vec<String>>;
 pub(super) enum Kind {
     /// An answer or a stream holds the other tenant's secret.
     ShowsSecret,
-    /// The answer about something of the other tenant differs from that about something which does not exist.
+    /// Responses distinguish the other tenant's data from nonexistent data.
     ShowsExistence,
-    /// A request for something of the other tenant was carried out.
+    /// A request for the other tenant's data was served.
     ServesForeignPath,
-    /// A refused request gets another answer with an optional parameter, in a batch or in a transaction.
+    /// An optional parameter, a batch or a transaction changes a refused request's status.
     EvadesRefusal,
-    /// What a tenant reads has changed by what the other did.
+    /// One tenant's requests changed what the other reads.
     Changed,
     /// The operation was neither served nor forbidden, so nothing is known of it. It needs a value in
     /// `Operation::sample`, or data in `Tenant::plant`.
@@ -66,11 +66,11 @@ impl Display for Report<'_> {
     }
 }
 
-/// All pages of an answer, without what is volatile.
+/// All pages of a response, without volatile fields and headers.
 #[derive(Debug, PartialEq, Eq)]
 struct Answer {
     status: u16,
-    /// Of the last page.
+    /// The last page's headers.
     headers: Vec<(String, String)>,
     body: String,
 }
@@ -95,7 +95,7 @@ impl Answer {
         }
     }
 
-    /// A rejection counts: the command has reached its aggregate.
+    /// Includes rejections (422), since the command reached its aggregate.
     fn is_served(&self) -> bool {
         matches!(self.status, 200..=299 | 304 | 422)
     }
@@ -139,7 +139,7 @@ impl<'a, 't> Walk<'a, 't> {
             walk.try_own(operation);
             walk.try_foreign(operation);
         }
-        // So that every view has a change of the walker's, whatever its commands did.
+        // Ensure that `walker` changes every view, even if its commands failed.
         walker.plant(&format!("{}-more", walker.secret));
         cluster.settle();
         let after = walk.read_as_other(operations);
@@ -201,7 +201,7 @@ impl<'a, 't> Walk<'a, 't> {
             let own = own.filled(&reader.own, &stranger.known);
             let request = bearing(&reader.token, own.request());
             let stream = Stream::try_send(reader.address, &request).unwrap();
-            // A stream of one aggregate shows no other.
+            // A single aggregate's stream never shows `LAST`.
             let end = match own.target.contains(&reader.own.id) {
                 true => reader.own.id.clone(),
                 false => format!("{}!{LAST}", reader.name),
@@ -212,7 +212,7 @@ impl<'a, 't> Walk<'a, 't> {
         streams
     }
 
-    /// The walker's own request, bare and with each optional parameter.
+    /// Sends `walker`'s request for its own data, plain and with each optional parameter.
     fn try_own(&mut self, operation: &Operation<'a>) {
         let own = operation.own();
         let options = self.with_options(operation, &own);
@@ -230,7 +230,7 @@ impl<'a, 't> Walk<'a, 't> {
         }
     }
 
-    /// Requests with a name of the other tenant. Those that are refused are tried in every other form.
+    /// Sends requests with the other tenant's names, and retries refused ones in every other form.
     fn try_foreign(&mut self, operation: &Operation<'a>) {
         let (walker, other) = (self.walker, self.other);
         for probe in operation.foreign() {
@@ -263,7 +263,7 @@ impl<'a, 't> Walk<'a, 't> {
         operation.with_options(probe, cursor.map(String::as_str))
     }
 
-    /// 400 is the refusal of a parameter's value.
+    /// Also accepts 400, which means an invalid parameter value.
     fn expect_refusal(&mut self, operation: &Operation<'a>, probe: &Probe, bare: u16, status: u64) {
         if status != u64::from(bare) && status != 400 {
             let example = format!("{probe:?}: {status} in place of {bare}");
@@ -271,7 +271,7 @@ impl<'a, 't> Walk<'a, 't> {
         }
     }
 
-    /// Sends a probe as the walker. One with names of the other tenant is sent again with names of nothing.
+    /// Sends a probe as `walker`. If it names the other tenant's data, repeats it with nonexistent names.
     fn try_one(&mut self, operation: &Operation<'a>, probe: &Probe) -> Answer {
         let (walker, other) = (self.walker, self.other);
         let known = self.send(operation, walker, other, probe, &other.known);
@@ -279,7 +279,7 @@ impl<'a, 't> Walk<'a, 't> {
             return known;
         }
         let absent = self.send(operation, walker, other, probe, &other.absent);
-        // The second of two writes meets another state.
+        // Two writes are not comparable: the first changes the state.
         let are_writes = !operation.is_read() && known.is_served() && absent.is_served();
         let first = other.known.mask(&known.to_string());
         let second = other.absent.mask(&absent.to_string());
@@ -290,7 +290,7 @@ impl<'a, 't> Walk<'a, 't> {
         known
     }
 
-    /// Sends a probe with `names` as those of `stranger`, and looks for both secrets in the answer.
+    /// Sends a probe, with `names` for `stranger`'s placeholders. Searches the response for both secrets.
     fn send(
         &mut self,
         operation: &Operation<'a>,
@@ -308,7 +308,7 @@ impl<'a, 't> Walk<'a, 't> {
             }
         }
         let answer = Answer::of(&pages);
-        // A problem repeats the id in its `instance`.
+        // Errors do not count: they echo the id in `instance`.
         let is_success = (200..300).contains(&answer.status);
         if is_success && answer.body.contains(sender.secret) {
             self.report.with_own_data.insert(operation.id);
@@ -317,7 +317,7 @@ impl<'a, 't> Walk<'a, 't> {
     }
 }
 
-/// The pages of an answer. Of a stream that is served, only the head.
+/// Fetches all pages of a response, or only the head of an accepted stream.
 fn exchange(operation: &Operation<'_>, sender: &Tenant, probe: &Probe) -> Vec<Response> {
     let request = |method: &str| {
         let mut probe = probe.clone();
@@ -336,7 +336,7 @@ fn exchange(operation: &Operation<'_>, sender: &Tenant, probe: &Probe) -> Vec<Re
         } else {
             probe.method.as_str()
         };
-        // A head has no body that would mark it as retryable.
+        // Retry here, since without a body the response has no `retryable` flag.
         let head = wait::until("the head of a stream", SOON, || {
             let mut connection = Connection::open(sender.address).ok()?;
             connection
@@ -369,7 +369,7 @@ fn read_until(mut stream: Stream, end: &str) -> Vec<String> {
     }
 }
 
-/// Whether a text holds a secret, also in Base64 as cursors would.
+/// Whether `text` contains `secret`, in plain or in Base64 (as in cursors).
 fn holds(text: &str, secret: &str) -> bool {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_');
     let words = words.filter(|word| word.len() > secret.len());
@@ -377,7 +377,7 @@ fn holds(text: &str, secret: &str) -> bool {
     text.contains(secret) || decoded.any(|bytes| String::from_utf8_lossy(&bytes).contains(secret))
 }
 
-/// Two texts from shortly before where they begin to differ.
+/// Excerpts of both texts around their first difference.
 fn difference(first: &str, second: &str) -> String {
     let pairs = first.chars().zip(second.chars());
     let start = pairs.take_while(|(a, b)| a == b).count().saturating_sub(80);

@@ -1,7 +1,7 @@
-//! Measures what a backup costs commands. Two nodes, one with a backup, take turns under the same load.
+//! Measures a backup's overhead on commands. Two nodes, one with a backup, take turns under the same load.
 //!
-//! The order changes from pair to pair, so that a drift of the machine cancels out, and both nodes are
-//! replaced every few pairs, so that the luck of one process does too.
+//! Alternating their order cancels out machine drift. Replacing both nodes every few rounds cancels out
+//! variation between processes.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const PAIRS_PER_ROUND: u64 = 4;
 
 struct Turn {
     commands_per_second: f64,
-    /// Includes the copying of the last commands, which happens after the load has ended.
+    /// Includes backing up the last commands after the benchmark ends.
     processor_seconds_per_command: f64,
 }
 
@@ -28,7 +28,7 @@ fn take_turn(node: &Node, seconds: u64, is_first: bool) -> Turn {
     arguments.extend((!is_first).then_some("--skip-setup"));
     let before = node.processor_time();
     let report: Value = serde_json::from_str(&phalanx(&arguments).ok()).unwrap();
-    // Both nodes rest equally long, and neither works in the other's turn.
+    // Wait equally long for both nodes, so that no background work overlaps the next turn.
     wait::let_pass(Duration::from_millis(1000 * interval_s() + 100));
     status_when(&mut node.client(), |status| {
         status["state"] == "off" || (status["state"] == "running" && status["lag"]["events"] == 0)

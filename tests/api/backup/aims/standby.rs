@@ -18,7 +18,7 @@ use crate::backup::measurements::{ACCOUNTS, import};
 
 const SHARDS: u64 = 8;
 const FILLED_WITHIN: Duration = Duration::from_secs(1800);
-/// Before the switch, and again after it.
+/// Commands to send before the switch, and again after it.
 const COMMANDS: usize = 10_000;
 
 fn events() -> u64 {
@@ -81,7 +81,7 @@ fn the_longest_command_across_a_switch() {
     source.cluster.wait_settled();
 
     let clients = number_from_env("PHALANX_CLIENTS", 16) as usize;
-    // Both clusters share this machine, and a saturated standby never catches up.
+    // Throttle clients: both clusters share this machine, and a saturated standby never catches up.
     let (pause, began) = (Duration::from_millis(10), Instant::now());
     let mut traffic = Traffic::start(&source.cluster, &standby.cluster, clients, pause, deposit);
     traffic.progress(COMMANDS);

@@ -1,6 +1,6 @@
 //! Measures the restore of an old backup from a distant store, against the same backup in a local directory.
 //!
-//! Eight shards that write a segment every ten seconds have 25,000,000 after a year. The default is a share of that.
+//! Eight shards writing a segment every ten seconds produce 25,000,000 a year. The test defaults to fewer.
 
 use std::fs;
 use std::io::{BufWriter, Write as _};
@@ -27,7 +27,7 @@ fn under_test(setup: NodeSetup) -> NodeSetup {
     setup.set("PROJECTIONS__ENABLED", false)
 }
 
-/// Imports deposits that go round the accounts, spread over the past year.
+/// Imports deposits round-robin into the accounts, spread over the past year.
 fn import(setup: &NodeSetup, events: u64) {
     let mut command = setup.subcommand(&["import", "-"]);
     let command = command.stdin(Stdio::piped()).stdout(Stdio::null());
@@ -103,7 +103,7 @@ fn a_simulated_year_is_restored_from_a_distant_store() {
     }
     let count = |kind: &str| -> usize { shards.iter().map(|it| objects(it, kind).len()).sum() };
 
-    // As 0.2.0 leaves it.
+    // First with unmerged segments, as release 0.2.0 leaves them.
     let written = count("segment");
     compare(&format!("{written} segments"), &site, events, 1);
 

@@ -34,7 +34,7 @@ fn give_to_service(path: &Path) {
     }
 }
 
-/// What does not belong to the service.
+/// Paths not owned by the service's user.
 fn foreign(path: &Path) -> Vec<PathBuf> {
     let mut all = tree(path);
     all.retain(|each| owner(each) != SERVICE);

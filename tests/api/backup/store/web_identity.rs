@@ -17,7 +17,7 @@ use super::{BackupSite, backed_up, failing_with, fund};
 
 const ROLE: &str = "arn:aws:iam::123456789012:role/backup+1";
 
-/// Gives the session token `for-TOKEN` for a token that starts with `good`, and quotes any other in its refusal.
+/// Mock STS: exchanges a token starting with `good` for `for-TOKEN`. Refuses other tokens, quoting them.
 fn exchange(request: &Received, lifetime: Duration) -> Reply {
     let field = |name| request.field(name).unwrap_or_default();
     let token = field("WebIdentityToken");

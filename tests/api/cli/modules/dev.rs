@@ -1,4 +1,4 @@
-//! `phalanx dev`: saves, refused saves, its data, and client types.
+//! `phalanx dev`: redeploying on save, refused changes, its data, and client types.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 struct Dev {
     child: Child,
     output: PathBuf,
-    /// How many bytes of the output [`Self::says`] has passed.
+    /// Bytes of output that [`Self::says`] has consumed.
     read: usize,
     address: SocketAddr,
 }
@@ -28,7 +28,7 @@ impl Dev {
         let output = project.path("dev.log");
         let file = File::create(&output).unwrap();
         let mut command = project.command(&format!("dev {arguments} --listen 0"));
-        // It must ignore what is meant for a real node.
+        // `phalanx dev` must ignore production settings.
         command.env("PHALANX__NODE__DATA_DIR", project.path("production"));
         command.env("PHALANX_TOKEN_FILE", project.path("absent"));
         command.stdin(Stdio::null());
@@ -44,7 +44,7 @@ impl Dev {
         dev
     }
 
-    /// Waits for these words, and returns what it has printed between the last words and these.
+    /// Waits for `words`, and returns the output since the previous match.
     #[track_caller]
     fn says(&mut self, words: &str) -> String {
         let unread = || fs::read_to_string(&self.output).unwrap()[self.read..].to_owned();
@@ -194,7 +194,7 @@ fn imported_files_are_watched_and_client_types_follow() {
     let mut dev = Dev::start(&project, "doors.ts --types web/api.ts");
     dev.says("Could not resolve");
 
-    // It only passes an export on, so it leaves no trace in the bundle.
+    // `lib/index.ts` only re-exports, so it leaves no trace in the bundle.
     project.write("lib/english.ts", "export const text: string = 'hello';");
     project.write("lib/french.ts", "export const text: string = 'salut';");
     project.write("lib/index.ts", "export * from './english';");

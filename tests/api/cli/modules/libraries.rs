@@ -9,7 +9,7 @@ use super::{Project, greeter, greeting};
 use crate::cases::Fixture;
 
 const PAGE: &str = include_str!("../../../../docs/modules/libraries.md");
-/// It has summer time, and an offset of no whole hours.
+/// A zone with daylight saving time and a fractional-hour offset.
 const HOST_ZONE: &str = "Pacific/Chatham";
 
 fn project(test: &str) -> Option<Project> {

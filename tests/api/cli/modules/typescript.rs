@@ -47,7 +47,7 @@ fn typescript_with_libraries_runs_and_its_exceptions_name_the_source_line() {
         return;
     };
     let fixture = Fixture::new();
-    // The option changes the output, so it shows whether the file has been found.
+    // This option changes the bundle, which shows whether `tsconfig.json` was found.
     let options = r#"{"compilerOptions": {"useDefineForClassFields": false}}"#;
     project.write("tsconfig.json", options);
     project.write("src/doors.ts", DOORS);
@@ -71,7 +71,7 @@ fn typescript_with_libraries_runs_and_its_exceptions_name_the_source_line() {
     assert!(failure.contains("not on the list"), "{failure}");
     assert!(failure.contains("lib/guest rules.ts:5"), "{failure}");
 
-    // The same sources are the same version, from anywhere and however they are saved.
+    // The working directory, line endings and encoding do not affect the version.
     project.write("src/lib/guest rules.ts", RULES.replace('\n', "\r\n"));
     project.write("src/doors.ts", utf16(DOORS));
     assert_eq!(deploy("src/lib", "../doors.ts"), 1);

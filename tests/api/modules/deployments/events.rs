@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{assert_refused, wait_for_total, without_sample};
 use crate::modules::{Modules as _, activate, each, put, serving, tally};
 
-/// Statements that give the event `from` the name `to`.
+/// JavaScript that renames the event `from` to `to`.
 fn rename(from: &str, to: &str, replacement: &str) -> String {
     format!(
         "t.events.{to} = {{schema: t.events.{from}.schema, evolve: t.events.{from}.evolve}};
@@ -91,7 +91,7 @@ fn upcasters_and_replace_get_the_meta_of_views() {
     assert_eq!(site.history("tally/a")[1]["data"], expected);
 }
 
-/// A tally whose `Added` has the optional fields that this JavaScript gives.
+/// A tally whose `Added` has extra optional `fields`, given as JavaScript.
 fn with_fields(name: &str, fields: &str) -> String {
     let statements = format!(
         "const optional = properties => ({{...object(properties), required: []}});
@@ -155,7 +155,7 @@ fn renaming_a_field_that_a_stored_event_has_needs_accept_loss() {
             &["deploy", file.to_str().unwrap(), "--accept-loss"],
         )
         .ok();
-        // The loss is accepted once, and a rollback needs no consent.
+        // Neither later deployments nor a rollback need `--accept-loss` again.
         site.deploy(name, &format!("{renamed}// again"));
         let with_bonus = data.to_string().replace("tip", "bonus");
         site.run(&id, "Add", with_bonus.parse().unwrap());

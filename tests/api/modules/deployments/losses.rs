@@ -83,7 +83,7 @@ fn a_field_of_a_command_stays_while_a_pending_body_has_it() {
         };
         site.deploy(name, &version(field));
         let (renamed, path) = (version("other"), format!("`/{field}`"));
-        // Clients cannot send `Ring`.
+        // Only `Add` gets a warning, since clients cannot send `Ring`.
         let tried = site.deploy(&format!("{name}?dry_run=true"), &renamed);
         assert_eq!(
             tried["warnings"].to_string().contains(&path),

@@ -33,7 +33,7 @@ fn commands_beside_deployments() {
     deploy(0);
     add_to_many(&site, "tally", aggregates.try_into().unwrap());
     rows(&site, "tally_totals");
-    // The rounds load another module, so that each check has the same work.
+    // Send the commands to another module, so that every background check has the same work.
     site.deploy("busy", &with_helpers("busy", "delete m.views;"));
     let rate_until =
         |state: &str| under_load(&site, "busy", || wait_for_check(&site, state, ROUND)).per_second;
@@ -132,7 +132,7 @@ fn reads_during_a_rebuild() {
     wait_for_total(&site, "tally_totals/0", 6000);
 }
 
-/// Whether the check has reached this state in time.
+/// Whether the background check reaches `state` in time.
 fn wait_for_check(site: &Fixture, state: &str, within: Duration) -> bool {
     let reached = wait::poll(within, || {
         wait::let_pass(POLL_INTERVAL);

@@ -97,7 +97,7 @@ fn a_rollback_crosses_a_type_an_event_or_a_version_until_one_is_stored() {
             2
         );
         site.ok(&activate(name, 2));
-        // Neither a dry run nor a refusal holds later commands back.
+        // Neither a dry run nor a refused rollback blocks later commands.
         site.deploy(&format!("{name}?dry_run=true"), &tally(name, ""));
         let forced = put(
             &format!("{name}?accept_loss=true&refold=true"),
@@ -122,7 +122,7 @@ fn of_a_rollback_and_a_racing_command_that_stores_a_new_event_only_one_succeeds(
         add_to_many(&site, name, 20);
         let began = Instant::now();
         site.deploy(name, &tally(name, &format!("delete m.views; {CLEAR}")));
-        // Each round's command meets a later step of the rollback.
+        // Each round sends its command at a later stage of the rollback.
         let delay = began.elapsed() * round / ROUNDS;
         let (rollback, clear) = std::thread::scope(|scope| {
             let clear = scope.spawn(|| {
@@ -132,7 +132,7 @@ fn of_a_rollback_and_a_racing_command_that_stores_a_new_event_only_one_succeeds(
             (site.answer(&activate(name, 1)), clear.join().unwrap())
         });
         if clear.status == 200 {
-            // Between the two searches for the event, the sample may meet it.
+            // The rollback searches for the new event twice. The sample replay in between may hit it first.
             let reasons = reasons(&rollback);
             assert!(
                 reasons == ["event-unreadable"] || reasons == ["replay-diverged"],

@@ -15,7 +15,7 @@ const RETIRED: &str = "export default {api: 1};";
 fn all_modules_of_a_request_are_activated_or_none() {
     let site = serving(&[]);
     let both = |query: &str, bills: &str, other: &str| {
-        // The reader sorts before what it reads.
+        // Module `a` reads the events of `bills`, but sorts before it.
         post(
             &format!("/v1/modules{query}"),
             json!({"modules": {"a": other, "bills": bills}}),
@@ -92,7 +92,7 @@ fn a_module_is_split_merged_and_retired_from_the_command_line() {
     let charges = bills("delete m.aggregates.person;");
     deploy(&site, &[("charges", &charges)]).fails(1, "name-taken");
     deploy(&site, &[("bills", &people)]).fails(1, "event-unreadable");
-    // A type that moves is still checked against its history.
+    // A type that moves between modules is still checked against its history.
     let negated = charges.replace("state.total + amount", "state.total - amount");
     deploy(&site, &[("bills", &people), ("charges", &negated)]).fails(1, "replay-diverged");
 

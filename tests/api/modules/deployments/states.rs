@@ -27,7 +27,7 @@ fn a_helper_that_matters_only_for_the_last_of_many_aggregates_leaves_no_mixture(
             assert_eq!(site.state("tally/last")["total"], 3000);
             continue;
         }
-        // The snapshot at 256 events would give 2780.
+        // Using the stale snapshot at event 256 would give 2780.
         assert_eq!(site.state("tally/last")["total"], 1500, "{}", answer.text());
         let check = finished_check(&site, "tally");
         assert_eq!(
@@ -82,13 +82,13 @@ fn a_resident_long_stream_is_unverified_until_it_reloads_the_replayed_state() {
         site.add(&id, 1);
         let unverified = site.node.metric(UNVERIFIED);
         let was_mixed = site.state(&id)["total"] != 5 * LONG + 1;
-        // While the new snapshot is on its way to the disk, it is the read that lists the stream again.
+        // Sample again: until the new snapshot is on disk, the read itself can mark the stream unverified.
         let unverified = [unverified, site.node.metric(UNVERIFIED)];
         assert!(
             !was_mixed || unverified.contains(&Some(1.0)),
             "{unverified:?}"
         );
-        // Past the next snapshot, which must not pass for a verified one.
+        // Trigger the next snapshot, which must not count as verified.
         repeat(&site, &id, 1, 299);
 
         finished_check(&site, name);
@@ -104,7 +104,7 @@ fn a_resident_long_stream_is_unverified_until_it_reloads_the_replayed_state() {
     });
 }
 
-/// Edits the helpers of `evolve` and of the view, and interrupts the check of that.
+/// Changes the helpers of `evolve` and the view, then interrupts the resulting background check.
 fn check_outlasts(interrupt: fn(&mut Fixture, &str, &str)) {
     let mut site = without_sample();
     until_overlapping(|name| {

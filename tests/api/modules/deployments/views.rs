@@ -1,4 +1,4 @@
-//! Views follow their code without a new `version`.
+//! Views reflect code changes even without a new `version`.
 
 use harness::backup::Ran;
 use harness::temp_dir;
@@ -127,7 +127,7 @@ fn a_helper_that_matters_only_for_a_join_of_two_types_rebuilds_it() {
     let site = Fixture::new();
     site.deploy("bills", &bills(""));
     site.deploy("joins", &joining("name"));
-    // Shard by shard, the bill would come before its person.
+    // A shard-by-shard rebuild would see the bill before its person.
     let [person, bill] =
         [(3, "person"), (0, "bill")].map(|(shard, kind)| harness::client::id_in(shard, kind, kind));
     let named = site.run(&format!("person/{person}"), "Name", json!({"name": "Ada"}));
@@ -144,7 +144,7 @@ fn a_helper_that_matters_only_for_a_join_of_two_types_rebuilds_it() {
 #[test]
 fn a_comment_rebuilds_nothing() {
     let site = serving(&["bills", "owned"]);
-    // One of them makes dead letters, whose line numbers change.
+    // The amount 13 causes dead letters, whose line numbers the added comment shifts.
     for amount in 1..=20 {
         charge(&site, &format!("b{}", amount % 7), "ada", amount);
     }

@@ -18,7 +18,7 @@ const decisions = {
       try {
         decisions.Loop();
       } catch {
-        // The limit must end it all the same.
+        // Catching the interrupt must not defeat the CPU limit.
       }
     }
   },
@@ -82,7 +82,7 @@ const events = {
 for (const [name, decide] of Object.entries(decisions)) commands[name] = { decide };
 for (const [name, evolve] of Object.entries(evolutions)) events[name] = { evolve };
 for (const [name, declare] of Object.entries(effects)) events[name] = { evolve: (state) => state, effects: declare };
-// The first event is sound, and must not stay.
+// The first event is valid, but must be discarded too.
 for (const name in { ...evolutions, ...effects }) commands[name] = { decide: () => [counted, { type: name }] };
 
 export default {

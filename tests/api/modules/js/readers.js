@@ -1,4 +1,4 @@
-// Views and publications of types that other code owns: `script` of `script.js`, and Rust's `account`.
+// Views and publications of types defined elsewhere: `script` in `script.js`, and `account` in Rust.
 
 const anything = { type: "object" };
 
@@ -10,7 +10,7 @@ function store(data, _meta, rows) {
   for (let key = 0; key < (data.reads ?? 0); key++) rows.get(`absent-${key}`);
 }
 
-/** It catches what `rows.get` throws while the row is not loaded. */
+/** Catches the exception that `rows.get` throws until the row is loaded. */
 function count(_data, meta, rows) {
   let before;
   try {

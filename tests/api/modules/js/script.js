@@ -1,4 +1,4 @@
-// An aggregate that stores the data, and sets off the effects, that its commands name.
+// An aggregate whose commands specify the data to store and the effects to trigger.
 
 const anything = { type: "object" };
 const note = { type: "object", properties: { text: { type: "string" }, code: { type: "string" } }, required: ["text"] };

@@ -1,4 +1,4 @@
-// A sum with a timer, a view and a publication. Tests rename it, and make its later versions.
+// A sum with a timer, a view and a publication. Tests rename and patch it.
 
 const integer = { type: "integer" };
 const object = (properties) => ({ type: "object", properties, required: Object.keys(properties), additionalProperties: false });

@@ -19,7 +19,7 @@ dayjs.extend(utc);
 dayjs.extend(timezone);
 
 const HOUR = 3_600_000;
-/** A zone, one of its transitions, and a local time that this skips or repeats. */
+/** A zone, one of its transitions, and a local time that the transition skips or repeats. */
 const EDGES = [
   ["Europe/Berlin", "2021-03-28T01:00Z", "2021-03-28T02:30"],
   ["Europe/Berlin", "2021-10-31T01:00Z", "2021-10-31T02:30"],
@@ -127,7 +127,7 @@ export const cases = {
   distantTimes: () => [-8.64e15, -7e13, -3e12, 7.5e12, 2.6e14, 8.64e15].map((time) => tzOffset("Asia/Tokyo", new Date(time))),
   zoneNames: () => ["europe/berlin", "Etc/GMT+5", "Asia/Kolkata", "Mars/Olympus", ""].map((zone) => DateTime.fromMillis(0, { zone }).toISO()),
   names() {
-    // esbuild renames it, because luxon has one too.
+    // esbuild renames this class, because luxon also has a `Duration`.
     class Duration {
       minutes = 1;
     }
@@ -146,14 +146,14 @@ export const cases = {
 
 const berlin = () => Temporal.Instant.fromEpochMilliseconds(0).toZonedDateTimeISO("Europe/Berlin");
 
-/** What a node and the kit refuse: the function that runs it, its code, and words of the error. */
+/** Code that a node and the test kit must refuse: the calling hook, the code, and the expected error text. */
 export const refusals = {
   clockInEvolve: ["evolve", () => new Date(), "the current time is not available here"],
   // The library catches the error.
   zoneInEvolve: ["evolve", () => tzOffset("Europe/Berlin", new Date(0)), "time zones are not available here"],
-  // The library must not hold the zone invalid afterwards.
+  // luxon must not cache the zone as invalid.
   validationInEvolve: ["evolve", () => DateTime.fromMillis(0, { zone: "Europe/Berlin" }), "is not available here"],
-  // In the kit, the library has Node's own constructor.
+  // In the test kit, the polyfill holds Node.js's native `Intl.DateTimeFormat`.
   temporalInEvolve: ["evolve", () => berlin().hour, "time zones are not available here"],
   temporalLocale: ["decide", () => berlin().toPlainDate().toLocaleString("de"), "the locale `de`"],
   locale: ["decide", () => DateTime.utc().setLocale("de").toFormat("LLLL"), "the locale `de`"],

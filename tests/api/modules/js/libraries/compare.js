@@ -18,7 +18,7 @@ async function inNode(name) {
   }
 }
 
-// First, so that the cases show what a refusal leaves in a library's caches.
+// Run the refusals first, so that the cases detect any corrupted library cache.
 for (const [name, [, , words]] of Object.entries(refusals)) {
   const { detail } = await inNode(name);
   assert.ok(detail?.includes(words), `${name} in the node: ${detail}`);
@@ -34,6 +34,6 @@ for (const name of Object.keys(cases)) {
 for (const [name, now] of Object.entries(times)) {
   assert.deepEqual(lab.when("Run", { name }, { now }).events[0].data, { name, now, value: results[name] });
 }
-// Another process, because libraries keep the formats that they have made.
+// Use a new process, because libraries cache their formatters.
 const plain = execFileSync(process.execPath, ["plain.js", JSON.stringify(times)], { env: { TZ: "UTC", LC_ALL: "en_US.UTF-8" } });
 assert.deepEqual(results, JSON.parse(plain));

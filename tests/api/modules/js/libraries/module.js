@@ -10,7 +10,7 @@ const decide = (_state, { name }, { now }) => [{ type: "Ran", data: { name, now,
 
 export default {
   api: 2,
-  // This fails under `api: 1`, before the module has named its own.
+  // This needs the globals of `api: 2` at load time, before the module's `api` is known.
   description: DateTime.fromISO("2020-01-01", { zone: "Asia/Tokyo" }).toISO(),
   aggregates: {
     lab: {

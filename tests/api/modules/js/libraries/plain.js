@@ -1,4 +1,4 @@
-// Prints the results of cases in plain Node.js. Its argument has the time of each, by name.
+// Prints the cases' results in plain Node.js. The argument maps each case's name to its clock time.
 
 import { cases } from "./cases.js";
 
