@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::{number_from_env, wait};
 
 const NODES_PER_CORE: u64 = 6;
-/// After this a test starts anyway: it may hold a lock that the admitted ones need.
+/// After this wait a test starts anyway, because it may hold a lock that running tests need.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
@@ -27,7 +27,7 @@ impl Drop for Share {
     }
 }
 
-/// Raises the calling test's share to at least `nodes`. Threads that a test starts have no name and no share.
+/// Reserves at least `nodes` for the calling test. Does nothing on the unnamed threads that tests spawn.
 pub(crate) fn reserve(nodes: usize) {
     let held = SHARE.with(|share| share.0.get());
     if nodes <= held || std::thread::current().name().is_none() {

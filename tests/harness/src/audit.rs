@@ -1,7 +1,7 @@
-//! The audit: what the node's histories say, against the tellers' books.
+//! Checks the stored histories against the replies that the clients (`Teller`s) recorded.
 //!
-//! Holds when every promise is kept exactly once, in the place that was promised, and every balance
-//! that was ever shown existed. Refuses a run in which too little happened to mean anything.
+//! Every acknowledged command must be stored exactly once, at its acknowledged sequence number, and every
+//! balance shown must have existed.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -12,7 +12,6 @@ use crate::http::{Client, Response};
 use crate::wait;
 use crate::workload::{AMOUNTS_PER_TELLER, Books, Promise, Sighting};
 
-/// What was checked.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Checked {
     /// Acknowledged commands, each found once.
@@ -21,24 +20,24 @@ pub struct Checked {
     pub events: usize,
     /// Balances that were shown and found in a history.
     pub sightings: usize,
-    /// Attempts of tellers that were answered with a stored reply.
+    /// Attempts that got an idempotent replay.
     pub replays: u64,
-    /// Attempts of tellers that had to be repeated.
+    /// Attempts that had to be repeated.
     pub retries: u64,
 }
 
-/// Audits all books of a run on these accounts.
+/// Checks the replies recorded in `books` against these accounts' histories.
 ///
 /// # Panics
-/// At the first broken promise.
+/// At the first violation.
 pub fn audit(address: SocketAddr, accounts: &[String], books: &[Books]) -> Checked {
     audit_by(Client::new(address), accounts, books)
 }
 
-/// Audits all books of a run through this client.
+/// Like `audit`, through the given client.
 ///
 /// # Panics
-/// At the first broken promise.
+/// At the first violation.
 pub fn audit_by(mut http: Client, accounts: &[String], books: &[Books]) -> Checked {
     let mut checked = Checked::default();
     for (account, id) in accounts.iter().enumerate() {
@@ -67,7 +66,7 @@ fn all_sightings(books: &[Books]) -> impl Iterator<Item = &Sighting> {
     books.iter().flat_map(|books| &books.sightings)
 }
 
-/// Sequence numbers 1, 2, 3 ... and growing positions of one shard.
+/// Sequence numbers must count up from 1, and positions must grow within one shard.
 fn check_order(id: &str, entries: &[Entry]) {
     let place = |entry: &Entry| {
         let (shard, number) = entry
@@ -99,7 +98,7 @@ fn check_order(id: &str, entries: &[Entry]) {
     assert_eq!(opened, 1, "{id}: opened once");
 }
 
-/// The state in memory is the history folded.
+/// The state in memory must equal a replay of the history.
 fn check_state(http: &mut Client, id: &str, entries: &[Entry]) {
     let last = entries.last().expect("an opened account has a history");
     let request = client::fresh_after(id, &last.position);
@@ -117,8 +116,8 @@ fn check_state(http: &mut Client, id: &str, entries: &[Entry]) {
     );
 }
 
-/// Every event belongs to a command that was issued, no command took effect twice, and promised
-/// ones stand where the promise said.
+/// Every event belongs to an issued command, no command took effect twice, and acknowledged commands have
+/// the sequence number in their reply.
 fn check_deposits(id: &str, account: usize, entries: &[Entry], books: &[Books]) {
     let deposits = client::deposits(entries);
     for (amount, sequences) in &deposits {
@@ -174,11 +173,11 @@ fn check_sighting(id: &str, balances: &[i64], seen: &Sighting) {
     }
 }
 
-/// The stored reply is the one that was promised, byte for byte.
+/// A retry must get the original reply, byte for byte.
 fn check_replay(http: &mut Client, id: &str, promise: &Promise) {
     let request = client::deposit(id, promise.amount).key(&promise.key);
-    // A node without a copy that lost an attempt of its own at this request cannot tell that the reply is
-    // older; it can the next time.
+    // A node without a replica may retry its forward internally, and then cannot tell that the reply is a
+    // replay. So ask again.
     let what = format!("{id}: a reply that says it is a replay: {promise:?}");
     wait::until(&what, Duration::from_secs(20), || {
         let again = http.send(&request);

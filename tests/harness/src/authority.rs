@@ -1,6 +1,6 @@
 //! Certificates for tests: a CA, and what it signs.
 //!
-//! Knows nothing of the product but the names that it asks for; unit tests use it as well.
+//! Depends only on the DNS names that Phalanx expects, so unit tests use it too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,25 +19,25 @@ pub struct Authority {
     certificate: String,
 }
 
-/// What a certificate says.
+/// The contents of a certificate to issue.
 #[derive(Debug, Clone)]
 pub struct Wish {
     /// Its DNS names.
     pub names: Vec<String>,
-    /// Its common name, which nobody should look at.
+    /// The common name, which verifiers must ignore.
     pub common_name: String,
     /// How long it has been valid.
     pub since: Duration,
-    /// How long it is still to become valid, if it was not.
+    /// Delays the start of its validity.
     pub begins_in: Duration,
-    /// When it runs out, after 1970.
+    /// The expiry, as Unix time.
     pub until: Duration,
-    /// For clients as well as for servers.
+    /// Whether it is also valid for client authentication.
     pub for_clients: bool,
 }
 
 impl Wish {
-    /// A good certificate of one name.
+    /// A valid certificate for one DNS name.
     pub fn name(name: impl Into<String>) -> Self {
         Self {
             names: vec![name.into()],
@@ -49,12 +49,12 @@ impl Wish {
         }
     }
 
-    /// A good certificate of a node in the cluster of the tests.
+    /// A valid certificate for a member of a test cluster.
     pub fn node(node: u64) -> Self {
         Self::name(format!("node-{node}.phalanx"))
     }
 
-    /// It ran out a minute ago.
+    /// Sets the expiry to a minute ago.
     pub fn expired(mut self) -> Self {
         self.until = now() - Duration::from_secs(60);
         self
@@ -87,7 +87,6 @@ impl Files {
 }
 
 impl Authority {
-    /// A new CA.
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -35,7 +35,7 @@ impl Ran {
         }
     }
 
-    /// Runs a command that asks the node at this address.
+    /// Runs a CLI command against the node at this address.
     pub fn asking(node: std::net::SocketAddr, arguments: &[&str]) -> Self {
         let mut command = Command::new(crate::node::binary());
         command
@@ -72,11 +72,11 @@ pub fn restore(setup: &NodeSetup, url: &str, more: &[&str]) -> Ran {
     Ran::of(setup.subcommand(&[&["restore", "--from", url], more].concat()))
 }
 
-/// Makes a point with a new name.
+/// Creates a restore point. `name` must be unused.
 pub fn point(http: &mut Client, name: &str) {
     let request = Request::post("/v1/backup/points", json!({"name": name}).to_string());
     let answer = http.send(&request);
-    // An attempt without an answer may have made it.
+    // An earlier attempt may have succeeded and lost its reply.
     let is_made = answer.status == 201 || answer.json()["rejection"] == "name-taken";
     assert!(is_made, "{}", answer.text());
 }

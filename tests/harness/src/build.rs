@@ -1,4 +1,4 @@
-//! The build under test: where its binary is, and what that says about its version and features.
+//! The binary under test: its path, version and features.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Tables of requests and the answers they must get, and what holds for every problem.
+//! Table-driven request tests, and checks that apply to every problem response.
 
 use std::path::Path;
 
@@ -74,12 +74,10 @@ pub struct Case {
     pub what: String,
     pub request: Request,
     pub status: u16,
-    /// The code of the problem; empty for an answer that is no problem, `*` for a problem whose
-    /// code the contract leaves open.
+    /// The expected problem code. Empty if no problem is expected; `*` accepts any code.
     pub code: &'static str,
 }
 
-/// Builds a case.
 pub fn case(what: impl Into<String>, request: Request, status: u16, code: &'static str) -> Case {
     Case {
         what: what.into(),
@@ -89,7 +87,7 @@ pub fn case(what: impl Into<String>, request: Request, status: u16, code: &'stat
     }
 }
 
-/// Sends all requests in their order, and says which were answered otherwise.
+/// Sends the requests in order, and fails with a list of the unexpected answers.
 pub fn run(node: &Node, cases: &[Case]) {
     let failures: Vec<String> = cases
         .iter()
@@ -127,7 +125,7 @@ fn find_fault(response: &Response, status: u16, code: &str) -> Option<String> {
     problem_fault(response, code)
 }
 
-/// What is wrong with a problem; `None` when it is as RFC 9457 and the contract say.
+/// How a problem response violates RFC 9457 or the API contract, if it does.
 pub fn problem_fault(response: &Response, code: &str) -> Option<String> {
     if response.header("Content-Type") != Some("application/problem+json") {
         return Some(format!(

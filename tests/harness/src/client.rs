@@ -1,4 +1,4 @@
-//! Requests about accounts, and what their answers mean, in the words of the tests.
+//! Builds requests for the sample accounts, and parses their answers.
 //!
 //! Invariant: a history that is returned is complete, from the first event to the last.
 
@@ -51,7 +51,6 @@ pub fn open(id: &str) -> Request {
     Request::command("account", id, "OpenAccount", body.to_string()).key("open")
 }
 
-/// Pays money in.
 pub fn deposit(id: &str, amount_cents: i64) -> Request {
     let body = json!({"amount_cents": amount_cents});
     Request::command("account", id, "Deposit", body.to_string())
@@ -68,7 +67,7 @@ pub fn account_target(id: &str) -> String {
     format!("/v1/aggregates/account/{id}")
 }
 
-/// Reads the state from memory, with a declared reason that is rate limited.
+/// A fresh read with a justification, which is rate limited.
 pub fn fresh(id: &str) -> Request {
     Request::get(&account_target(id)).header("Phalanx-Justification", "fraud-check")
 }
@@ -78,8 +77,7 @@ pub fn fresh_after(id: &str, position: &str) -> Request {
     Request::get(&format!("{}?after={position}", account_target(id)))
 }
 
-/// The whole history of an account, over as many pages as it takes; any other final answer than
-/// 200 is the error.
+/// Reads all pages of an account's history. Any final status other than 200 is an error.
 pub fn history(http: &mut Client, id: &str) -> Result<Vec<Entry>, Response> {
     let mut target = format!("{}/events?limit=1000", account_target(id));
     let mut entries = Vec::new();
@@ -131,8 +129,7 @@ pub fn store(http: &mut Client, request: &Request) -> String {
     position.expect("a command's reply has it").to_owned()
 }
 
-/// Whether this is one of the answers by which a node tells a client to come again, complete as the
-/// contract has it.
+/// Whether this is a retryable refusal, with the headers and fields that the API requires.
 pub fn may_come_again(response: &Response) -> bool {
     let code = response.code();
     let outcome = || response.json()["outcome"].clone();
@@ -157,7 +154,7 @@ pub fn balances(entries: &[Entry]) -> Vec<i64> {
     std::iter::once(0).chain(changes).collect()
 }
 
-/// How often each amount was paid in.
+/// The sequence numbers at which each amount was deposited.
 pub fn deposits(entries: &[Entry]) -> HashMap<i64, Vec<u64>> {
     let mut found: HashMap<i64, Vec<u64>> = HashMap::new();
     for entry in entries

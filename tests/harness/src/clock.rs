@@ -22,7 +22,7 @@ pub struct FakeClock {
 }
 
 impl FakeClock {
-    /// A clock that is right. Without the library, it reports the test as skipped.
+    /// A clock with no offset. Reports the test as skipped if `libfaketime` is missing.
     pub fn create(test: &str) -> Option<Self> {
         let Some(library) = library() else {
             skipped(
@@ -41,7 +41,7 @@ impl FakeClock {
         Some(clock)
     }
 
-    /// Makes a node use it. The variables also hold for the node's wrapper.
+    /// Makes a node, and any wrapper process, use this clock.
     pub fn given_to(&self, setup: NodeSetup) -> NodeSetup {
         setup
             .variable("LD_PRELOAD", &self.library.to_string_lossy())
@@ -57,7 +57,7 @@ impl FakeClock {
         self.processes.borrow_mut().push(node.process());
     }
 
-    /// Steps it. A file that is renamed is never read half written.
+    /// Sets the offset. The rename keeps the node from reading a half-written file.
     pub fn set(&self, offset_s: i64) {
         self.offset_s.set(offset_s);
         let next = self.directory.path().join("next");

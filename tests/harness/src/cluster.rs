@@ -1,4 +1,4 @@
-//! A cluster of three processes and the questions that the tests ask it.
+//! A cluster of three node processes, with helpers to control and query it.
 
 mod copies;
 pub mod tls;
@@ -49,15 +49,15 @@ impl Cluster {
         }
     }
 
-    /// Changes how each is set up, before it starts.
+    /// Changes every node's setup for its next start.
     pub fn set_up(&mut self, change: impl Fn(NodeSetup) -> NodeSetup) {
         for setup in &mut self.setups {
             *setup = change(setup.clone());
         }
     }
 
-    /// Makes the connections of one node to another come to the listener that it returns, beside the address that
-    /// they are meant for. For nodes that are not started yet.
+    /// Redirects connections from node `from` to node `to`. Returns the listener that gets them, and the real address
+    /// of `to`. Call it before the nodes start.
     pub async fn intercept(&self, from: usize, to: usize) -> (TcpListener, SocketAddr) {
         let (address, to) = (ports::free_address(), &self.setups[to - 1]);
         let listener = TcpListener::bind(address).await.expect("the port is free");
@@ -94,7 +94,7 @@ impl Cluster {
         id
     }
 
-    /// Asks node 1 to add a node that runs, until that one has joined and is ready.
+    /// Adds a running node through node 1, and waits until it is ready.
     pub fn admit(&self, node: u64) {
         self.add_member(node);
         self.wait_ready(node);
@@ -110,12 +110,12 @@ impl Cluster {
         });
     }
 
-    /// Three settled members with the tests' default settings.
+    /// Starts three members with the tests' default settings, and calls `wait_settled`.
     pub fn started(directory: &Path) -> Self {
         Self::started_with(directory, |setup| setup)
     }
 
-    /// Three settled members with other settings.
+    /// Like `started`, with other settings.
     pub fn started_with(directory: &Path, change: impl Fn(NodeSetup) -> NodeSetup) -> Self {
         let mut cluster = Self::new(directory);
         cluster.set_up(change);
@@ -123,7 +123,7 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until the nodes that run are ready, agree on the members and leaders, and have whole views.
+    /// Waits until the running nodes are ready, agree on members and leaders, and their views have caught up.
     #[track_caller]
     pub fn wait_settled(&self) {
         let all = self.setups.iter().zip(&self.nodes);
@@ -153,7 +153,7 @@ impl Cluster {
         Client::anywhere(&self.addresses()).patient_for(Duration::from_secs(5))
     }
 
-    /// Opens accounts `a-0`, `a-1`, ..., waiting for leaders, and gives each one's position.
+    /// Opens accounts `a-0`, `a-1`, ..., waiting for leaders, and returns each one's position.
     pub fn open_accounts(&self, count: usize) -> Vec<(String, String)> {
         let mut http = self.anywhere();
         (0..count)
@@ -198,7 +198,6 @@ impl Cluster {
         served.map(|served| (served.shard, served.node)).collect()
     }
 
-    /// A client of one node.
     pub fn client(&self, node: u64) -> Client {
         Client::new(self.address(node))
     }
@@ -221,8 +220,8 @@ impl Cluster {
         client::expect_success(&mut self.client(node), request)
     }
 
-    /// Drains `node`, by asking `at`, until it leads nothing: a copy may lag for a moment and be kept, and who drains
-    /// twice drains the rest. Returns how many shards were moved.
+    /// Drains `node` through node `at`. Repeats until it leads nothing, because a lagging follower can block a
+    /// handover. Returns how many shards moved.
     pub fn drain(&self, at: u64, node: u64) -> usize {
         let drain = Request::new("POST", &format!("/v1/nodes/{node}/drain"));
         let mut moved = 0;

@@ -1,4 +1,4 @@
-//! The child processes in which a node runs modules. `node` is the number of its process.
+//! The child processes in which a node runs modules. `node` is the node's process id.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Means of harm that need a tool of the operating system.
+//! Fault injection through operating system tools.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

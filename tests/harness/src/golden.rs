@@ -34,7 +34,7 @@ impl Golden {
         }
     }
 
-    /// Compares with the line of that name and gives what stands there.
+    /// Compares `written` with the golden line `name`, and returns the golden bytes.
     pub fn check(&mut self, name: &str, written: &[u8]) -> Bytes {
         let hex: String = written.iter().map(|byte| format!("{byte:02x}")).collect();
         let stored = self.lines.lines().find_map(|line| {

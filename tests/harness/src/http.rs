@@ -13,8 +13,7 @@ use crate::wait;
 
 /// Longer than the longest time in which a node must answer.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// In which a whole response must have come, however often there is more of it: one that never ends, such
-/// as a stream of events where a refusal was expected, is an error and does not hold a test up for ever.
+/// The limit for a complete response, so that an unexpected event stream cannot hang a test.
 const WHOLE: Duration = Duration::from_secs(60);
 /// For elections, and for a node that has just been started, with room for a busy machine.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
@@ -39,7 +38,6 @@ impl Request {
         }
     }
 
-    /// A GET.
     pub fn get(target: &str) -> Self {
         Self::new("GET", target)
     }
@@ -84,7 +82,7 @@ impl Request {
         self.method != "POST" || !is_command || has_key
     }
 
-    /// Whether a client sends it again after this result. The 503 of a health probe is its answer.
+    /// Whether the request should be retried after this result. A health probe's 503 is final.
     pub fn is_retried_after(&self, result: &io::Result<Response>) -> bool {
         let response = match result {
             Ok(response) => response,
@@ -149,7 +147,6 @@ impl Response {
             .map(|(_, value)| value.as_str())
     }
 
-    /// The body as text.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
@@ -157,20 +154,19 @@ impl Response {
     /// The body as JSON.
     ///
     /// # Panics
-    /// When it is none.
+    /// If the body is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body)
             .unwrap_or_else(|error| panic!("{error} in status {}: {}", self.status, self.text()))
     }
 
-    /// The `code` of a problem; empty when the body is no problem.
+    /// The `code` of a problem response; empty for any other body.
     pub fn code(&self) -> String {
         let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         body["code"].as_str().unwrap_or_default().to_owned()
     }
 }
 
-/// One connection.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
@@ -180,7 +176,6 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
         stream.set_nodelay(true)?;
@@ -194,7 +189,7 @@ impl Connection {
         })
     }
 
-    /// Whether the other side has not closed it so far, and has said nothing that nobody asked for.
+    /// Whether the connection is still open and has no unread data.
     fn is_idle(&self) -> bool {
         let mut byte = [0];
         let peeked = self
@@ -216,7 +211,7 @@ impl Connection {
         let written = self.write(&request.to_bytes(self.host));
         let response = self.read_response(request.method == "HEAD");
         match written {
-            // A node may refuse, answer and close before it has taken everything.
+            // A node may answer and close before it has read the whole request.
             Err(error) if response.is_err() => Err(error),
             _ => response,
         }
@@ -253,7 +248,7 @@ impl Connection {
         }
     }
 
-    /// Reads until the other side closes; gives what came.
+    /// Reads until the other side closes; returns what came.
     pub fn read_to_end(&mut self) -> io::Result<Vec<u8>> {
         self.deadline = Instant::now() + WHOLE;
         while self.receive()? > 0 {}
@@ -373,7 +368,7 @@ impl Client {
         }
     }
 
-    /// Gives a node this long for each answer.
+    /// Sets the read timeout.
     pub fn patient_for(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self

@@ -1,6 +1,5 @@
-//! The test harness: a [`node::Node`] is a real process, a [`cluster::Cluster`] is several, a
-//! [`http::Client`] talks to them, a [`workload::Workload`] loads them and records what it was promised,
-//! and [`audit`] checks those promises.
+//! The test harness: a [`node::Node`] is a real process, a [`cluster::Cluster`] is several, a [`http::Client`] talks to
+//! them, a [`workload::Workload`] sends commands and records the replies, and [`audit`] checks those replies.
 //!
 //! It does not depend on the product's crates: everything goes over a real socket to the real binary.
 //! Invariant: no process, mount or loop device outlives the value that stands for it.
@@ -110,7 +109,7 @@ pub fn repository() -> &'static Path {
     ancestors.nth(2).expect("the harness is in tests/harness")
 }
 
-/// A directory on the disk of the build, whose content outlasts a run.
+/// A directory below cargo's target directory that persists between runs.
 fn cache_dir() -> PathBuf {
     // Cargo gives `CARGO_TARGET_TMPDIR` to test crates only. It is `tmp` beside `<profile>/deps/<test>`.
     let test = std::env::current_exe().expect("the test binary has a path");
@@ -120,7 +119,7 @@ fn cache_dir() -> PathBuf {
     directory
 }
 
-/// An empty directory on the disk of the build, removed when the value is dropped.
+/// An empty directory below cargo's target directory, removed on drop.
 pub fn temp_dir() -> tempfile::TempDir {
     tempfile::Builder::new()
         .prefix("phalanx-")

@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Live {
     pub stream: Stream,
-    /// For each query, the newest value of each member of its messages. It has a `result` or a `problem`, never both.
+    /// By query, the latest value of each message field. A query has a `result` or a `problem`, never both.
     pub seen: Value,
 }
 
@@ -60,7 +60,7 @@ impl Live {
         }
     }
 
-    /// Reads until what was seen of a query passes a check, and gives that.
+    /// Reads until `seen[name]` passes the check, and returns it.
     #[track_caller]
     pub fn until(&mut self, name: &str, mut check: impl FnMut(&Value) -> bool) -> Value {
         let deadline = Instant::now() + SOON;
@@ -78,7 +78,7 @@ impl Live {
         self.seen[name].clone()
     }
 
-    /// The same for a value at a JSON pointer.
+    /// Reads until `seen[name]` has this value at a JSON pointer.
     #[track_caller]
     pub fn expect(&mut self, name: &str, pointer: &str, value: impl Into<Value>) -> Value {
         let value = value.into();

@@ -1,4 +1,4 @@
-//! Clients that pay money in through nodes they know nothing about, with one retry each.
+//! Clients that send deposits to any node, and retry each at most once.
 //!
 //! Each amount occurs once, so a history tells which commands took effect and how often.
 
@@ -15,7 +15,7 @@ use crate::node::NodeSetup;
 use crate::wait;
 
 const ENOUGH_WITHIN: Duration = Duration::from_secs(120);
-/// Acknowledged deposits below which a cluster stood still while something was done to it.
+/// The fewest acknowledged deposits that count as progress during a disruption.
 const LEAST_MEANWHILE: usize = 50;
 
 /// One deposit and what became of it.
@@ -23,7 +23,7 @@ const LEAST_MEANWHILE: usize = 50;
 pub struct Deposit {
     pub account: String,
     pub amount: i64,
-    /// The client could retry it without a risk.
+    /// Whether it had an idempotency key.
     pub keyed: bool,
     /// The last answer: sequence number, or what went wrong.
     pub outcome: Result<u64, String>,
@@ -33,16 +33,15 @@ pub struct Deposit {
     pub took: Duration,
 }
 
-/// Clients at work.
 pub struct Load {
     stop: Arc<AtomicBool>,
-    /// How many deposits have ended, well or not.
+    /// How many deposits have succeeded or failed.
     ended: Arc<AtomicUsize>,
     clients: Vec<JoinHandle<Vec<Deposit>>>,
 }
 
 impl Load {
-    /// Starts clients that send to these nodes in turns; those of odd numbers send keys.
+    /// Starts clients that use these nodes in turn. Odd-numbered clients send idempotency keys.
     pub fn start(count: i64, addresses: &[SocketAddr], accounts: &[String]) -> Self {
         let (stop, ended) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
         let clients = (0..count)
@@ -67,8 +66,7 @@ impl Load {
         }
     }
 
-    /// Waits until so many more deposits have ended, so that what is done to the cluster meets clients at
-    /// work, however slow the machine is.
+    /// Waits for `more` further deposits, so that faults hit a busy cluster even on a slow machine.
     pub fn progress(&self, more: usize) {
         let goal = self.ended.load(Ordering::Relaxed) + more;
         wait::until("deposits go on", ENOUGH_WITHIN, || {
@@ -76,7 +74,7 @@ impl Load {
         });
     }
 
-    /// The same for what is asserted by [`assert_went_on`].
+    /// Waits for enough deposits to satisfy [`assert_went_on`].
     pub fn goes_on(&self) {
         self.progress(2 * LEAST_MEANWHILE);
     }
@@ -173,8 +171,8 @@ impl Depositor {
     }
 }
 
-/// Holds the deposits against the histories: what was acknowledged stands where it was said to, and
-/// nothing stands twice.
+/// Checks that each acknowledged deposit has the sequence number in its reply, and that none is stored
+/// twice.
 pub fn audit(mut http: Client, deposits: &[Deposit]) {
     let mut found: BTreeMap<String, _> = BTreeMap::new();
     for deposit in deposits {
@@ -190,13 +188,13 @@ pub fn audit(mut http: Client, deposits: &[Deposit]) {
     }
 }
 
-/// Lets the nodes of a cluster wait for leaders and for one another about as long as these clients wait for
-/// them: what is tried is that no request is lost, and not that elections on a busy machine are short.
+/// Raises the nodes' timeouts to about the clients' own. These tests check that no request is lost, not
+/// that elections are fast.
 pub fn patient(setup: NodeSetup) -> NodeSetup {
     setup
         .set("CLUSTER__LEADER_WAIT_MS", 9_000)
         .set("CLUSTER__ISOLATED_WAIT_MS", 9_000)
-        // A client that was not given a processor may come back to its connection as late as that.
+        // A client that is starved of CPU may reuse its connection this late.
         .set("HTTP__SHUTDOWN_LINGER_MS", 1_500)
 }
 
@@ -237,9 +235,8 @@ pub fn assert_unharmed(deposits: &[Deposit], least: usize) {
     assert!(deposits.len() >= least, "only {} deposits", deposits.len());
 }
 
-/// Asserts that deposits went on being acknowledged between these moments: what is acknowledged before
-/// and afterwards says nothing about a time in which something is done to the cluster. Whoever ends that
-/// time waits for some of them ([`Load::goes_on`]), as long as it takes.
+/// Asserts that enough deposits were acknowledged during a disruption, between `from` and `to`. Call
+/// [`Load::goes_on`] before taking `to`.
 pub fn assert_went_on(deposits: &[Deposit], from: Instant, to: Instant) {
     let acknowledged = deposits.iter().filter(|deposit| deposit.outcome.is_ok());
     let ended = acknowledged.map(|deposit| deposit.began + deposit.took);

@@ -32,7 +32,6 @@ const BALANCE_INTERVAL: &str = "CLUSTER__BALANCE_INTERVAL_MS";
 /// How to start a node. The same value starts it again on the same data and the same address.
 #[derive(Debug, Clone)]
 pub struct NodeSetup {
-    /// Where it keeps its data.
     pub data_dir: PathBuf,
     /// Where clients connect.
     pub address: SocketAddr,
@@ -64,9 +63,8 @@ impl NodeSetup {
         .set("CLUSTER__SHARDS", SHARDS)
     }
 
-    /// A member of a cluster, with its data, configuration and log in a directory of its own below
-    /// this one. `members` are all of them with the addresses at which they reach each other. It has calm
-    /// timers, and moves no leader by itself.
+    /// A cluster member with its own subdirectory. `members` lists every member's id and cluster address. It uses
+    /// `CALM_TIMERS`: long timeouts and no leader balancing.
     pub fn member(directory: &Path, id: u64, members: &[(u64, SocketAddr)]) -> Self {
         admission::reserve(members.len());
         let directory = directory.join(format!("node-{id}"));
@@ -158,20 +156,20 @@ impl NodeSetup {
         self
     }
 
-    /// Starts another build of the node.
+    /// Uses another binary.
     pub fn built_as(mut self, binary: &str) -> Self {
         binary.clone_into(&mut self.binary);
         self
     }
 
-    /// Lets another program start the node: it gets the node's command line as its last arguments
-    /// and must become the node or end with it.
+    /// Starts the node through a wrapper, which gets the node's command line as its last arguments. The wrapper must
+    /// exec the node or exit with it.
     pub fn wrapped_by(mut self, wrapper: &[&str]) -> Self {
         self.wrapper = wrapper.iter().map(|part| (*part).to_owned()).collect();
         self
     }
 
-    /// Lets one more program start what starts the node.
+    /// Adds an outer wrapper around the current one.
     pub fn also_wrapped_by(mut self, wrapper: &[String]) -> Self {
         self.wrapper.splice(0..0, wrapper.iter().cloned());
         self
@@ -211,7 +209,7 @@ impl NodeSetup {
         self.spawn_with(&[])
     }
 
-    /// The same with more arguments for `serve`.
+    /// Like `spawn`, with more arguments for `serve`.
     pub fn spawn_with(&self, arguments: &[&str]) -> Node {
         let log = File::options()
             .create(true)
@@ -255,7 +253,7 @@ impl NodeSetup {
 pub enum NotReady {
     /// Its process has ended.
     Ended(ExitStatus),
-    /// It answers, but says no; this is what it says.
+    /// The body of its negative `/readyz` answer.
     Refuses(String),
     /// It does not answer.
     Silent,
@@ -273,12 +271,11 @@ pub struct Node {
 }
 
 impl Node {
-    /// A client of this node.
     pub fn client(&self) -> Client {
         Client::new(self.address)
     }
 
-    /// Waits until it has run for this long. Unlike in one sleep, a stall of the node or the machine does not count.
+    /// Waits until the node has run for `time`. Stalls of the node or the machine do not count.
     pub fn let_run(&self, time: Duration) {
         const STEP: Duration = Duration::from_millis(100);
         let mut http = self.client();
@@ -347,25 +344,23 @@ impl Node {
         status
     }
 
-    /// The number of its process.
+    /// The process id.
     pub fn process(&self) -> u32 {
         self.child.id()
     }
 
-    /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("a child can be signalled");
     }
 
-    /// Stops it where it is, and waits until it stands: a thread that runs when the signal is sent may
-    /// go on for a while on a busy machine.
+    /// Sends SIGSTOP and waits until every thread has stopped, which can take a while on a busy machine.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
         let tasks = format!("/proc/{}/task", self.child.id());
         wait::until("every thread stands still", Duration::from_secs(60), || {
             let threads = std::fs::read_dir(&tasks).expect("the process is there");
             let all = threads.flatten().all(|thread| {
-                // `pid (name) state ...`; a thread that is gone stands still as well.
+                // `pid (name) state ...`; a thread that has exited counts as stopped.
                 let stat = std::fs::read_to_string(thread.path().join("stat"));
                 stat.map_or(true, |stat| {
                     let state = stat.rsplit(')').next().unwrap_or_default().trim_start();
@@ -423,7 +418,7 @@ impl Node {
             .expect("the kernel says how much memory a process occupies")
     }
 
-    /// Time that the processors have spent on the process since it began.
+    /// The process's total CPU time.
     pub fn processor_time(&self) -> Duration {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.child.id()))
             .expect("the process can be looked at");
@@ -431,7 +426,7 @@ impl Node {
         let (_, rest) = stat.rsplit_once(") ").expect("a name");
         let ticks = rest.split(' ').skip(11).take(2);
         let ticks: u64 = ticks.map(|t| t.parse::<u64>().expect("a number")).sum();
-        // The kernel counts in hundredths, whatever its own clock does.
+        // `/proc` uses ticks of 10 ms, whatever the kernel's tick rate.
         Duration::from_millis(ticks * 10)
     }
 
@@ -448,7 +443,7 @@ impl Node {
     }
 }
 
-/// Whether waiting longer is in vain: the only checks that fail are of refused shards.
+/// Whether all failing readiness checks are about refused shards, so that waiting is pointless.
 fn is_damaged(readiness: &Response) -> bool {
     let body = readiness.json();
     let checks = body["checks"].as_array();

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use crate::ports;
 
-/// One request.
 #[derive(Debug, Clone)]
 pub struct Posted {
     pub path: String,
@@ -18,7 +17,7 @@ pub struct Posted {
 
 #[derive(Default)]
 struct State {
-    /// `None` answers nothing.
+    /// The response status. With `None`, requests get no response.
     status: Option<u16>,
     posted: Vec<Posted>,
 }
@@ -117,7 +116,7 @@ pub struct Span {
     pub parent: String,
     pub name: String,
     pub is_error: bool,
-    /// Its own and those of its resource, as text.
+    /// The attributes of the span and of its resource, as text.
     pub attributes: BTreeMap<String, String>,
 }
 

@@ -16,8 +16,7 @@ const COUNT: u16 = 12_000;
 
 static NEXT: AtomicU16 = AtomicU16::new(0);
 
-/// What shows other test processes that a port is taken: the same number of UDP, which nothing here
-/// speaks.
+/// Binding a UDP port tells other test processes that the TCP port of that number is reserved.
 static CLAIMS: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
 
 /// An address that nobody listens on now and that no test process has been given.
@@ -41,7 +40,7 @@ pub fn free_address() -> SocketAddr {
     panic!("no port between {FIRST} and {} is free", FIRST + COUNT);
 }
 
-/// Each claim is an open socket, and one test binary makes more of them than the usual soft limit of 1,024.
+/// Each reserved port holds a socket, and a test binary needs more than the usual soft limit of 1,024.
 fn raise_open_file_limit() {
     const WANTED: u64 = 16_384;
     let limit = getrlimit(Resource::Nofile);
@@ -52,8 +51,8 @@ fn raise_open_file_limit() {
     }
 }
 
-/// Fails where somebody listens. It does not listen itself: a process that another thread starts meanwhile has the socket
-/// until it runs its program, and would keep the port from whoever is given it.
+/// Fails if the port has a listener. Binds without listening: a child forked by another thread holds the socket until it
+/// execs, and would block the port.
 fn try_bind(address: SocketAddr) -> std::io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;

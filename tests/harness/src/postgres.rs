@@ -1,11 +1,9 @@
 //! A PostgreSQL server for tests, on a directory and a port of its own.
 //!
-//! A shell stands between the test and the server. It waits for the end of its input, which comes when
-//! the server is dropped and when the test process ends, in whatever way; then it stops the server and
-//! removes the directory. It has a process group of its own, so that whoever ends the group of a test
-//! run does not end it. What a killed run leaves all the same, because it was preparing a server or had
-//! stopped it for a while, the next one removes. Refuses to run as root: the server runs as the user of
-//! the package then. Knows nothing of the product, so that unit tests use it as well.
+//! A shell supervises the server. Its stdin closes when the value is dropped or the test process dies; it
+//! then stops the server and removes the directory. It has its own process group, so it survives a kill of
+//! the test's group. If a run is killed while no shell is running, the next run cleans up. Under root, the
+//! server runs as `postgres`. This file does not depend on Phalanx, so unit tests use it too.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -29,8 +27,8 @@ const PROGRAMS: &str = "/usr/lib/postgresql";
 /// The password of the user `postgres`. Nothing may ever show it.
 pub const PASSWORD: &str = "pg-s3cret";
 
-/// Starts the server, waits until its input ends, stops it, removes its directory. A server that was
-/// made to stand still goes on first, and one that does not stop within ten seconds is killed.
+/// Starts the server, waits for stdin to close, stops the server and removes its directory. Resumes a frozen
+/// server first, and kills it after ten seconds.
 const SCRIPT: &str = "set -u
 echo $$ >\"$HOME_DIR/shell\"
 \"$BIN/postgres\" -D \"$DATA\" -k \"$HOME_DIR\" -p \"$PORT\" -c listen_addresses=\"$LISTEN\" \
@@ -51,7 +49,7 @@ kill -KILL $server 2>/dev/null
 wait $server
 [ $keep = keep ] || rm -rf \"$HOME_DIR\"";
 
-/// How the directories of servers are called, before the number of the process that made them.
+/// The prefix of a server's directory name. The creator's process id follows.
 const PREFIX: &str = "phalanx-pg-";
 
 /// A running server.
@@ -59,7 +57,7 @@ const PREFIX: &str = "phalanx-pg-";
 pub struct Postgres {
     home: PathBuf,
     data: PathBuf,
-    /// Where it listens, beside the same port of loopback.
+    /// An address to listen on in addition to loopback, with the same port.
     address: Option<SocketAddrV4>,
     bin: PathBuf,
     port: u16,
@@ -79,13 +77,12 @@ impl Postgres {
             .map_err(Clone::clone)
     }
 
-    /// Starts a server of one's own.
+    /// Starts an unshared server.
     pub fn start() -> Result<Self, String> {
         Self::start_at(None, None)
     }
 
-    /// Starts one with its data in an empty directory on another disk, or one that listens at a further
-    /// address.
+    /// Like `start`, optionally with a given empty data directory or an additional listen address.
     pub fn start_at(data: Option<&Path>, address: Option<SocketAddrV4>) -> Result<Self, String> {
         let bin = programs().ok_or("PostgreSQL is not installed (Debian: postgresql)")?;
         sweep();
@@ -188,14 +185,14 @@ impl Postgres {
             return Err(format!("initdb: {}", String::from_utf8_lossy(&done.stderr)));
         }
         let allowed = self.data.join("pg_hba.conf");
-        // Networks of tests.
+        // The address range of the tests' network namespaces.
         let line = b"host all all 198.18.0.0/15 scram-sha-256\n";
         let file = fs::File::options().append(true).open(allowed);
         let written = file.and_then(|mut file| file.write_all(line));
         written.map_err(|error| error.to_string())
     }
 
-    /// A program of the package, as its user if this is root.
+    /// A PostgreSQL program. Under root, it runs as `postgres`.
     fn program(&self, name: &str) -> Command {
         let mut command = if is_root() {
             let mut command = Command::new("setpriv");
@@ -298,7 +295,6 @@ impl Postgres {
         }
     }
 
-    /// The port at which it listens.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -322,11 +318,11 @@ impl Postgres {
         self.try_sql("postgres", "SELECT 1", 2).is_ok()
     }
 
-    /// Makes the whole server stand still until the value is dropped.
+    /// Suspends all server processes until the result is dropped.
     pub fn freeze(&self) -> Frozen {
         let server = postmaster(&self.data).expect("it runs");
         let mut frozen = Frozen::of(&[server]);
-        // No more come once the first one stands still, which may take a moment.
+        // Wait until the postmaster has stopped, so that it forks no more children.
         let give_up = Instant::now() + Duration::from_secs(30);
         while state(server) != Some('T') {
             assert!(Instant::now() < give_up, "PostgreSQL does not stand still");
@@ -336,12 +332,12 @@ impl Postgres {
         frozen
     }
 
-    /// Makes the process that serves one session stand still until the value is dropped.
+    /// Suspends one session's backend process until the result is dropped.
     pub fn freeze_session(process: i32) -> Frozen {
         Frozen::of(&[process])
     }
 
-    /// Makes a database; gives its name.
+    /// Makes a database; returns its name.
     pub fn database(&self) -> String {
         let number = self.databases.fetch_add(1, Ordering::Relaxed);
         let name = format!("test_{number}");
@@ -355,8 +351,8 @@ impl Postgres {
         url(self.address.unwrap_or(own), database)
     }
 
-    /// Runs a statement through `psql`; gives what it prints, rows by lines. One that deadlocks with a node's
-    /// transaction, as `DROP SCHEMA` can, is run again.
+    /// Runs a statement through `psql` and returns one line per row. Retries after a deadlock with a node's
+    /// transaction, which `DROP SCHEMA` can cause.
     pub fn sql(&self, database: &str, text: &str) -> String {
         let mut retries = 5;
         loop {
@@ -368,7 +364,7 @@ impl Postgres {
         }
     }
 
-    /// `seconds` are for the connection alone.
+    /// `seconds` is only the connect timeout.
     fn try_sql(&self, database: &str, text: &str, seconds: u32) -> Result<String, String> {
         let mut psql = self.program("psql");
         psql.args([
@@ -399,7 +395,7 @@ impl Drop for Postgres {
             drop(child.stdin.take());
             drop(child.wait());
         }
-        // Gone already, unless it was down.
+        // The shell has already removed the directory, unless the server was down.
         drop(fs::remove_dir_all(&self.home));
     }
 }
@@ -409,7 +405,7 @@ pub fn url(address: SocketAddrV4, database: &str) -> String {
     format!("postgres://postgres:{PASSWORD}@{address}/{database}")
 }
 
-/// Processes that stand still. Dropping it lets them go on.
+/// Suspended processes, which resume on drop.
 #[derive(Debug)]
 pub struct Frozen(Vec<Pid>);
 
@@ -423,7 +419,7 @@ impl Frozen {
     fn add(&mut self, processes: &[i32]) {
         for process in processes {
             if let Some(process) = Pid::from_raw(*process) {
-                // One that has ended meanwhile does nothing either.
+                // The process may have exited, which is just as good.
                 let _ended = kill_process(process, Signal::STOP);
                 self.0.push(process);
             }
@@ -445,14 +441,14 @@ fn postmaster(data: &Path) -> Option<i32> {
     file.lines().next()?.trim().parse().ok()
 }
 
-/// What the kernel says of a process: `pid (name) state parent ...`; from the state on.
+/// The fields of `/proc/PID/stat` after the name: `state parent ...`.
 fn stat(process: i32) -> String {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     let rest = stat.rsplit(')').next().unwrap_or_default();
     rest.trim_start().to_owned()
 }
 
-/// `T` of one that stands still.
+/// A process's state letter; `T` means stopped.
 fn state(process: i32) -> Option<char> {
     stat(process).chars().next()
 }
@@ -472,7 +468,7 @@ fn is_alive(process: &str) -> bool {
     !process.is_empty() && Path::new("/proc").join(process).exists()
 }
 
-/// Removes what runs have left that were killed while no shell stood by.
+/// Removes the leftovers of runs that were killed while no shell supervised their server.
 fn sweep() {
     let all = fs::read_dir(std::env::temp_dir()).into_iter().flatten();
     for home in all.flatten().map(|entry| entry.path()) {
@@ -529,7 +525,7 @@ fn programs() -> Option<PathBuf> {
     found.pop()
 }
 
-/// A directory for the server, short enough for the name of a socket, that belongs to its user.
+/// Creates a directory owned by the server's user, with a path short enough for a Unix socket.
 fn home() -> Result<PathBuf, String> {
     let mut name = String::new();
     let now = std::time::SystemTime::UNIX_EPOCH

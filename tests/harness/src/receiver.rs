@@ -12,7 +12,6 @@ use crate::{ports, wait};
 
 const SOON: Duration = Duration::from_secs(90);
 
-/// One request.
 #[derive(Debug, Clone)]
 pub struct Received {
     pub at: Instant,
@@ -25,7 +24,8 @@ pub struct Received {
     pub is_accepted: bool,
 }
 
-/// From an event to a status, with any header lines and a body after it. An empty answer closes the connection.
+/// Maps an event to a raw response: status, optional header lines and body. An empty string closes the
+/// connection.
 type Policy = Box<dyn FnMut(&Value) -> &'static str + Send>;
 
 struct State {
@@ -89,7 +89,7 @@ impl Receiver {
         accepted.map(|it| it.event).collect()
     }
 
-    /// Waits until at least so many events are accepted, and returns all that are.
+    /// Waits until at least this many events are accepted, and returns all that are.
     pub fn wait_accepted(&self, count: usize) -> Vec<Value> {
         wait::until(&format!("{count} accepted events"), SOON, || {
             let state = self.state.lock().unwrap();

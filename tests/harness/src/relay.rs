@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::{ports, wait};
 
-/// Relays connections to a server. Those before the present generation drop all bytes and stay open, as after a
-/// firewall has forgotten them. Dropping it cuts the path for good.
+/// Relays connections to a server. Connections of an earlier `generation` stay open but lose all bytes, as if a
+/// firewall had forgotten them. Dropping the relay cuts the path for good.
 #[derive(Debug)]
 pub struct Relay {
     pub address: SocketAddr,

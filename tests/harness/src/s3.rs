@@ -114,7 +114,7 @@ impl S3 {
             .set("BACKUP__CA_FILE", ca.display())
     }
 
-    /// Makes the file with the keys right or wrong.
+    /// Writes valid or invalid credentials to the key file.
     pub fn set_keys_valid(&self, are_valid: bool) {
         self.write_keys(if are_valid { SECRET } else { "wrong-secret" });
     }

@@ -46,7 +46,6 @@ impl LoopDisk {
         &self.mount_point
     }
 
-    /// The loop device.
     pub fn device(&self) -> &str {
         &self.device
     }

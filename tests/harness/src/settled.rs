@@ -11,8 +11,8 @@ use crate::wait;
 /// For a node that has to catch up, with room for a busy machine.
 const SETTLED_WITHIN: Duration = Duration::from_secs(90);
 
-/// Waits until these nodes are ready, agree on every shard's leader, have announced themselves, and have whole
-/// views. A node that needs a token shows only the first.
+/// Waits until these nodes are ready, agree on every shard's leader, have announced themselves, and their views have
+/// caught up. For a node that needs a token, checks only readiness.
 #[track_caller]
 pub fn wait_settled(nodes: &[(&NodeSetup, &Node)]) {
     let mut reason = String::new();

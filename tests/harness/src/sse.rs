@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use crate::http::Request;
 
-/// Longer than the pause between two signs of life, by what a busy machine takes.
+/// The stream's heartbeat interval, plus room for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// In which an event must have come, on a busy machine as well.
+/// How long to wait for an event, even on a busy machine.
 const TOLD_WITHIN: Duration = Duration::from_secs(60);
 
 /// An open stream.
@@ -18,12 +18,12 @@ const TOLD_WITHIN: Duration = Duration::from_secs(60);
 pub struct Stream {
     lines: BufReader<TcpStream>,
     pub head: String,
-    /// What came in chunks and is not read yet; a chunk may end anywhere, within a letter as well.
+    /// Received bytes that are not parsed yet. A chunk may end inside a UTF-8 character.
     bytes: Vec<u8>,
     pub last_id: String,
 }
 
-/// What an empty line ends.
+/// One block of lines, ended by an empty line.
 #[derive(Debug, Default)]
 pub struct Message {
     /// Its `event` field; empty when it has none.
@@ -43,7 +43,7 @@ impl Stream {
         Self::try_open(address, target, last_id).expect("the node answers")
     }
 
-    /// The same of a node that may be down, or go down.
+    /// Like `open`, but returns an error if the node is down.
     pub fn try_open(
         address: SocketAddr,
         target: &str,
@@ -71,7 +71,7 @@ impl Stream {
         Self::connect(address, request.as_bytes(), last_id)
     }
 
-    /// Opens the stream that answers any request.
+    /// Sends an arbitrary request and reads its response as a stream.
     pub fn try_send(address: SocketAddr, request: &Request) -> std::io::Result<Self> {
         Self::connect(address, &request.to_bytes(address), None)
     }
@@ -129,7 +129,7 @@ impl Stream {
         }
     }
 
-    /// The same of a stream that may have been cut anywhere.
+    /// Like `message`, but treats a broken connection as the end of the stream.
     pub fn try_message(&mut self) -> Option<Message> {
         loop {
             if let Some(message) = self.block() {

@@ -8,13 +8,13 @@ use crate::erasure::search::{decompress, varint};
 
 /// The end of a table's property `rocksdb.column.family.name`, and its value.
 const OF_THE_LOG: &[u8] = b"namelog";
-/// A block's first row shares nothing with another, and its key has 16 bytes and 8 of RocksDB's own.
+/// How a block starts: no shared key prefix, and a key of 16 bytes plus RocksDB's 8.
 const FIRST_ROW: [u8; 2] = [0, 24];
 
 /// Consecutive rows of the log.
 #[derive(Debug, Clone)]
 pub struct Block {
-    /// Of its first row.
+    /// The shard of the block's first row.
     pub shard: u32,
     pub index: u64,
     pub file: PathBuf,
@@ -60,7 +60,8 @@ pub fn log_files(data_dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     entries.flatten().filter_map(|it| read(it.path())).collect()
 }
 
-/// All of a data directory, file by file. A short last block may be stored uncompressed, and is then left out.
+/// All compressed log blocks in a data directory. A file's short last block may be uncompressed, and is then
+/// left out.
 pub fn log_blocks(data_dir: &Path) -> Vec<Block> {
     let mut blocks = Vec::new();
     for (file, bytes) in log_files(data_dir) {

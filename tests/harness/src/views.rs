@@ -1,4 +1,4 @@
-//! Reading views in tests: whole lists, page by page, as new as a set of positions.
+//! Reads all pages of a view once it has reached given positions.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::client::{self, Entry};
 use crate::http::Client;
 
-/// All rows of a view, which must have taken in these positions.
+/// All rows of a view, once it has reached the positions `after`.
 pub fn rows(http: &mut Client, view: &str, after: &[String]) -> Vec<Value> {
     let fresh = format!("after={}&wait=9s", after.join(","));
     let mut found = Vec::new();
@@ -16,7 +16,7 @@ pub fn rows(http: &mut Client, view: &str, after: &[String]) -> Vec<Value> {
         let target = format!("/v1/views/{view}?limit=100&{fresh}{cursor}");
         let answer = http.get(&target);
         let page = answer.json();
-        // The rows of new code have taken over between two pages.
+        // A rebuild replaced the rows between two pages, so start again.
         if answer.status == 400 && restarts < 2 && page["parameter"] == "cursor" {
             restarts += 1;
             cursor.clear();
@@ -32,7 +32,7 @@ pub fn rows(http: &mut Client, view: &str, after: &[String]) -> Vec<Value> {
     }
 }
 
-/// A position in each of the default shards that is behind everything stored so far. It opens an account in each.
+/// Opens an account in each default shard, and returns the positions, which follow everything stored so far.
 pub fn present(http: &mut Client) -> Vec<String> {
     present_among(http, crate::node::SHARDS)
 }
@@ -41,7 +41,7 @@ pub fn present(http: &mut Client) -> Vec<String> {
 pub fn present_among(http: &mut Client, shards: u64) -> Vec<String> {
     let name = format!("probe-{:x}", rand::random::<u64>());
     let open = |shard| client::open(&client::id_among(shards, shard, "account", &name));
-    // A cluster whose count divides `shards` gets several probes in a shard, and `after` takes only one position of each.
+    // If the real shard count divides `shards`, probes share shards. `after` accepts only one position per shard.
     let mut newest = BTreeMap::<u64, String>::new();
     for position in (0..shards).map(|shard| client::store(http, &open(shard))) {
         let (shard, _) = position.split_once(':').expect("shard:number");

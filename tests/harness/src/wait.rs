@@ -1,4 +1,4 @@
-//! Waiting for something to become true, never for luck: poll, with a deadline that fails loudly.
+//! Polling with deadlines.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
-//! Tellers: clients that pay money in, retry every command with its key until it is answered, and
-//! write down what they were promised and what they saw.
+//! Tellers: clients that deposit money, retry each command with its idempotency key until it is
+//! answered, and record the replies.
 //!
-//! Each command's amount occurs once in a run, so that a history says by itself which commands took
-//! effect and how often. Invariant: what stands in the books was received as a complete response.
+//! Each amount is unique in a run, so a history shows which commands took effect and how often. Only
+//! complete responses are recorded.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use crate::wait;
 /// Amounts are `teller * AMOUNTS_PER_TELLER + n`.
 pub const AMOUNTS_PER_TELLER: i64 = 10_000_000;
 
-/// A command that a node said is stored.
+/// An acknowledged command.
 #[derive(Debug, Clone)]
 pub struct Promise {
     pub account: usize,
@@ -37,12 +37,12 @@ pub struct Sighting {
     pub account: usize,
     /// The sequence number it was shown for; a rejection does not say.
     pub sequence: Option<u64>,
-    /// The newest sequence number of the account that any teller had been told before this one asked.
+    /// The account's highest sequence number that any client had seen before this request.
     pub known: u64,
     pub balance: i64,
 }
 
-/// What one teller wrote down.
+/// The replies that one `Teller` recorded.
 #[derive(Debug, Clone, Default)]
 pub struct Books {
     pub teller: i64,
@@ -50,58 +50,57 @@ pub struct Books {
     pub issued: i64,
     pub promises: Vec<Promise>,
     pub sightings: Vec<Sighting>,
-    /// Attempts that got no answer or were told to come again.
+    /// Attempts that got no answer or a retryable refusal.
     pub retries: u64,
     /// Answers that were marked as the stored reply of an earlier attempt.
     pub replays: u64,
 }
 
-/// The newest sequence number of each account that anybody was told; what is asked afterwards must
-/// not be answered from an older state.
+/// Each account's highest sequence number seen by any client. Later requests must not see an older
+/// state.
 #[derive(Debug, Clone)]
 pub struct Known(Arc<[AtomicU64]>);
 
 impl Known {
-    /// Nothing is known of so many accounts.
+    /// Starts every account at 0.
     pub fn new(accounts: usize) -> Self {
         Self((0..accounts).map(|_| AtomicU64::new(0)).collect())
     }
 
-    /// The newest number of an account now.
+    /// The account's highest sequence number seen so far.
     pub fn of(&self, account: usize) -> u64 {
         self.0[account].load(Ordering::SeqCst)
     }
 
-    /// Notes what somebody was told.
+    /// Records a sequence number from a reply.
     pub fn learn(&self, account: usize, sequence: u64) {
         self.0[account].fetch_max(sequence, Ordering::SeqCst);
     }
 }
 
-/// A client at work.
 #[derive(Debug)]
 pub struct Teller {
-    /// Each attempt goes to one of these, whichever chance picks.
+    /// Each attempt picks one at random.
     nodes: Vec<Client>,
     rng: StdRng,
     accounts: Arc<[String]>,
     known: Known,
     patience: Duration,
-    /// Between two requests.
+    /// The pause between requests.
     pace: Duration,
-    /// Whether `internal` is an answer to be expected: the disk under the node fails.
+    /// Whether the node's disk will fail, so that `internal` errors are expected.
     disk_fails: bool,
     /// How often the node's power was switched; it is off when this is odd.
     switched: Arc<AtomicU64>,
     /// How many commands of all tellers were answered.
     answered: Arc<AtomicU64>,
-    /// Nobody will take the books any more.
+    /// Set when the `Workload` is dropped.
     abandoned: Arc<AtomicBool>,
     books: Books,
 }
 
 impl Teller {
-    /// A teller with a number from 1, which makes its amounts its own.
+    /// `number` starts at 1 and selects the teller's range of amounts.
     pub fn new(number: i64, address: SocketAddr, accounts: Arc<[String]>, seed: u64) -> Self {
         assert!(number >= 1);
         Self {
@@ -122,7 +121,7 @@ impl Teller {
         }
     }
 
-    /// One that goes to whichever node of a cluster can serve it, with a pause between two requests.
+    /// A teller that uses any node that can serve it, and pauses for `pace` between requests.
     fn anywhere(
         number: i64,
         addresses: &[SocketAddr],
@@ -179,8 +178,8 @@ impl Teller {
         self.answered.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Sends once. An answer that arrives while the power is off counts for nothing: the process
-    /// outlives its simulated power cut for a moment, and a real one would not have said it.
+    /// Sends once. Discards an answer that overlaps a simulated power cut: the process survives the
+    /// cut briefly, which a real one would not.
     fn ask(&mut self, request: &Request) -> io::Result<Response> {
         let before = self.switched.load(Ordering::SeqCst);
         let node = self.rng.random_range(0..self.nodes.len());
@@ -221,7 +220,7 @@ impl Teller {
         }
     }
 
-    /// Whether a node may say this at any time.
+    /// Whether this refusal is acceptable at any time.
     fn may_refuse(&self, response: &Response) -> bool {
         client::may_come_again(response) || self.disk_fails && response.code() == "internal"
     }
@@ -287,7 +286,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Starts this many.
+    /// Starts `count` clients of one node.
     pub fn start(
         count: i64,
         address: SocketAddr,
@@ -312,8 +311,7 @@ impl Workload {
         })
     }
 
-    /// Starts this many clients of a cluster of which a node's files are going to be damaged, with a
-    /// pause between two requests of each.
+    /// Like `start_paced`, but tolerates `internal` errors from damaged files.
     pub fn start_on_damaged_files(
         count: i64,
         addresses: &[SocketAddr],
@@ -337,7 +335,7 @@ impl Workload {
         Self::start_paced(count, addresses, accounts, Duration::ZERO, rng)
     }
 
-    /// The same, with a pause between two requests of each.
+    /// Like `start_anywhere`, with a pause of `pace` between requests.
     pub fn start_paced(
         count: i64,
         addresses: &[SocketAddr],
@@ -350,8 +348,7 @@ impl Workload {
         })
     }
 
-    /// Starts this many clients that use all of these nodes alike: each attempt, a retry as well, goes
-    /// to any of them.
+    /// Starts `count` clients that pick a random node for each attempt, including retries.
     pub fn start_everywhere(
         count: i64,
         addresses: &[SocketAddr],
@@ -392,8 +389,7 @@ impl Workload {
         }
     }
 
-    /// Waits until so many more commands are answered, so that harm meets a node at work, however
-    /// slow the machine is.
+    /// Waits for `more` further answers, so that faults hit a busy node even on a slow machine.
     pub fn progress(&mut self, more: u64) {
         let goal = self.answered.load(Ordering::Relaxed) + more;
         wait::until("tellers are answered", Duration::from_secs(180), || {
@@ -407,7 +403,7 @@ impl Workload {
         self.switched.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Panics when one of them had to give up, so that a long run ends early.
+    /// Panics if a teller has given up, so that a long run fails early.
     pub fn check(&mut self) {
         if let Some(at) = self.threads.iter().position(JoinHandle::is_finished) {
             drop(join(self.threads.swap_remove(at)));
@@ -415,7 +411,7 @@ impl Workload {
         }
     }
 
-    /// Stops them, each after its last command is answered, and takes their books.
+    /// Lets each teller finish its command, and returns the recorded replies.
     pub fn stop(mut self) -> Vec<Books> {
         self.stop.store(true, Ordering::Relaxed);
         self.threads.drain(..).map(join).collect()

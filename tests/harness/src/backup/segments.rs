@@ -1,4 +1,4 @@
-//! Ages a backup: cuts its segments as a node would have that got few commands in each interval.
+//! Splits a backup into many small segments, as a long period of light traffic would.
 
 use std::fs;
 use std::io::Read as _;
@@ -20,7 +20,7 @@ pub fn objects(folder: &Path, extension: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// The content of a compressed segment or pack, as far as it is there; `None` for any other file.
+/// Decompresses a segment or pack, even a truncated one. `None` for any other file.
 pub fn decompressed(stored: &[u8]) -> Option<Vec<u8>> {
     // Two lengths follow the magic.
     let frame = stored.strip_prefix(b"PHXZST1\n")?.get(16..)?;
@@ -31,10 +31,11 @@ pub fn decompressed(stored: &[u8]) -> Option<Vec<u8>> {
     Some(plain)
 }
 
-/// Rewrites a shard's folder, which no node is using, with at most so many records in an uncompressed segment.
+/// Splits a shard's segments into uncompressed ones of at most `records_each` records. No node may be using
+/// the folder.
 pub fn cut_up(folder: &Path, records_each: usize) {
     let (mut checksum, mut first) = (0_u64, 0);
-    // A new segment lies within the old one that it comes from, so it takes no later one's name.
+    // A piece lies within its original's range, so its name cannot collide with a later segment's.
     for path in objects(folder, "segment") {
         let old = fs::read(path).unwrap();
         let old = decompressed(&old).unwrap_or(old);

@@ -48,7 +48,7 @@ struct State {
     most_concurrent: usize,
     /// The version ids that exist, if the bucket keeps versions.
     versions: Option<HashSet<String>>,
-    /// The keys that have had a version, and the id of the last one.
+    /// The latest version id of each key that ever had one.
     versioned_keys: BTreeMap<String, String>,
     version_requests: usize,
 }
@@ -132,7 +132,7 @@ impl TestStore {
         lock(&self.state).hook = Some(Arc::new(hook));
     }
 
-    /// All so far, such as `GET timeline-0/manifest` and `LIST timeline-0/points/`.
+    /// All requests so far, such as `GET timeline-0/manifest` and `LIST timeline-0/points/`.
     pub fn requests(&self) -> Vec<String> {
         lock(&self.state).requests.clone()
     }

@@ -1,7 +1,6 @@
-//! Whether the copies of a cluster are the same: they have applied one log, and each node tells one
-//! history from its own disk.
+//! Checks that all replicas have applied the same log and serve the same histories from their own disks.
 //!
-//! Refuses to compare while clients write. What is behind may catch up for a while, what differs fails.
+//! Clients must have stopped writing. A lagging replica gets time to catch up.
 
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ impl Cluster {
         answer.json()["shards"].as_array().cloned()
     }
 
-    /// Hands a shard to a node, waiting until that one may have it.
+    /// Transfers a shard's leadership, retrying until it succeeds.
     pub fn transfer(&self, shard: usize, to: u64) {
         wait::until("a shard is moved", SOON, || {
             self.try_transfer(shard, to).then_some(())
@@ -38,7 +37,7 @@ impl Cluster {
         answer.is_ok_and(|answer| answer.status == 200)
     }
 
-    /// All nodes have applied the same log, as far as its end tells.
+    /// Waits until all nodes report the same last and applied log indexes.
     pub fn wait_same_logs(&self) {
         let ends = |node| -> Option<Vec<(u64, u64)>> {
             let shards = self.shards(node)?;
@@ -58,7 +57,7 @@ impl Cluster {
         assert!(same.is_some(), "the logs differ: {seen:?}\n{}", self.logs());
     }
 
-    /// Lets each node lead all shards in turn: what it then tells of these accounts comes from its own
+    /// Compares these accounts' histories across nodes. Each node leads in turn, so that it reads its own
     /// disk.
     pub fn assert_copies_agree<'a>(
         &self,
@@ -76,8 +75,8 @@ impl Cluster {
         }
     }
 
-    /// An account as a node tells it while it leads all shards. One at a time: the node soon gives some shards
-    /// back, sooner than all histories of a long run are read.
+    /// Reads one history while `node` leads all shards. Transfers them for each account, because the balancer
+    /// soon moves some back.
     fn own_history(&self, node: u64, shards: usize, id: &str) -> Vec<Entry> {
         wait::until("a node leads all while it is asked", SOON, || {
             for shard in 0..shards {

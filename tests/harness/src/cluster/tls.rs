@@ -22,7 +22,7 @@ pub fn members(directory: &Path, ca: &Authority) -> Cluster {
     cluster
 }
 
-/// How a node sees another one.
+/// The state of the connection to `other` and its reason, as `node` reports them.
 pub fn state(cluster: &Cluster, node: u64, other: u64) -> (String, String) {
     let view = cluster.send(node, &Request::get("/v1/cluster")).json();
     let members = view["members"].as_array().expect("a list").iter();

@@ -21,7 +21,7 @@ pub const PERSON: [&str; 2] = ["customer/ada", "account/ada"];
 const BYSTANDER: &str = "basalt4409bystander";
 
 pub const PURGED_WITHIN: Duration = Duration::from_secs(180);
-/// Each status asks all members and the backup.
+/// Each status request queries all members and the backup.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node that takes snapshots of the short streams of [`plant`], and has a backup in this directory.
@@ -34,7 +34,8 @@ pub fn keeping_copies(setup: NodeSetup, backup: &Path) -> NodeSetup {
         .set("BACKUP__INTERVAL_S", 1)
 }
 
-/// Stores [`MARKER`] in the events and states of [`PERSON`], and in a scheduled command. Both can be erased then.
+/// Stores [`MARKER`] in the events and states of [`PERSON`], and in a scheduled command. Leaves both aggregates
+/// erasable.
 pub fn plant(http: &mut Client) {
     // Repeated, so that its block is worth compressing, and the end of a page cannot split every copy.
     let text = [MARKER; 8].join(" ");
@@ -83,7 +84,7 @@ pub fn erase_and_start_purge(http: &mut Client, aggregates: &[&str]) {
     assert_eq!(answer.status, 202, "{}", answer.text());
 }
 
-/// Waits until the purge of each aggregate waits for exactly these. Without any, it is purged.
+/// Waits until each aggregate's purge is blocked by exactly `obstacles`, or has finished if there are none.
 #[track_caller]
 pub fn wait_for_only(http: &mut Client, aggregates: &[&str], obstacles: &[&str]) {
     let state = if obstacles.is_empty() {

@@ -77,7 +77,7 @@ pub(crate) fn varint(input: &mut &[u8]) -> Option<usize> {
     None
 }
 
-/// A length of LZ4: half a token, and further bytes for as long as each part has its highest value.
+/// Decodes an LZ4 length: a token's nibble, plus further bytes while each part is at its maximum.
 fn length(half: u8, input: &mut &[u8]) -> Option<usize> {
     let (mut length, mut goes_on) = (usize::from(half), half == 15);
     while goes_on {

@@ -10,8 +10,8 @@ use crate::node::NodeSetup;
 const LOG_LINES: usize = 40;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// If a panic drops it, it prints each node's `GET /v1/standby` and the end of its log, which includes earlier
-/// processes. It must be dropped before the nodes and their directory.
+/// When dropped during a panic, prints each node's `GET /v1/standby` and the end of its log, across restarts.
+/// Must be dropped before the nodes and their directory.
 pub struct Postmortem {
     pub(super) name: &'static str,
     pub(super) setups: Vec<NodeSetup>,

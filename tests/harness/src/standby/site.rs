@@ -56,7 +56,7 @@ impl Site {
         self.with(|setup| super::follow(setup, &source.store_url()))
     }
 
-    /// Starts it, and waits until it has settled.
+    /// Starts the nodes, and waits until they serve and their views have caught up.
     #[track_caller]
     pub fn serving(mut self) -> Self {
         self.restart();
@@ -104,7 +104,7 @@ impl Site {
         file_url(&self.store())
     }
 
-    /// That of node 1, which gets all requests but those for the status.
+    /// The address of node 1, which gets all requests except status requests.
     pub fn address(&self) -> SocketAddr {
         self.cluster.address(1)
     }
@@ -213,7 +213,7 @@ impl Site {
     pub fn take_over_from(&self, source: &Self) {
         let ran = wait::until("the standby has no blocker", SOON, || {
             self.status_when(super::is_ready);
-            // What it copies next may start a rebuild.
+            // The next copied batch may start a rebuild, which blocks the promotion again.
             let ran = super::promote(self.address(), source.address());
             (!super::was_blocked(&ran)).then_some(ran)
         });

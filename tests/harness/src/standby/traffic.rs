@@ -85,7 +85,7 @@ impl Traffic {
         self.shared.successes.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more requests have succeeded.
+    /// Waits until this many more requests have succeeded.
     #[track_caller]
     pub fn progress(&self, more: usize) {
         let goal = self.successes() + more;
@@ -140,7 +140,7 @@ impl Drop for Traffic {
 }
 
 struct Sender {
-    /// The source's come first.
+    /// The source's nodes, then the standby's.
     nodes: Vec<Client>,
     source_nodes: usize,
     turn: usize,

@@ -1,7 +1,8 @@
 //! Checks that no two aggregates ever had the same value, and that only values in use were refused.
 //!
-//! Shards have no common order, and an event is dated before its claim is taken. So the clients' order decides: an
-//! aggregate surely has a value from the reply that gave it until the request that removed it was sent.
+//! Shards have no common order, and an event is dated before its value is claimed. So the check uses the clients'
+//! order: an aggregate certainly has a value from the reply to the write that set it until the removing request is
+//! sent.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ pub struct Operation {
     pub key: String,
     /// No id and no value appears twice.
     pub writes: Vec<Write>,
-    /// A place in one order of all beginnings and ends.
+    /// A logical time that orders all starts and ends of operations.
     pub began: u64,
     pub ended: u64,
     pub outcome: Outcome,
@@ -54,7 +55,7 @@ pub struct Verdict {
     pub violations: Vec<String>,
     /// How often a value went to another aggregate by a separate request.
     pub takeovers: usize,
-    /// How often it did within a transaction.
+    /// How often a value changed owner within a transaction.
     pub moves: usize,
     pub rejections: usize,
 }

@@ -15,7 +15,7 @@ const PAGE_KEYS: usize = 1000;
 
 pub(super) struct Bucket {
     root: PathBuf,
-    /// The sorted keys of each prefix at its latest first page, so that a long listing reads the directory once.
+    /// Sorted keys by prefix, cached at a listing's first page so that later pages need not read the directory.
     listings: Mutex<HashMap<String, Arc<Vec<String>>>>,
 }
 
