@@ -1,5 +1,5 @@
-//! Chance and the record of what happened: all choices of a run come from its seed, and everything
-//! that can be seen goes into one hash.
+//! Seeded randomness and the trace. All choices of a run come from its seed, and everything
+//! observable goes into one hash.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
-/// Seeded choices. A fork makes its own, so that one part's choices do not shift another's.
+/// A seeded generator. Forks are independent, so that one component's draws do not shift another's.
 #[derive(Debug)]
 pub(crate) struct Dice(Mutex<StdRng>);
 
@@ -49,7 +49,6 @@ impl Dice {
     }
 }
 
-/// See the file's description.
 #[derive(Debug)]
 pub(crate) struct Trace {
     began: Instant,
@@ -70,7 +69,7 @@ impl Trace {
         })
     }
 
-    /// Notes something that must come out the same in a replay.
+    /// Records a step that must be identical when the seed runs again.
     pub(crate) fn note(&self, what: &str) {
         let at = self.began.elapsed();
         if self.prints {

@@ -1,4 +1,4 @@
-//! What must hold after a run, read off the logs of all nodes and off what clients heard.
+//! Checks a finished run, using all nodes' logs and the clients' replies.
 //!
 //! The logs give one history per aggregate, so linearizability is simple: each answer shows a
 //! version of its aggregate, and an answer that was complete before another request began must not
@@ -27,7 +27,7 @@ use phalanx_actors::Aggregate as _;
 struct Versions {
     /// By version: whether it is open, and the balance.
     states: Vec<(bool, i64)>,
-    /// The key's hash, the version after its command and the position.
+    /// By idempotency key hash: the version after the command, and its position.
     by_key: BTreeMap<u128, (u64, u64)>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Copy {
 }
 
 impl Copy {
-    /// Reads all of it, so that damage is found.
+    /// Reads the entire replica, so that any damage is found.
     pub(crate) fn read(journal: &Journal, shard: ShardId) -> Result<Self, JournalError> {
         let mut copy = Self {
             log: read_log(journal, shard)?,
@@ -84,7 +84,8 @@ impl Copy {
     }
 }
 
-/// All records have one but those that settle effects, and the members of a group, whose header has it.
+/// Whether the record has an idempotency key. Effect bookkeeping has none, and a transaction keeps its
+/// key in the group header.
 fn has_key(record: &Record) -> bool {
     let is_member = record.stream.partition().is_some() && record.flags & FLAG_GENERATED_KEY != 0;
     !is_member && home_stream(record).unwrap().aggregate_type() != BOOKKEEPING_TYPE
@@ -127,7 +128,7 @@ fn read_stream(
     }
 }
 
-/// All nodes have applied the same, the same is in their logs, and their index knows of it.
+/// All replicas have applied the same log, and their indexes match it.
 pub(crate) fn copies_agree(trace: &Trace, shard: ShardId, copies: &[(u64, Copy)]) {
     for (node, _) in copies.iter().filter(|(_, copy)| !copy.is_indexed()) {
         trace.violated(format!(
@@ -150,7 +151,8 @@ pub(crate) fn copies_agree(trace: &Trace, shard: ShardId, copies: &[(u64, Copy)]
     }
 }
 
-/// Positions and sequence numbers have no gaps, and no key has two batches. What clients heard fits.
+/// Positions and sequence numbers have no gaps, no idempotency key is stored twice, and the replies
+/// match the logs.
 pub(crate) fn history_fits(
     trace: &Trace,
     logs: &BTreeMap<ShardId, Vec<LogEntry>>,
@@ -184,7 +186,7 @@ pub(crate) fn history_fits(
                     || transactions::owns(&record.stream)
                     || unique::owns(&record.stream)
                 {
-                    // No business of these clients.
+                    // Another workload's record.
                     continue;
                 }
                 fold(trace, &mut streams, record, &wishes);
@@ -271,7 +273,7 @@ fn shown(
     };
     match (&operation.outcome, operation.wish) {
         (Outcome::Accepted { .. } | Outcome::Unknown, _) => {}
-        // An attempt before, of which nobody knew, may come through after the refusal.
+        // An earlier attempt with an unknown outcome may be stored after the refusal.
         _ if operation.tainted => {}
         _ if stored.is_some() => return wrong("it is stored and the client was told otherwise"),
         _ => {}
@@ -332,9 +334,8 @@ fn shown(
     }
 }
 
-/// Walks through beginnings and ends in their order. At each beginning, the newest version that
-/// anybody had been shown by then is the least that this request may be shown; at each end, the
-/// versions of commands that had not begun by then are too new.
+/// Checks linearizability. A request must see at least the newest version shown before it began, and no
+/// version written by a command that began after it ended.
 fn linear(trace: &Trace, stream: &StreamName, versions: &Versions, operations: &[&Operation]) {
     let stream = stream.id();
     let mut moments: BTreeMap<u64, (bool, usize)> = BTreeMap::new();
@@ -348,7 +349,7 @@ fn linear(trace: &Trace, stream: &StreamName, versions: &Versions, operations: &
         .iter()
         .map(|operation| shown(trace, stream, versions, operation))
         .collect();
-    // The oldest version that a command made which began after a moment: walk backwards.
+    // Walk backwards, tracking the oldest version written by a command that began later.
     let mut newest_allowed: BTreeMap<usize, u64> = BTreeMap::new();
     let mut oldest_later = u64::MAX;
     for (begins, at) in moments.values().rev() {

@@ -1,8 +1,7 @@
-//! Clients: each sends one request at a time to any node, tries again with the same key as long as
-//! it does not know what became of it, and writes down what it heard and when.
+//! Clients that send one request at a time to any node, retry with the same idempotency key while the outcome
+//! is unknown, and record each reply and its time.
 //!
-//! "When" is a place in one order of all beginnings and ends, so that "completed before the other
-//! began" has no ties.
+//! Times come from one counter, so "completed before the other began" has no ties.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,12 +27,12 @@ pub(crate) enum Wish {
     Read,
 }
 
-/// What it heard in the end.
+/// The final outcome of a request, as its client saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It runs, or the client gave up while it may have happened.
+    /// The request is still running, or the client gave up without learning the outcome.
     Unknown,
-    /// All attempts ended with the word that nothing was stored.
+    /// Every attempt was refused as not applied.
     NotStored,
     Accepted {
         sequence: u64,
@@ -106,7 +105,7 @@ impl Book {
     fn end(&self, at: usize, tainted: bool, outcome: Outcome) {
         let ended = self.moment();
         let operation = &mut self.operations.lock()[at];
-        // What is unknown may happen any time later.
+        // A request with an unknown outcome may still take effect, so it never ends.
         if outcome != Outcome::Unknown {
             operation.ended = ended;
         }
@@ -123,7 +122,7 @@ impl Book {
     }
 }
 
-/// The doors of all nodes that are up.
+/// Client handles to all running nodes.
 #[derive(Default)]
 pub(crate) struct Doors(Mutex<Vec<Door>>);
 
@@ -144,7 +143,7 @@ pub(crate) struct Desk {
     pub(crate) trace: Arc<Trace>,
     pub(crate) streams: Vec<StreamName>,
     pub(crate) closing: AtomicBool,
-    /// Aggregates to which only clients of a plot send commands now.
+    /// Aggregates that currently get commands only from the clients started in `plots`.
     pub(crate) quiet: Mutex<Vec<usize>>,
 }
 
@@ -155,7 +154,7 @@ pub(crate) struct Habits {
     pub(crate) node: Option<NodeId>,
     /// Which aggregates it uses.
     pub(crate) streams: Vec<usize>,
-    /// Reads, of a hundred requests.
+    /// The percentage of requests that are reads.
     pub(crate) reads: u64,
     /// The longest pause between two requests, in milliseconds.
     pub(crate) pause_ms: u64,
@@ -163,12 +162,12 @@ pub(crate) struct Habits {
     pub(crate) attempts: u64,
     /// How often it gives a command a precondition, hangs up early, or repeats what was accepted.
     pub(crate) whims: f64,
-    /// The end; without one it goes on until the desk closes.
+    /// When to stop. If `None`, runs until `Desk::closing` is set.
     pub(crate) until: Option<Instant>,
 }
 
 impl Habits {
-    /// Everything, everywhere, to the end.
+    /// Sends all kinds of requests to all nodes until the run ends.
     pub(crate) fn usual(streams: usize) -> Self {
         Self {
             node: None,
@@ -182,7 +181,6 @@ impl Habits {
     }
 }
 
-/// One client.
 pub(crate) struct Client {
     pub(crate) number: usize,
     pub(crate) habits: Habits,
@@ -198,13 +196,13 @@ enum Tried {
     Settled(Outcome),
     /// The stored reply of another attempt.
     Replayed(Outcome),
-    /// Certainly nothing.
+    /// The attempt certainly stored nothing.
     Nothing,
     Unknown,
 }
 
 impl Client {
-    /// Sends requests until the desk closes.
+    /// Sends requests until `habits.until`, or until `desk.closing` is set.
     pub(crate) async fn run(mut self) {
         let over = |until: Option<Instant>| until.is_some_and(|until| Instant::now() >= until);
         while !self.desk.closing.load(Ordering::SeqCst) && !over(self.habits.until) {
@@ -229,14 +227,14 @@ impl Client {
         }
     }
 
-    /// The doors that it may knock at now.
+    /// The running nodes that this client may use.
     fn doors(&self) -> Vec<Door> {
         let mut doors = self.desk.doors.all();
         doors.retain(|door| self.habits.node.is_none_or(|node| node == door.node));
         doors
     }
 
-    /// One request with at most this many attempts; what was heard.
+    /// Sends one request up to `attempts` times, and returns its outcome.
     pub(crate) async fn ask(&mut self, at: usize, wish: Wish, attempts: u64) -> Outcome {
         let stream = self.desk.streams[at].clone();
         self.requests += 1;
@@ -301,7 +299,7 @@ impl Client {
         outcome
     }
 
-    /// Sends a command again that was accepted. Whoever answers has to say the same, and that it is a replay.
+    /// Resends an accepted command. Any node must return the first reply, marked as a replay.
     async fn repeat(&self, stream: &StreamName, wish: Wish, key: &str, first: &Outcome) {
         let doors = self.doors();
         if doors.is_empty() {
@@ -331,7 +329,7 @@ impl Client {
     ) -> Tried {
         let mut gone = door.gone.clone();
         let within = self.dice.millis(300, 4_000);
-        // Some clients hang up earlier than they said they would.
+        // Some clients hang up before their request's timeout.
         let patience = if self.dice.happens(self.habits.whims) {
             self.dice.millis(5, 500)
         } else {

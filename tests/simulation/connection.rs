@@ -12,14 +12,13 @@ use tokio::time::Instant;
 
 use crate::network::Network;
 
-/// How often a connection that stalls looks whether it still does.
+/// How often a stalled connection checks whether it can continue.
 const LOOK: Duration = Duration::from_millis(5);
-/// How often an idle one does.
+/// The polling interval of an idle connection.
 const IDLE_LOOK: Duration = Duration::from_millis(100);
-/// The latest that a copy of a request arrives after it, in milliseconds.
+/// The longest delay of a duplicated request.
 const LATEST_COPY_MS: u64 = 900;
 
-/// See the file's description.
 pub(crate) struct Connection<'a> {
     net: &'a Arc<Network>,
     from: (NodeId, u64),
@@ -69,7 +68,7 @@ impl<'a> Connection<'a> {
                 Some(sent) = answered.recv() => answer = Some(sent),
                 () = tokio::time::sleep_until(wake) => {}
             }
-            // What a node says after its crash was never said; what it said before is on its way.
+            // Messages sent after a crash are dropped; earlier ones are still delivered.
             if !self.net.is_life(self.from) {
                 self.last_words();
                 return "the caller crashed".to_owned();
@@ -133,7 +132,7 @@ impl<'a> Connection<'a> {
         deliver(self.net, way, &self.services, frame, answers);
     }
 
-    /// Lets the requests of a node that crashed arrive as if it had not.
+    /// Delivers the requests that a node sent before it crashed.
     fn last_words(&mut self) {
         let requests = std::mem::take(&mut self.requests);
         let (net, services) = (Arc::clone(self.net), self.services.clone());
@@ -171,7 +170,7 @@ fn deliver(
         frame.payload.len(),
         crc32c::crc32c(&frame.payload)
     ));
-    // Raft must bear a message that comes twice. The others never see one: TCP does not repeat.
+    // Raft must tolerate duplicates. Other services never get any, because TCP does not duplicate.
     if kind.is_raft() && net.repeats() {
         let (net, frame) = (Arc::clone(net), frame.clone());
         tokio::spawn(async move { copy(&net, from, to, kind, frame).await });
@@ -208,7 +207,7 @@ async fn copy(net: &Arc<Network>, from: NodeId, to: (NodeId, u64), kind: CallKin
     let _nobody = tokio::time::timeout(Duration::from_secs(5), answer).await;
 }
 
-/// Puts a message on its way, behind those before it.
+/// Queues a message with a random delay, preserving the order.
 fn enqueue(queue: &mut VecDeque<(Instant, Frame)>, net: &Network, frame: Frame) {
     let arrives = Instant::now() + net.delay();
     let before = queue.back().map_or(arrives, |(at, _)| *at);

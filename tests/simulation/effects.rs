@@ -1,7 +1,7 @@
-//! Work across aggregates: a client that starts transfers, timers, claims and schedules, and the end of a run, in which
-//! days pass and old effects arrive once more.
+//! A client that starts transfers, timers, claims and schedules. At the end of a run, days pass and old effects are
+//! delivered again.
 //!
-//! It uses aggregates of its own. What it hears does not matter: `checks` reads everything off the logs.
+//! The client has its own aggregates. Its replies do not matter, because `checks` uses only the logs.
 
 pub(crate) mod alarm;
 pub(crate) mod checks;
@@ -35,9 +35,10 @@ const EMAILS: [&str; 4] = ["ada@x", "ADA@X", "grace@x", "alan@x"];
 const STANDING_ORDER: &str = "rent";
 /// Effects that are delivered again at the end.
 const DUPLICATES: usize = 12;
-/// With this variable set, they are sent under new keys, as if their targets had forgotten the outcomes.
+/// If this variable is set, redelivered effects get new idempotency keys, as if their targets had forgotten the
+/// outcomes.
 pub(crate) const FORGET_KEYS: &str = "PHALANX_FORGET_KEYS";
-/// The time in which a whole cluster must have delivered everything that is due.
+/// The time in which a healthy cluster must have delivered everything that is due.
 const DRAIN: Duration = Duration::from_secs(60);
 
 /// Whether the stream is one of this workload, or of the bookkeeping that it causes.
@@ -66,7 +67,7 @@ impl Client {
         }
     }
 
-    /// Sends commands until the desk closes.
+    /// Sends commands until `desk.closing` is set.
     pub(crate) async fn run(self) {
         join_all(ACCOUNTS.map(|id| self.prepare(id))).await;
         let order = json!({"from": "bank-1", "to": "bank-2", "amount_cents": 20, "every_s": DAY_S});
@@ -140,7 +141,7 @@ impl Client {
         };
     }
 
-    /// Schedules a command for one alarm: soon, or at some time of the days that pass at the end.
+    /// Schedules a command for one alarm, either soon or a day later.
     async fn schedule(&self) -> bool {
         let (dice, target) = (&self.dice, StreamName::new("alarm", "diary").unwrap());
         let id = schedule_id::beside(&target, &format!("{:x}", dice.number()));
@@ -188,8 +189,7 @@ impl Client {
         false
     }
 
-    /// Sends an effect's command again, as a leader would that was deposed long ago, or its rejection by an
-    /// operator.
+    /// Resends an effect's command, as a long-deposed leader would, or sends an operator's rejection of the effect.
     async fn duplicate(&self, shard: ShardId, effect: &PendingEffect) {
         let (id, delivery) = (&effect.id, &effect.delivery);
         let timer = delivery.timer.as_ref();
@@ -294,7 +294,7 @@ pub(crate) async fn let_days_pass(world: &mut World) -> i64 {
     for shard in 0..world.shards {
         for node in world.copies(shard) {
             let rows = node.journal().unwrap().all_effect_rows(shard).unwrap();
-            // The counts stay.
+            // The row with the counters always remains.
             if rows.len() > 1 {
                 let what = format!(
                     "node {}, shard {shard}: {} effect rows",

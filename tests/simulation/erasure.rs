@@ -1,4 +1,4 @@
-//! Erasure: a client that fills persons with marker texts, erases most of them, starts purges and asks for their status.
+//! A client that stores marker texts in `Person` aggregates, erases most of them, starts purges and polls their status.
 //!
 //! It uses aggregates of its own. Whenever a status says `purged`, it searches the disks at once, also those of nodes
 //! that are down. `checks` compares the logs with what it was told.
@@ -39,7 +39,7 @@ const SCHEDULE_SUFFIX: &str = "person";
 /// With this variable set, the witness keeps a copy of each text, which the search must find.
 pub(crate) const COPY_TEXTS: &str = "PHALANX_COPY_TEXTS";
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The time in which a whole cluster must have purged everything.
+/// The time in which a healthy cluster must have purged everything.
 const PURGED_WITHIN: Duration = Duration::from_secs(90);
 const DAY_US: u64 = 86_400_000_000;
 
@@ -86,11 +86,11 @@ struct State {
     stored: Vec<Stored>,
     /// Persons whose erasure was sent, whatever the answer.
     requested: BTreeSet<StreamName>,
-    /// Erased persons of which no status has said `purged` yet, the oldest first.
+    /// Erased persons not yet reported as `purged`, oldest first.
     unconfirmed: VecDeque<StreamName>,
     /// No purge reaches the disk of a removed member.
     leaving: Option<NodeId>,
-    /// Purges that were started while faults went on, and persons that were confirmed as purged then.
+    /// Purges started during the faults. `confirmed` counts the persons reported as purged in that time.
     purges: u32,
     confirmed: u32,
 }
@@ -141,7 +141,7 @@ impl Client {
         }
     }
 
-    /// Works until the desk closes.
+    /// Works until `desk.closing` is set.
     pub(crate) async fn run(self) {
         tokio::join!(Box::pin(self.fill_and_erase()), Box::pin(self.purge()));
     }
@@ -197,14 +197,14 @@ impl Client {
         Some(())
     }
 
-    /// About the time of the erasure, or long after it.
+    /// A delay that ends around the erasure, or a day later.
     fn delay_us(&self) -> i64 {
         let soon_us = self.dice.between(0, 1_000_000);
         (soon_us + u64::from(self.dice.happens(0.5)) * DAY_US).cast_signed()
     }
 
     async fn erase(&self, person: &StreamName) -> Option<()> {
-        // Its effect is under way during the erasure.
+        // Sometimes leaves an effect in flight during the erasure.
         self.call_on(person).await?;
         (self.register.state.lock().requested).insert(person.clone());
         let erasure = self.request(ERASE_COMMAND, String::new());
@@ -274,7 +274,7 @@ impl Client {
         Box::pin(self.store(person, &request, Some(step))).await
     }
 
-    /// Sends a command that must be accepted; `None` if the desk closes first.
+    /// Sends a command that must be accepted; `None` if the clients are stopped first.
     async fn store(
         &self,
         stream: &StreamName,
@@ -292,7 +292,7 @@ impl Client {
         Some(())
     }
 
-    /// Retries until the command is decided or its aggregate is erased; `None` if the desk closes first.
+    /// Retries until the command is decided or its aggregate is erased; `None` if the clients are stopped first.
     async fn send(&self, stream: &StreamName, request: &CommandRequest) -> Option<Answer> {
         let (name, trace) = (&request.command, &self.desk.trace);
         while !self.is_closing() {
@@ -345,7 +345,7 @@ impl Client {
     }
 }
 
-/// Has a whole cluster purge everything that is erased, cascades included.
+/// Has a healthy cluster purge everything that is erased, cascades included.
 pub(crate) async fn purge_all(world: &World) {
     let deadline = Instant::now() + PURGED_WITHIN;
     loop {

@@ -1,4 +1,4 @@
-//! What is done to the cluster while clients use it.
+//! Injects faults while clients use the cluster.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::world::World;
 
 const FORTY_DAYS_S: i64 = 40 * 86_400;
 
-/// How much of it there was.
+/// Counts of the injected faults.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Mischief {
     pub(crate) crashes: u32,
@@ -28,7 +28,7 @@ pub(crate) struct Mischief {
     pub(crate) plots: u32,
 }
 
-/// Something that ends by itself.
+/// The scheduled end of a fault.
 enum Later {
     Mend,
     Continue(usize),
@@ -37,7 +37,7 @@ enum Later {
     Space(usize),
 }
 
-/// Harms the cluster for a while; some of it is still in force at the end.
+/// Injects random faults for a while. Some are still active on return.
 pub(crate) async fn make(world: &mut World) -> Mischief {
     let mut mischief = Mischief::default();
     // Let there be leaders first.
@@ -63,7 +63,7 @@ pub(crate) async fn make(world: &mut World) -> Mischief {
             step_clock(world, &mut mischief, &[0, 600, FORTY_DAYS_S]);
         }
         if world.dice.happens(plots) {
-            // A plot takes a cluster that is whole, and nothing comes between.
+            // A scripted scenario needs a healthy cluster, so end all faults first.
             for (_, what) in std::mem::take(&mut later) {
                 undo(world, what).await;
             }
@@ -170,7 +170,7 @@ fn harm(
     }
 }
 
-/// Lets the newcomer join, if there is one; once it was asked for, lets one node leave.
+/// In a run with a newcomer, the first call adds it and the second removes a node.
 fn change_members(world: &mut World, mischief: &mut Mischief, at: usize) {
     let (Some(core), Some(newcomer)) = (world.nodes[at].core(), world.newcomer) else {
         return;
@@ -189,7 +189,7 @@ fn change_members(world: &mut World, mischief: &mut Mischief, at: usize) {
                 ));
             });
         }
-        // Of two copies none may be damaged.
+        // Damage cannot be tolerated with only two replicas left.
         1 if world.damages && world.nodes[at].members().len() <= 3 => return,
         1 => {
             let leaves = *world.dice.pick(&ids);
@@ -223,7 +223,7 @@ async fn undo(world: &mut World, what: Later) {
     }
 }
 
-/// A partition of one of many shapes; it comes on top of those in force.
+/// Adds a network partition of a random shape to the existing ones.
 fn cut(world: &World) {
     let ids: Vec<NodeId> = world.nodes.iter().map(|node| node.id).collect();
     let both = |a: NodeId, b: NodeId| {
@@ -240,10 +240,10 @@ fn cut(world: &World) {
     match shape {
         // One node alone.
         0 => others.iter().for_each(|id| both(one, *id)),
-        // It hears and cannot speak, or speaks and cannot hear.
+        // One node can only receive, or only send.
         1 => others.iter().for_each(|id| world.network.cut(one, *id)),
         2 => others.iter().for_each(|id| world.network.cut(*id, one)),
-        // Two that cannot talk to each other, the rest between them.
+        // One link is cut, in both directions or in one.
         3 => both(one, other),
         4 => world.network.cut(one, other),
         // Two halves with one node that talks to both.

@@ -1,4 +1,5 @@
-//! Counts the keys that a filter took for new, so that the checks of keys are known to cover the filters.
+//! Counts the idempotency keys that a key filter reported as new, to prove that the simulation exercises
+//! the filters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};

@@ -39,23 +39,23 @@ use world::Report;
 
 /// Seeds of a full test run.
 const SEEDS: u64 = 240;
-/// Seeds that failed once and showed a mistake in the product. A change of the code gives them other
-/// runs, so each has a test of its own besides; `tests/README.md` says what they found.
+/// Seeds that once found a bug; see `tests/README.md`. Code changes alter what a seed does, so each
+/// bug also has its own test.
 const FAILED_ONCE: [u64; 13] = [
     11, 50, 86, 141, 2_612, 3_063, 2_000_021, 8_100_177, 8_200_385, 9_200_659, 10_011_115,
     10_013_695, 53,
 ];
-/// Commands acknowledged in a run, on average; about 300 are.
+/// The minimum average of acknowledged commands per run. About 300 is typical.
 const FLOOR_ON_AVERAGE: u64 = 100;
-/// One run of so many in which damage was found and repaired, at least; about two of five are.
+/// At least one run in this many must repair damage. About two in five do.
 const RUNS_PER_REPAIR: u64 = 5;
 /// With fewer seeds the share of repairs varies too much, and one repair is enough.
 const SEEDS_FOR_A_SHARE: u64 = 50;
-/// A status says `purged` while faults go on in one run of so many, at least.
+/// At least one run in this many must finish a purge during the faults.
 const RUNS_PER_CONFIRMED_PURGE: u64 = 20;
-/// How often a run is looked at while it lasts.
+/// How often a running seed is polled.
 const LOOK: Duration = Duration::from_millis(5);
-/// A run that lasts for more looks hangs. Time in which the machine stood still does not count.
+/// After this many polls a run counts as hung. Counting polls ignores stalls of the machine.
 const MOST_LOOKS: u32 = 24_000;
 
 fn number(name: &str) -> Option<u64> {
@@ -63,7 +63,7 @@ fn number(name: &str) -> Option<u64> {
     Some(value.parse().expect(name))
 }
 
-/// Runs one seed on a new thread, whose randomness nobody has touched.
+/// Runs one seed on a new thread, whose thread-local random state is still unused.
 fn simulate(seed: u64, prints: bool) -> Report {
     phalanx_entropy::seed(seed);
     if let Ok(filter) = std::env::var("PHALANX_LOG") {
@@ -81,7 +81,7 @@ fn simulate(seed: u64, prints: bool) -> Report {
             .build()
             .unwrap();
         let report = runtime.block_on(Box::pin(world::run(seed, prints)));
-        // What still runs has no say any more.
+        // Abandon the remaining tasks.
         runtime.shutdown_background();
         report
     };
@@ -103,7 +103,7 @@ fn simulate(seed: u64, prints: bool) -> Report {
     report
 }
 
-/// What the other tests start for each seed; by itself it runs the first.
+/// Runs `PHALANX_SEED` (default 1). The other tests start this one in a child process.
 #[test]
 fn one_seed() {
     let seed = number("PHALANX_SEED").unwrap_or(1);
@@ -170,7 +170,7 @@ fn one_seed() {
     );
 }
 
-/// Runs a seed in a process of its own; gives what it printed.
+/// Runs a seed in a process of its own; returns what it printed.
 fn in_process(seed: u64) -> Result<String, String> {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["one_seed", "--exact", "--nocapture", "--test-threads=1"])
@@ -203,7 +203,7 @@ fn in_process(seed: u64) -> Result<String, String> {
     Err(format!("{hung}{text}{errors}"))
 }
 
-/// The line of a run with its figures, without the one that may differ.
+/// A run's summary line without `real_ms`, which is not deterministic.
 fn summary(output: &str) -> &str {
     let line = output.lines().find_map(|line| {
         let at = line.find("SEED ")?;

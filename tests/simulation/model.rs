@@ -1,9 +1,8 @@
-//! A second opinion: the same histories, in small, put to somebody else's linearizability tester.
+//! Cross-checks the histories with a third-party linearizability tester.
 //!
-//! `checks.rs` reads the order of commands off the log, which makes its question easy. This one knows
-//! nothing of logs, positions or versions but what clients heard: it searches for any order in which
-//! an account could have given these answers. It searches long, so it gets the beginning of each
-//! history only; the beginning of a linearizable history is linearizable.
+//! `checks.rs` takes the order of commands from the log. This check uses only the clients' replies,
+//! and searches for any order that explains them. The search is slow, so it gets only a prefix of
+//! each history; a prefix of a linearizable history is linearizable.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +13,12 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester, Sequential
 use crate::chance::Trace;
 use crate::clients::{Operation, Outcome, Wish};
 
-/// Requests of one history that are looked at.
+/// How many requests of each history are checked.
 const MOST_REQUESTS: usize = 16;
-/// Of these, how many may have no end: each doubles the search.
+/// The most checked requests with an unknown outcome. Each doubles the search.
 const MOST_OPEN: usize = 4;
 
-/// An account by its rules, one request after the other.
+/// A sequential model of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Account {
     sequence: u64,
@@ -35,7 +34,7 @@ impl Account {
 }
 
 fn accepted(sequence: u64) -> Outcome {
-    // Where it lies in its shard is not for the account to say.
+    // The model does not know positions or shards.
     Outcome::Accepted {
         sequence,
         position: 0,
@@ -110,7 +109,7 @@ fn is_linearizable(operations: &[&Operation]) -> bool {
         let operation = operations[at];
         let request = (operation.wish, operation.precondition);
         let has_end = !matches!(operation.outcome, Outcome::Unknown | Outcome::NotStored);
-        // An attempt that nobody answered may still come through, whatever the last one heard.
+        // An unanswered attempt may still be stored, whatever the last attempt's reply.
         let lingers = operation.wish != Wish::Read
             && (operation.outcome == Outcome::Unknown
                 || operation.tainted && !matches!(operation.outcome, Outcome::Accepted { .. }));

@@ -1,9 +1,8 @@
 //! The simulated network: connections between nodes that delay, stall, break and repeat.
 //!
-//! It stands where TCP stands: below the product's own table of calls, so what is "not sent" and
-//! what is "unknown" is decided by the real code. Invariants: a connection keeps the order of its
-//! messages, as TCP does; lanes and connections overtake each other; a late copy of a request
-//! overtakes nothing and still arrives; what was sent before a crash arrives after it.
+//! It replaces only TCP, so the real code decides between "not sent" and "unknown". Invariants: a connection keeps its
+//! messages in order; lanes and connections may overtake each other; a duplicate arrives after its original; messages
+//! sent before a crash still arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,9 +25,9 @@ use crate::connection::Connection;
 pub(crate) struct Manners {
     /// How long a message travels, in microseconds.
     pub(crate) delay_us: (u64, u64),
-    /// How often it takes much longer.
+    /// The probability that a message is delayed much longer.
     pub(crate) straggles: f64,
-    /// Such a time, in milliseconds.
+    /// The range of those longer delays.
     pub(crate) straggle_ms: (u64, u64),
     /// How often a request arrives a second time.
     pub(crate) repeats: f64,
@@ -41,7 +40,7 @@ pub(crate) struct Manners {
 struct Life {
     number: u64,
     services: Option<Services>,
-    /// Its connections do not hear that it is gone.
+    /// Whether the node crashed without closing its connections.
     silent: bool,
 }
 
@@ -52,18 +51,17 @@ struct State {
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// Nodes that neither send nor receive for a while.
     paused: BTreeSet<NodeId>,
-    /// Lanes whose requests wait on their way: from, to, and which one.
+    /// Lanes whose requests are held back, as (from, to, lane).
     held: BTreeSet<(NodeId, NodeId, u8)>,
-    /// Who wants to know when a node has answered such a call.
+    /// Waiters for a node's next answer, by node and call kind.
     answers: BTreeMap<(NodeId, u8), oneshot::Sender<NodeId>>,
-    /// Whom each node takes for the other members.
+    /// The peers that each node knows.
     contacts: BTreeMap<NodeId, Contacts>,
-    /// Whether nothing passes between a node and one that is not among its contacts, and the keepalive is the stock one.
+    /// Whether only nodes that know each other can talk, and the default keepalive applies.
     is_besieged: bool,
     calm: bool,
 }
 
-/// See the file's description.
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) trace: Arc<Trace>,
@@ -96,13 +94,13 @@ impl Network {
         })
     }
 
-    /// A separate network of one node, which no late message of this one reaches.
+    /// A new single-node network, isolated from this network's late messages.
     pub(crate) fn separate(&self, node: NodeId) -> Arc<Self> {
         let (options, trace) = (self.options.clone(), Arc::clone(&self.trace));
         Self::new(vec![node], self.manners, options, self.dice.fork(), trace)
     }
 
-    /// Begins a node's life: it connects to the others.
+    /// Connects a starting node to the others.
     pub(crate) fn join(self: &Arc<Self>, me: NodeId) -> Arc<Lines> {
         let life = {
             let mut state = self.state.lock();
@@ -129,7 +127,7 @@ impl Network {
         self.state.lock().lives.get_mut(&me).unwrap().services = Some(services);
     }
 
-    /// Ends a node's life. `silent`: nobody says so, as when the power goes.
+    /// Disconnects a crashed node. If `silent`, its peers are not told, as in a power cut.
     pub(crate) fn end(&self, me: NodeId, silent: bool) {
         let mut state = self.state.lock();
         let life = state.lives.get_mut(&me).unwrap();
@@ -146,7 +144,8 @@ impl Network {
         self.state.lock().cuts.contains(&(from, to))
     }
 
-    /// Connects only nodes that know each other, as the handshake does, and has the stock keepalive: waits are measured.
+    /// From now on, connects only nodes that know each other, like the real handshake. Uses the default keepalive,
+    /// because outages are measured.
     pub(crate) fn besiege(&self) {
         self.state.lock().is_besieged = true;
     }
@@ -172,13 +171,12 @@ impl Network {
         }
     }
 
-    /// Lets requests of one lane wait on their way, in their order. Not for longer than a
-    /// keepalive takes: the connection would end.
+    /// Holds back one lane's requests, in order. Release them within the keepalive timeout, or the connection ends.
     pub(crate) fn hold(&self, from: NodeId, to: NodeId, lane: Lane) {
         self.state.lock().held.insert((from, to, lane as u8));
     }
 
-    /// Lets them go on.
+    /// Releases all held requests.
     pub(crate) fn release(&self) {
         self.state.lock().held.clear();
     }
@@ -187,14 +185,14 @@ impl Network {
         self.state.lock().held.contains(&(from, to, lane as u8))
     }
 
-    /// Tells, as soon as the node's next answer to a call of this kind is on its way, who asked.
+    /// Yields the caller's id as soon as `node` sends its next answer to a call of this kind.
     pub(crate) fn when_answers(&self, node: NodeId, kind: CallKind) -> oneshot::Receiver<NodeId> {
         let (sender, receiver) = oneshot::channel();
         self.state.lock().answers.insert((node, kind as u8), sender);
         receiver
     }
 
-    /// Says that such an answer is on its way.
+    /// Notifies the waiter that `when_answers` registered, if any.
     pub(crate) fn answers(&self, node: NodeId, kind: CallKind, asker: NodeId) {
         let waits = self.state.lock().answers.remove(&(node, kind as u8));
         if let Some(waits) = waits {
@@ -235,7 +233,7 @@ impl Network {
             && !state.paused.contains(&to)
     }
 
-    /// A node that answers, and which life it is in.
+    /// The `Life::number` and services of a node, if it is serving.
     pub(crate) fn answering(&self, node: NodeId) -> Option<(u64, Services)> {
         let state = self.state.lock();
         let life = state.lives.get(&node).unwrap();

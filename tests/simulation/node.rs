@@ -93,11 +93,10 @@ impl Clock for NodeClock {
     }
 }
 
-/// See the file's description.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     settings: Settings,
-    /// Outlives crashes: the product syncs it before it goes by it.
+    /// Survives crashes, because a real node syncs its roster before using it.
     roster: Arc<Roster>,
     disk: MemoryDisk,
     network: Arc<Network>,
@@ -106,11 +105,11 @@ pub(crate) struct Node {
     clock: Arc<SimulatedClock>,
     /// Who served which shard in which term, over all nodes.
     terms: Arc<Terms>,
-    /// Which copies were damaged, over all nodes.
+    /// Which replicas were damaged, over all nodes.
     wounds: Arc<Wounds>,
     /// How long the disk takes for a write, in microseconds.
     pub(crate) disk_us: Arc<Mutex<(u64, u64)>>,
-    /// What it runs from its next start.
+    /// The code version that the node runs from its next start.
     pub(crate) build: Build,
     running: Option<Running>,
 }
@@ -132,7 +131,7 @@ pub(crate) struct Door {
     pub(crate) gone: watch::Receiver<bool>,
 }
 
-/// How often a writer looks for space though it has nothing to write.
+/// How often an idle journal writer checks for free space.
 const SPACE_POLL: Duration = Duration::from_millis(100);
 
 /// How long a healthy disk takes, in microseconds.
@@ -189,14 +188,14 @@ impl Node {
         self.disk.clone()
     }
 
-    /// Takes the disk's space for commands away, or gives it back.
+    /// Makes the disk report no free space, or unlimited space.
     pub(crate) fn fill_disk(&self, full: bool) {
         self.trace
             .note(&format!("the disk of node {} is full: {full}", self.id));
         self.disk.set_free_bytes(if full { 0 } else { u64::MAX });
     }
 
-    /// Flips so many bits of a copy. What is thereby damaged is found when it is read.
+    /// Flips `bits` random bits in a replica. The node notices only when it reads them.
     pub(crate) fn damage(&self, shard: ShardId, bits: usize) {
         let dice = &self.dice;
         let mut below = |end: usize| usize::try_from(dice.between(0, end as u64 - 1)).unwrap();
@@ -217,7 +216,7 @@ impl Node {
         self.disk.flush_lazy_writes();
     }
 
-    /// Whether a flipped bit is left in a copy.
+    /// Whether a flipped bit is left in a replica.
     pub(crate) fn has_flipped_bits(&self, shard: ShardId) -> bool {
         self.disk.has_flipped_bits(shard)
     }
@@ -261,7 +260,7 @@ impl Node {
         };
         let core = Core::start(&self.settings, ground).await.unwrap();
         for handle in &core.shards {
-            // What is damaged is the watch's business.
+            // `Wounds::watch` checks damaged replicas.
             if let Some(reason) = handle.refusal()
                 && !journal.is_damaged(handle.shard())
             {
@@ -355,7 +354,7 @@ impl Node {
     }
 }
 
-/// Everybody whom the settings name founded the cluster, or nobody whom this node knows of.
+/// The nodes in the settings are the founders if `cluster.bootstrap` is set. Otherwise no founder is known.
 fn roster(settings: &Settings) -> Roster {
     let peers = settings.cluster.peers.iter();
     let mut all: BTreeMap<NodeId, String> =
@@ -364,7 +363,7 @@ fn roster(settings: &Settings) -> Roster {
     Roster::in_memory(settings.node.id, all, settings.cluster.bootstrap)
 }
 
-/// Removes what is left of a node. It has neither disk nor network any more.
+/// Stops the tasks of a crashed node, which has already lost its disk and network.
 async fn bury(running: Running) {
     for task in &running.core.background {
         task.abort();
@@ -378,7 +377,7 @@ async fn bury(running: Running) {
     }
 }
 
-/// The disk's work: each write takes its time.
+/// Performs the queued writes with simulated latency.
 async fn work(disk: MemoryDisk, journal: Journal, dice: Arc<Dice>, pace: Arc<Mutex<(u64, u64)>>) {
     loop {
         tokio::select! {

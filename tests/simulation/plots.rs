@@ -1,8 +1,7 @@
-//! Harm that chance alone would hardly ever put together: steps in a certain order, at certain
-//! moments, while clients ask where it matters.
+//! Plots: scripted fault sequences that random faults would hardly ever produce.
 //!
-//! Each plot aims at one promise that only holds because of one line of the product. It begins in a
-//! cluster that is whole, and leaves one. Which nodes, how long and what else goes wrong is chance.
+//! Each targets a guarantee that depends on one line of the product. It starts and ends with a healthy
+//! cluster. The nodes, durations and additional faults are random.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,32 +15,32 @@ use crate::clients::Habits;
 use crate::node::DISK_US;
 use crate::world::World;
 
-/// How long a plot waits for its shard's leader.
+/// How long to wait for the shard to have a leader.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
-/// How long it waits for a vote: longer than a lease and two elections.
+/// How long to wait for a vote: longer than a lease and two elections.
 const VOTE_WAIT: Duration = Duration::from_secs(4);
-/// How long it waits until a damaged copy is thrown away.
+/// How long to wait for a damaged replica to be discarded.
 const BLANK_WAIT: Duration = Duration::from_secs(6);
 
-/// How long a copy may take to move.
+/// How long a replica may take to move.
 const MOVE_WAIT: Duration = Duration::from_secs(8);
 
 /// Clients that ask one node.
 const CROWD: usize = 4;
 
-/// Who plays what in one shard.
+/// The nodes' roles in a scenario on one shard.
 struct Stage {
     shard: u32,
     streams: Vec<usize>,
     leader: NodeId,
-    /// The leader and whoever stays with it: with the pivot a majority.
+    /// The leader's side of the partition. Forms a majority with `pivot`.
     left: Vec<NodeId>,
-    /// The others: with the pivot a majority as well.
+    /// The other side, which also forms a majority with `pivot`.
     right: Vec<NodeId>,
     pivot: NodeId,
 }
 
-/// Lets a plot take its course; `false` when the cluster is in no state for it.
+/// Runs a random scenario. Returns `false` if the cluster's state does not allow one.
 pub(crate) async fn unfold(world: &mut World, damages: &mut u32) -> bool {
     world.network.mend();
     let Some(stage) = set(world).await else {
@@ -71,7 +70,8 @@ pub(crate) async fn unfold(world: &mut World, damages: &mut u32) -> bool {
     true
 }
 
-/// A shard with a leader, and an odd number of voters.
+/// Picks a shard and assigns the roles. `None` unless it has a leader and an odd number of voters, at
+/// least three.
 async fn set(world: &World) -> Option<Stage> {
     let dice = &world.dice;
     let all = (0..world.desk.streams.len()).collect::<Vec<_>>();
@@ -118,7 +118,7 @@ fn leader_of(world: &World, shard: u32) -> Option<(NodeId, Vec<NodeId>)> {
     Some((leader, led.voters))
 }
 
-/// Nothing passes between these and those.
+/// Cuts all links between two sets of nodes.
 fn part(world: &World, these: &[NodeId], those: &[NodeId]) {
     for (a, b) in these
         .iter()
@@ -160,15 +160,14 @@ async fn start(world: &mut World, node: NodeId) {
     world.open_doors();
 }
 
-/// The pivot promised the leader to elect nobody for a lease, and is started anew within it, when the
-/// leader cannot tell. The others have asked it for votes all the time; nothing is stored meanwhile,
-/// so that they may have them. The leader still answers reads by that lease.
+/// `pivot` restarts, unnoticed by the leader, during a lease that it has granted. `right` keeps asking for
+/// its vote; writes are paused so that their logs qualify. The leader still serves reads under that lease.
 async fn promise_forgotten(world: &mut World, stage: &Stage) {
     world.desk.quiet.lock().clone_from(&stage.streams);
     rest(world, 50, 300).await;
     part(world, &stage.left, &stage.right);
     rest(world, 900, 1_500).await;
-    // Somebody asks again half a second after the last time.
+    // A candidate repeats its pre-vote after half a second.
     let asked = world.network.when_answers(stage.pivot, CallKind::PreVote);
     let _silence = tokio::time::timeout(VOTE_WAIT, asked).await;
     rest(world, 100, 400).await;
@@ -188,11 +187,11 @@ async fn promise_forgotten(world: &mut World, stage: &Stage) {
     world.desk.quiet.lock().clear();
 }
 
-/// The pivot votes and crashes as soon as the vote is on its way. It comes back to the old leader,
-/// which knows nothing of the new term, and later to the one that it voted for.
+/// `pivot` crashes just after sending a vote. After its restart it reaches first the old leader, which has
+/// not seen the new term, and then the candidate.
 async fn vote_lost(world: &mut World, stage: &Stage) {
     let at = world.place(stage.pivot);
-    // Time enough for a vote to be sent before it is safe, if somebody does so.
+    // A slow disk exposes a vote that is sent before it is synced.
     *world.nodes[at].disk_us.lock() = (50_000, 600_000);
     part(world, &stage.left, &stage.right);
     part(world, &stage.left, &[stage.pivot]);
@@ -222,8 +221,8 @@ async fn vote_lost(world: &mut World, stage: &Stage) {
     rest(world, 500, 1_500).await;
 }
 
-/// Commands for the leader take their time on the way. Meanwhile another node leads and answers them
-/// when they are sent again; they arrive when the first one leads once more.
+/// Forwarded commands are delayed while another node takes over and answers their retries. The originals
+/// arrive once the first leader leads again.
 async fn stragglers(world: &mut World, stage: &Stage) {
     let asks = *world.dice.pick(&[stage.pivot, stage.right[0]]);
     let heir = *world.dice.pick(&[stage.pivot, stage.right[0]]);
@@ -265,9 +264,8 @@ async fn heir_is_behind(world: &mut World, stage: &Stage) {
     start(world, stage.leader).await;
 }
 
-/// Every majority needs the pivot, whose disk is slow, for what the clients are told. It loses its power
-/// and all that was not synced, the leader is gone for as long, and what is left elects somebody who
-/// knows no more than the pivot's disk.
+/// Every commit needs `pivot`, whose disk is slow. It loses power and its unsynced writes while the leader
+/// is cut off. The next leader can have only what `pivot` had synced.
 async fn copy_lost(world: &mut World, stage: &Stage) {
     let at = world.place(stage.pivot);
     *world.nodes[at].disk_us.lock() = (20_000, 300_000);
@@ -295,7 +293,7 @@ async fn copy_lost(world: &mut World, stage: &Stage) {
     }
 }
 
-/// Waits until somebody leads who is not on the left, and lets clients ask there.
+/// Waits for a leader outside `stage.left`, then sends clients to the other side.
 async fn others_elect(world: &mut World, stage: &Stage) {
     let heir = *world.dice.pick(&stage.right);
     let deadline = Instant::now() + VOTE_WAIT;
@@ -311,9 +309,8 @@ async fn others_elect(world: &mut World, stage: &Stage) {
     tokio::time::sleep(lasts).await;
 }
 
-/// The pivot's copy, which perhaps every answer needs, is damaged, and found out in one of several ways.
-/// Somewhere on its way out of the shard and back it crashes, perhaps, and finds itself with the others,
-/// who elect somebody.
+/// Damages the replica of `pivot`, which every commit may need; the damage is found in one of several
+/// ways. During the repair, `pivot` may crash, and is left with `right` to elect a leader.
 async fn copy_damaged(world: &mut World, stage: &Stage) -> bool {
     let at = world.place(stage.pivot);
     if world.dice.happens(0.5) {
@@ -328,7 +325,7 @@ async fn copy_damaged(world: &mut World, stage: &Stage) -> bool {
     match world.dice.between(0, 3) {
         0 => transfer(world, stage.shard, stage.leader, stage.pivot).await,
         1 => {}
-        // A start finds most of it.
+        // A restart detects most damage.
         _ => {
             world.nodes[at].crash();
             world.open_doors();
@@ -366,8 +363,8 @@ async fn copy_damaged(world: &mut World, stage: &Stage) -> bool {
     true
 }
 
-/// A copy moves away from the pivot, which confirms that itself, while the right is away and does not hear
-/// of it. What is left of the copy is damaged and thrown away. Then the right asks the pivot for its vote.
+/// The replica of `pivot` moves away, with its own acknowledgement, while `right` is cut off. The leftover
+/// data is damaged and discarded. Then `right`, unaware of the move, asks `pivot` for its vote.
 async fn copy_moved(world: &mut World, stage: &Stage) -> bool {
     let Some((leader, led)) = world.led(stage.shard) else {
         return false;
@@ -396,7 +393,7 @@ async fn copy_moved(world: &mut World, stage: &Stage) -> bool {
     rest(world, 1, 100).await;
     start(world, stage.pivot).await;
     if let Some(journal) = world.nodes[at].journal() {
-        // Nobody else reads a copy that does not count.
+        // Nothing else reads a removed replica, so the damage would go unnoticed.
         let _damage = Copy::read(journal, stage.shard);
     }
     let blank = world.wounds.when_blank(stage.pivot, stage.shard);
@@ -409,7 +406,7 @@ async fn copy_moved(world: &mut World, stage: &Stage) -> bool {
     true
 }
 
-/// Lets a shard's leader go on until these are its voters; whether they are.
+/// Has the shard's leader change its voters to `goal`. Returns whether it did in time.
 async fn move_copies(world: &World, stage: &Stage, goal: &BTreeSet<NodeId>) -> bool {
     let reachable: BTreeSet<NodeId> = stage.left.iter().copied().chain([stage.pivot]).collect();
     let deadline = Instant::now() + MOVE_WAIT;
@@ -422,7 +419,7 @@ async fn move_copies(world: &World, stage: &Stage, goal: &BTreeSet<NodeId>) -> b
             let core = world.nodes[world.place(leader)].core();
             if let Some(group) = core.and_then(|core| core.groups.get(stage.shard)) {
                 let step = Box::pin(group.reshape(goal, &reachable));
-                // What comes of it is looked at.
+                // The next iteration checks the result.
                 let _outcome = tokio::time::timeout(Duration::from_secs(2), step).await;
             }
         }
@@ -431,7 +428,7 @@ async fn move_copies(world: &World, stage: &Stage, goal: &BTreeSet<NodeId>) -> b
     false
 }
 
-/// Moves a shard, asking whoever leads it; gives up soon.
+/// Asks node `from` to transfer a shard's leadership, with a short timeout.
 async fn transfer(world: &World, shard: u32, from: NodeId, to: NodeId) {
     let Some(core) = world.nodes[world.place(from)].core() else {
         return;

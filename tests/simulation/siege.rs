@@ -1,8 +1,8 @@
-//! Harm that stays, and what has to work in spite of it.
+//! Checks availability under faults that persist.
 //!
-//! A run's other faults end before anybody asks for progress. Here links of any shape stay cut and nodes stay
-//! down. Where most voters of a shard still reach one another, each of them has to take its commands; a node
-//! that reaches nobody has to say so.
+//! A run's other faults end before progress is checked. Here links stay cut and nodes stay down. If a
+//! majority of a shard's voters is connected, each of them must accept commands. An isolated node must refuse
+//! requests.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::clients::{Habits, Outcome, Wish};
 use crate::world::World;
 
-/// Until a majority takes commands again, at worst: several elections may end in a tie.
+/// The longest outage allowed for a connected majority. Several elections may end in a tie.
 const BACK_WITHIN: Duration = Duration::from_secs(6);
 /// How long a node that reaches nobody may keep a read waiting.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 /// Time for a join, and for everybody to hear of it.
 const JOIN: Duration = Duration::from_secs(8);
 
-/// Harms a cluster that is whole, and mends nothing. Gives the longest time that a majority took no commands.
+/// Injects faults into a healthy cluster and leaves them active. Returns the longest write outage of a
+/// connected majority.
 pub(crate) async fn lay(world: &mut World) -> Duration {
     world.trace.note("a siege begins");
     world.network.besiege();
@@ -65,13 +66,13 @@ pub(crate) async fn lay(world: &mut World) -> Duration {
     outages.into_iter().max().unwrap_or_default()
 }
 
-/// The members, as the leader of their shard knows them.
+/// The members, according to the leader of the shard that stores the membership.
 fn members(world: &World) -> Vec<NodeId> {
     let led = world.led(Members::stream().unwrap().shard(world.shards));
     world.nodes[led.map_or(0, |(leader, _)| world.place(leader))].members()
 }
 
-/// The voters of each shard; none where that cannot be told now.
+/// The voters of each shard. Empty for a shard that has no leader or is changing its voters.
 fn voters(world: &World) -> Vec<Vec<NodeId>> {
     let of = |shard| world.led(shard).filter(|(_, led)| !led.changing);
     let all = (0..world.shards).map(of);
@@ -79,7 +80,8 @@ fn voters(world: &World) -> Vec<Vec<NodeId>> {
         .collect()
 }
 
-/// Cuts some links, perhaps after others were cut so that logs and terms differ, and perhaps ends a node.
+/// Cuts random links and may crash a node. Sometimes partitions the cluster first, so that logs and terms
+/// differ.
 async fn cut_anyhow(world: &mut World, members: &[NodeId]) -> Vec<Vec<NodeId>> {
     let voters = voters(world);
     if world.dice.happens(0.4) {
@@ -139,7 +141,7 @@ fn is_alone(world: &World, node: NodeId) -> bool {
     members.into_iter().filter(linked).eq([node])
 }
 
-/// More than half of the voters, of which each reaches each; nobody if there are no such.
+/// A fully connected majority of the voters; empty if there is none.
 fn majority(world: &World, voters: &[NodeId]) -> Vec<NodeId> {
     let subset = |bits: u32| -> Vec<NodeId> {
         let chosen = (0..voters.len()).filter(|at| bits >> at & 1 == 1);
@@ -175,7 +177,7 @@ fn outage(world: &mut World, node: NodeId, at: usize) -> impl Future<Output = Du
     }
 }
 
-/// Each of these nodes must come to name a shard's leader, also one that it does not reach.
+/// Each of these nodes must learn who leads the shard, even if it cannot reach that leader.
 async fn knows_leader(world: &World, shard: u32, nodes: &[NodeId]) {
     let knows = |node: &NodeId| {
         let core = world.nodes[world.place(*node)].core().unwrap();

@@ -21,7 +21,7 @@ use crate::clients::Desk;
 use crate::world::World;
 
 const PARTITIONS: [&str; 2] = ["north", "south"];
-/// Of each partition. Opening them all takes more records than `raft.max_batch_commands`.
+/// Accounts per partition. Opening them all takes more records than `raft.max_batch_commands`.
 const ACCOUNTS: usize = 4;
 const FUNDS_CENTS: i64 = 150;
 /// With this variable set, a transfer is sent as two single commands, which the checks must notice.
@@ -38,7 +38,7 @@ pub(crate) fn owns(stream: &StreamName) -> bool {
 #[derive(Debug, Clone)]
 struct Operation {
     request: Request,
-    /// A place in one order of all beginnings and ends.
+    /// A logical time that orders all starts and ends of operations.
     began: u64,
     /// `u64::MAX` if it may still take effect.
     ended: u64,
@@ -78,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Sends requests until the desk closes.
+    /// Sends requests until `desk.closing` is set.
     pub(crate) async fn run(self) {
         let mut is_open = [false; PARTITIONS.len()];
         while !self.desk.closing.load(Ordering::SeqCst) {
@@ -92,7 +92,7 @@ impl Client {
         }
     }
 
-    /// A whole cluster must soon commit a transaction over all accounts of each partition: none of them is still lent.
+    /// Checks that no account is still locked: a transaction over all accounts of each partition must commit soon.
     pub(crate) async fn probe(&self, within: Duration) {
         let deadline = Instant::now() + within;
         for (partition, name) in PARTITIONS.into_iter().enumerate() {
@@ -156,7 +156,7 @@ impl Client {
             0..=4 => Form::MoveMoney,
             5 => Form::DryRun,
             6 | 7 => {
-                // It may need the money of the first transfer, or fail after that one was decided.
+                // The second transfer may need the first one's money, or fail after the first was decided.
                 let more = self.cents();
                 legs.extend([(to, Step::Withdraw(more)), (third, Step::Deposit(more))]);
                 Form::List
@@ -249,7 +249,7 @@ impl Client {
         let door = self.dice.pick(&doors);
         let mut gone = door.gone.clone();
         let within = self.dice.millis(300, 4_000);
-        // Some hang up while their accounts are lent, and retry while the first attempt still runs.
+        // Some clients hang up while the transaction holds their accounts, and retry while it still runs.
         let patience = if self.dice.happens(0.1) {
             self.dice.micros(0, 10_000)
         } else {

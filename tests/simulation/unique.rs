@@ -1,6 +1,7 @@
 //! Unique values: clients whose profiles race for a few names, swap them, give them up and are erased.
 //!
-//! A purge leaves only the keys of a profile's records, so the check takes their names from the requests.
+//! A purge leaves only the idempotency keys of a profile's records, so the check takes the names from the
+//! requests.
 
 mod backup;
 pub(crate) mod profile;
@@ -31,17 +32,17 @@ use crate::effects::request;
 use crate::world::World;
 
 const NAMES: [&str; 4] = ["ada", "alan", "edsger", "grace"];
-/// They cover all shards of a cluster with two or three.
+/// These cover all shards if there are two or three.
 const PARTITIONS: [&str; 3] = ["red", "green", "cyan"];
 /// Profiles in use at a time. Slots `n` and `n ^ 1` share a partition.
 const SLOTS: usize = 2 * PARTITIONS.len();
 /// With this variable set, a name is unique only within its profile, which the check must notice.
 pub(crate) const PRIVATE_NAMES: &str = "PHALANX_PRIVATE_NAMES";
-/// With this one, the deployment changes the values without a pass.
+/// If this variable is set, the deployment changes the unique values without a backfill pass.
 pub(crate) const SKIP_PASS: &str = "PHALANX_SKIP_PASS";
-/// With this one, the restore keeps records whose dependencies are lost.
+/// If this variable is set, the restore keeps records whose dependencies are lost.
 pub(crate) const SKIP_CUT: &str = "PHALANX_SKIP_CUT";
-/// The time in which a whole cluster must have freed all names.
+/// The time in which a healthy cluster must have freed all names.
 const FREED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Whether the stream is one of this workload, or of its claims.
@@ -131,7 +132,7 @@ impl Client {
         }
     }
 
-    /// Works until the desk closes.
+    /// Works until `desk.closing` is set.
     pub(crate) async fn run(self) {
         while !self.desk.closing.load(Ordering::SeqCst) {
             sleep(self.dice.millis(1, 400)).await;
@@ -139,7 +140,8 @@ impl Client {
         }
     }
 
-    /// Once no profile has a name, all are free, whatever claims the faults have left.
+    /// Clears every profile's names and checks that all can be claimed again, despite claims left by
+    /// faults.
     pub(crate) async fn probe(&self) {
         let deadline = Instant::now() + FREED_WITHIN;
         let operations = self.contest.lock().operations.clone();

@@ -1,8 +1,8 @@
 //! Looks at each node at the moment at which it begins to serve a shard.
 //!
-//! No client can see these rules by itself: other parts of the code hide it for a while when one of
-//! them is broken. Invariants: whoever serves has applied all commands in its log and an entry of its
-//! own term; one life of one node serves in a term, and no other.
+//! Clients cannot check these invariants, because other code masks a violation for a while. A serving
+//! leader has applied all commands in its log and an entry of its own term. Only one process serves a
+//! shard in each term.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) struct Terms {
     served: Mutex<BTreeMap<(ShardId, u64), Served>>,
 }
 
-/// A node and its life.
+/// A node, and a number that changes with each restart.
 type Served = (NodeId, u64);
 
 impl Terms {
@@ -38,7 +38,7 @@ impl Terms {
         })
     }
 
-    /// Watches a life of a node. The tasks are to be aborted when it ends.
+    /// Watches a running node. Abort the tasks when it crashes.
     pub(crate) fn watch(
         self: &Arc<Self>,
         node: NodeId,
@@ -82,11 +82,11 @@ impl Terms {
         }
     }
 
-    /// Changes of the voters may be on their way at any time; a leader's first entry is empty.
+    /// Only voter changes may be unapplied, not commands or the leader's empty first entry.
     fn has_applied(&self, node: NodeId, shard: ShardId, applied: Option<u64>, journal: &Journal) {
         let from = applied.map_or(0, |index| index + 1);
         let Ok(page) = journal.read_log(shard, from..u64::MAX, 1 << 20) else {
-            // It comes upon damage and will not serve for long.
+            // The replica is damaged and will soon stop serving.
             assert!(journal.is_damaged(shard));
             return;
         };

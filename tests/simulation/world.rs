@@ -31,19 +31,18 @@ use crate::unique::{self, Contest, stages::StageTally};
 use crate::watch::Terms;
 use crate::wounds::{Tally, Wounds};
 
-/// After everything is mended, the time until every shard must answer on every node.
+/// Once all faults have ended, every shard must answer on every node within this time.
 const RECOVERY: Duration = Duration::from_secs(12);
-/// The time until all damaged copies are whole: one that was damaged several times has to wait.
+/// The time allowed for all repairs. A replica that was damaged repeatedly has to wait.
 const REPAIR: Duration = Duration::from_secs(120);
 /// Aggregates of a run.
 const STREAMS: usize = 6;
-/// A run in which fewer commands were acknowledged says nothing.
+/// The fewest acknowledged commands for a valid run.
 const FLOOR: usize = 1;
 
-/// The last index of each copy's log, and the one up to which it is applied.
+/// The last index of each replica's log, and the one up to which it is applied.
 type Ends = Vec<(Option<u64>, Option<u64>)>;
 
-/// What a run came to.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) hash: u64,
@@ -58,7 +57,7 @@ pub(crate) struct Report {
     pub(crate) erasures: ErasureTally,
     pub(crate) names: Verdict,
     pub(crate) stages: StageTally,
-    /// How long a majority took no commands in the siege.
+    /// The longest write outage of a connected majority during `siege::lay`.
     pub(crate) outage: Duration,
     pub(crate) simulated: Duration,
     pub(crate) violations: Vec<String>,
@@ -83,9 +82,9 @@ pub(crate) struct World {
     /// Whether rows on disks are damaged in this run.
     pub(crate) damages: bool,
     pub(crate) wounds: Arc<Wounds>,
-    /// Voters of a shard.
+    /// The replication factor.
     factor: usize,
-    /// Everybody who asks.
+    /// The client tasks.
     clients: Vec<JoinHandle<()>>,
     client_numbers: usize,
 }
@@ -242,24 +241,24 @@ impl World {
         }
     }
 
-    /// Lets one more client ask.
+    /// Starts one more client.
     pub(crate) fn send_client(&mut self, habits: Habits) {
         let client = self.client(habits);
         self.clients.push(tokio::spawn(client.run()));
     }
 
-    /// Where a node stands in the list.
+    /// A node's index in `nodes`.
     pub(crate) fn place(&self, node: NodeId) -> usize {
         self.nodes.iter().position(|n| n.id == node).unwrap()
     }
 
-    /// Tells clients which nodes there are.
+    /// Tells clients which nodes are running.
     pub(crate) fn open_doors(&self) {
         let doors = self.nodes.iter().filter_map(Node::door).collect();
         self.desk.doors.set(doors);
     }
 
-    /// How a shard's leader sees it.
+    /// A shard's serving leader, and the status that it reports.
     pub(crate) fn led(&self, shard: u32) -> Option<(NodeId, ShardView)> {
         let views = self.nodes.iter().filter_map(Node::core);
         let leads = views.filter_map(|core| {
@@ -270,7 +269,7 @@ impl World {
         leads.max_by_key(|(_, at)| at.term)
     }
 
-    /// Damages one node's copy of a shard, if that is allowed; whether it was.
+    /// Damages a node's replica if `may_damage` allows it. Returns whether it did.
     pub(crate) fn damage(&self, at: usize, shard: u32) -> bool {
         let allowed = self.may_damage(at);
         if allowed {
@@ -280,8 +279,8 @@ impl World {
         allowed
     }
 
-    /// Whether a node's copies may be damaged: of each shard a majority of the voters has whole copies
-    /// elsewhere, and will have, whatever is done about the damaged ones.
+    /// Whether a node's replicas may be damaged: each shard must keep a majority of intact voters on other
+    /// nodes, also during the repair.
     fn may_damage(&self, at: usize) -> bool {
         let node = self.nodes[at].id;
         let whole = |other: &Node| other.is_up() && !self.wounds.has(other.id);
@@ -308,7 +307,7 @@ impl World {
         terms.max().unwrap_or_default()
     }
 
-    /// Ends all harm and all clients, and waits until nothing is left to be done.
+    /// Ends all faults, stops the clients, and waits for the cluster to recover.
     async fn make_whole(&mut self) {
         self.mend().await;
         self.desk.closing.store(true, Ordering::SeqCst);
@@ -322,7 +321,7 @@ impl World {
         self.settle().await;
     }
 
-    /// Ends all harm.
+    /// Ends all faults.
     pub(crate) async fn mend(&mut self) {
         self.trace.note("all is mended");
         self.network.calm_down();
@@ -383,8 +382,8 @@ impl World {
         }
     }
 
-    /// Has all copies read, so that all damage is found, and waits until they are whole. What only a start
-    /// reads is found by one.
+    /// Finds all damage by reading every replica, and waits for the repairs. Restarts nodes to find damage
+    /// in data that is read only at startup.
     async fn heal(&mut self) {
         if !self.damages {
             return;
@@ -419,7 +418,7 @@ impl World {
         led.is_some_and(|(_, at)| at.voters.contains(&node))
     }
 
-    /// Reads all copies, and waits until those of which that found damage are whole.
+    /// Reads all replicas, and waits until the damage found is repaired.
     async fn read_copies(&self) {
         self.repair().await;
         for shard in 0..self.shards {
@@ -433,7 +432,7 @@ impl World {
         self.repair().await;
     }
 
-    /// Waits until each shard has as many whole copies as it should, and nobody refuses any.
+    /// Waits until each shard has all its voters, and no member refuses a replica.
     async fn repair(&self) {
         let deadline = Instant::now() + REPAIR;
         while let Some(lacks) = self.lacks() {
@@ -446,7 +445,7 @@ impl World {
         }
     }
 
-    /// What a shard lacks, if anything. A node that is no member any more keeps what it has.
+    /// Describes the first shard that is not fully repaired. Ignores the replicas of removed members.
     fn lacks(&self) -> Option<String> {
         (0..self.shards).find_map(|shard| {
             let Some((leader, led)) = self.led(shard) else {
@@ -489,8 +488,8 @@ impl World {
         }
     }
 
-    /// Waits until all copies of every shard are applied to the same end, at one moment: a late
-    /// election adds an entry to a shard that had met before.
+    /// Waits until the replicas of all shards agree at the same moment, because a late election can add an
+    /// entry to a shard that already agreed.
     pub(crate) async fn settle(&self) {
         self.arrive().await;
         let deadline = Instant::now() + RECOVERY;
@@ -504,7 +503,7 @@ impl World {
         }
     }
 
-    /// A shard whose copies do not end alike, with the last and the applied index of each.
+    /// A shard whose replicas have not converged, with each replica's last and applied index.
     fn apart(&self) -> Option<(u32, Ends)> {
         (0..self.shards).find_map(|shard| {
             let ends: Ends = self
@@ -527,7 +526,8 @@ impl World {
         })
     }
 
-    /// The nodes that vote in a shard, as its leader says: every node runs a group for each shard.
+    /// A shard's voters, according to its leader. Having a Raft group proves nothing, as every node runs
+    /// one per shard.
     pub(crate) fn copies(&self, shard: u32) -> impl Iterator<Item = &Node> {
         let voters = self.led(shard).map(|(_, at)| at.voters);
         let voters = voters.unwrap_or_default();
@@ -625,9 +625,9 @@ fn settings(
         if members.len() == 5 {
             settings.cluster.replication_factor = 5;
         }
-        // Plots hold a lane up for 1.6 s, which a connection has to outlast.
+        // `plots::stragglers` blocks a lane for up to 1.6 s, which its connection must survive.
         settings.transport.keepalive_timeout_ms = 1500;
-        // Much comes and goes, and snapshots are taken often.
+        // Frequent passivation, eviction and snapshots.
         settings.actors.max_resident = resident;
         settings.journal.keep_moved_replicas_s = 1;
         settings.actors.state_cache_bytes = 1_200;

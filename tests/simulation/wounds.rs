@@ -1,7 +1,7 @@
-//! Copies of which rows were damaged, and what becomes of them.
+//! Tracks damaged replicas and their repair, across all nodes and restarts.
 //!
-//! Owns what is known of that, over all lives of all nodes. Invariants: a copy is refused only where
-//! bits were flipped, and is served again only when none of them is left.
+//! Invariants: a replica is refused only if bits were flipped, and is served again only when no
+//! flipped bit is left.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use tokio::task::JoinHandle;
 
 use crate::chance::Trace;
 
-/// How often each copy is looked at. A refusal lasts for longer.
+/// The polling interval. It is shorter than any refusal of a replica.
 const LOOK: Duration = Duration::from_millis(10);
 /// Part of the reason for refusing a replica that is discarded after a move.
 const MOVED: &str = "it moved to another node";
 
-/// Where a damaged copy stands.
+/// The repair state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// Intact, but refused while it is discarded after a move.
@@ -35,14 +35,13 @@ enum Stage {
     Blank,
 }
 
-/// How many copies were refused, and how many of them voted again.
+/// How many replicas were refused, and how many of them voted again.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Tally {
     pub(crate) refusals: u32,
     pub(crate) repairs: u32,
 }
 
-/// See the file's description.
 #[derive(Debug)]
 pub(crate) struct Wounds {
     trace: Arc<Trace>,
@@ -63,20 +62,20 @@ impl Wounds {
         })
     }
 
-    /// Bits of a copy were flipped.
+    /// Bits of a replica were flipped.
     pub(crate) fn inflict(&self, node: NodeId, shard: ShardId) {
         let copies = &mut self.state.lock().copies;
         copies.entry((node, shard)).or_insert(Stage::Hidden);
     }
 
-    /// Whether a node has a copy that holds damage.
+    /// Whether a node has a replica that holds damage.
     pub(crate) fn has(&self, node: NodeId) -> bool {
         let copies = &self.state.lock().copies;
         let mut own = copies.iter().filter(|((of, _), _)| *of == node);
         own.any(|(_, stage)| *stage != Stage::Blank)
     }
 
-    /// Waits until a copy is thrown away.
+    /// Waits until a replica is thrown away.
     pub(crate) async fn when_blank(&self, node: NodeId, shard: ShardId) {
         while self.state.lock().copies.get(&(node, shard)) != Some(&Stage::Blank) {
             tokio::time::sleep(LOOK).await;
@@ -87,7 +86,7 @@ impl Wounds {
         self.state.lock().tally
     }
 
-    /// Watches a life of a node. The task is to be aborted when it ends.
+    /// Watches a running node. Abort the task when it crashes.
     pub(crate) fn watch(
         self: &Arc<Self>,
         core: &Core,
@@ -111,7 +110,7 @@ impl Wounds {
         let shard = view.shard;
         let refused = journal.shard_health(shard);
         let is_whole = !disk.has_flipped_bits(shard);
-        // Without a copy it goes by hearsay.
+        // A node without a log only repeats what others said about the voters.
         let votes = view.last_log_index.is_some() && view.voters.contains(&node);
         let mut state = self.state.lock();
         let State { copies, tally } = &mut *state;
@@ -130,10 +129,11 @@ impl Wounds {
                 None
             }
             (Some(_), Err(_)) => Some(Stage::Refused),
-            // A process that starts before the copy is thrown away need not see the damage at once.
+            // A node that restarts before discarding the replica may not notice the damage again at
+            // once.
             (Some(Stage::Refused), Ok(())) if !is_whole => Some(Stage::Hidden),
             (Some(Stage::Refused), Ok(())) => Some(Stage::Blank),
-            // What was damaged was written anew.
+            // The damaged data was overwritten.
             (Some(Stage::Hidden), Ok(())) if is_whole => None,
             (Some(Stage::Blank), Ok(())) if is_whole && votes => {
                 tally.repairs += 1;

@@ -16,7 +16,7 @@ pub(crate) enum Step {
     Cancel {
         name: String,
     },
-    /// From the timer that the event with this sequence number has set.
+    /// Sent by a timer. `set_by` is the sequence number of the event that set it.
     Ring {
         name: String,
         set_by: u64,

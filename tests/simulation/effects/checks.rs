@@ -23,17 +23,17 @@ use super::{DAY_S, owns};
 use crate::chance::Trace;
 use crate::checks::records;
 
-/// How much of each kind a run had.
+/// Counts of what a run exercised.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct EffectTally {
-    /// Commands that were sent, but for timers and replies.
+    /// Commands sent, excluding timers and replies.
     pub(crate) commands: u32,
     pub(crate) receipts: u32,
     pub(crate) transfers: u32,
     pub(crate) refunds: u32,
     /// Timers of alarms that fired.
     pub(crate) timers: u32,
-    /// Those that were replaced or cancelled.
+    /// Timers that were replaced or cancelled.
     pub(crate) dropped_timers: u32,
     /// Claims that were rejected.
     pub(crate) taken_values: u32,
@@ -109,7 +109,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Also: each has its reply, those of one source for one target are in order, and none was ever parked.
+    /// Also checks that each effect has its reply, that effects between two aggregates keep their order, and
+    /// that none was parked.
     fn each_effect_has_one_outcome(&mut self) {
         let mut by_key: BTreeMap<(StreamName, u128), Vec<&Record>> = BTreeMap::new();
         let mut sent: Vec<PendingEffect> = Vec::new();
@@ -232,7 +233,7 @@ impl<'a> Checker<'a> {
         });
     }
 
-    /// Each runs once, and after those that are due earlier and were stored in time for that.
+    /// Each schedule runs once, and never overtakes one that is due earlier and was stored in time.
     fn schedules_run_in_due_order(&self) {
         let changes = self
             .records
@@ -256,7 +257,7 @@ impl<'a> Checker<'a> {
                 return self.trace.violated(format!("{schedule} ran twice"));
             };
             self.expect(due_us <= record.time_us, || format!("{schedule} is early"));
-            // Those of another day were all stored before any of them was due.
+            // Schedules with a delay of a day were all stored before any of them was due.
             let is_far = |due_us: i64, stored_us: i64| due_us - stored_us >= DAY_S * 1_000_000;
             let overtaken = pending.iter().find(|(_, other)| {
                 let are_far = is_far(due_us, stored_us) && is_far(other.0, other.1);

@@ -17,20 +17,20 @@ use crate::chance::Trace;
 use crate::checks::records;
 use crate::unique;
 
-/// How much of each kind a run had.
+/// Counts of what a run exercised.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct ErasureTally {
-    /// Persons, with those that a cascade has erased.
+    /// Erased persons, including cascades.
     pub(crate) erased: usize,
     /// Purges that were started while faults went on.
     pub(crate) purges: u32,
-    /// Persons whose status said `purged` then.
+    /// Persons reported as `purged` during the faults.
     pub(crate) confirmed: u32,
 }
 
 struct Checker<'a> {
     trace: &'a Trace,
-    /// Of all workloads, shard by shard, each in log order.
+    /// The records of all workloads, shard by shard, in log order.
     records: Vec<&'a Record>,
     by_key: BTreeMap<u128, Vec<&'a Record>>,
     /// The streams that have a tombstone.
@@ -94,7 +94,7 @@ impl<'a> Checker<'a> {
         found.map_or(&[][..], Vec::as_slice)
     }
 
-    /// A record that still has its first checksum has its first bytes.
+    /// A record counts as unchanged if it still has its original checksum.
     fn only_erased_streams_have_changed(&self) {
         for record in &self.records {
             let (stream, sequence) = (&record.stream, record.first_sequence);
@@ -115,7 +115,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Those that were asked for, with their dependants and their schedules.
+    /// Only the requested persons, their dependants and their schedules may be erased.
     fn the_right_streams_are_erased(&self, state: &State) {
         let mut expected = &state.requested & &self.erased;
         for stored in &state.stored {
@@ -128,7 +128,7 @@ impl<'a> Checker<'a> {
         let schedules: BTreeSet<StreamName> = expected.iter().map(schedule_of).collect();
         let streams = state.stored.iter().map(|stored| &stored.reply.stream);
         expected.extend(streams.filter(|it| schedules.contains(*it)).cloned());
-        // Their own check compares these with its requests.
+        // The `unique` workload checks its own erasures.
         expected.extend(self.erased.iter().filter(|it| unique::owns(it)).cloned());
         self.expect(expected == self.erased, || {
             format!("{:?} are erased, not {expected:?}", self.erased)
@@ -149,7 +149,8 @@ impl<'a> Checker<'a> {
         });
     }
 
-    /// Also the effects of erased persons. The witness hears `done` exactly if its command was stored.
+    /// Includes the effects of erased persons. `WITNESS` gets the reply `done` if and only if its
+    /// command was stored.
     fn each_effect_has_one_outcome(&self) {
         for record in self.records.iter().filter(|it| is_person(&it.stream)) {
             let mut sent = lost_effects(record).unwrap();

@@ -33,7 +33,7 @@ pub(crate) enum Step {
         to: String,
         text: String,
     },
-    /// Its event has no text, which would outlast the sender's erasure.
+    /// The event omits the text, because it would outlast the sender's erasure.
     Hear {
         text: String,
     },

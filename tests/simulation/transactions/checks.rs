@@ -1,4 +1,4 @@
-//! What must hold for transactions, read off the logs and off what clients heard.
+//! What must hold for transactions, checked against the logs and the clients' replies.
 //!
 //! A partition lies in one log, which gives it one series of versions: one more for each transaction or command.
 //! Each answer must be explained by a version, and by none older than what any client had been shown before it began.
@@ -18,12 +18,12 @@ use super::request::{AccountAt, Form, Leg, MISMATCH, OUTSIDE, Outcome, Rejection
 use super::{ACCOUNTS, Ledger, Operation, PARTITIONS, owns};
 use crate::chance::Trace;
 
-/// How much of each kind a run had.
+/// Counts of what a run exercised.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct TransactionTally {
     /// Stored transactions that moved money.
     pub(crate) committed: u32,
-    /// Those of them with an attempt whose outcome was not known.
+    /// Committed transactions that had an attempt with an unknown outcome.
     pub(crate) in_doubt: u32,
     /// Transactions that failed after their first item was decided.
     pub(crate) rolled_back: u32,
@@ -45,11 +45,11 @@ struct History<'a> {
     operations: Vec<&'a Operation>,
     /// Begins with the version in which no account is open.
     versions: Vec<Accounts>,
-    /// By key.
+    /// By idempotency key.
     commits: BTreeMap<&'a str, Commit>,
 }
 
-/// No entry of this replica's log changes the money of a partition but by what is paid in, or ends inside a group.
+/// A log entry may change a partition's total only through `PayIn`, and must not end inside a transaction.
 pub(crate) fn every_entry_conserves_money(trace: &Trace, node: u64, log: &[LogEntry]) {
     for entry in log {
         let index = entry.index;
@@ -108,7 +108,7 @@ pub(crate) fn transactions_fit(
 }
 
 impl History<'_> {
-    /// Adds the version that the records of one key lead to.
+    /// Appends the version that results from one request's records.
     fn push(&mut self, records: &[&Record]) {
         let key = key_of(records[0]);
         let mut operations = self.operations.iter().copied();
@@ -144,7 +144,7 @@ impl History<'_> {
         self.versions.push(accounts);
     }
 
-    /// Takes the operations in the order of their ends, so that all that ended before one began are behind it.
+    /// Checks operations by end time, so that each follows all that ended before it began.
     fn answers_fit(&self) {
         let mut operations = self.operations.clone();
         operations.sort_by_key(|operation| operation.ended);
@@ -166,7 +166,7 @@ impl History<'_> {
     fn shown(&self, operation: &Operation, known: usize) -> Result<usize, &'static str> {
         let (request, outcome) = (&operation.request, &operation.outcome);
         let commit = self.commits.get(request.key.as_str());
-        // An attempt of which nobody knew may come through after a refusal.
+        // An attempt with an unknown outcome may be stored after a refusal.
         let may_be_stored = request.form != Form::DryRun
             && (operation.tainted || matches!(outcome, Outcome::Stored { .. }));
         match commit {

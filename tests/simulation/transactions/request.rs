@@ -12,7 +12,7 @@ use crate::effects;
 
 /// The reference of a deposit whose money comes from outside its partition.
 pub(super) const OUTSIDE: &str = "outside";
-/// The code of a [`Rejection`] by a condition.
+/// The code of a [`Rejection`] for a failed `IfMatch`.
 pub(super) const MISMATCH: &str = "sequence-mismatch";
 
 /// What is asked of one account.
@@ -36,7 +36,7 @@ pub(super) type Leg = (usize, Step);
 pub(super) enum Form {
     /// The sample transaction, for a withdrawal and its deposit.
     MoveMoney,
-    /// The same as a dry run.
+    /// `MoveMoney` as a dry run.
     DryRun,
     List,
     /// A single command, for one leg.
@@ -53,7 +53,7 @@ pub(super) struct Request {
     pub(super) key: String,
 }
 
-/// An account after so many events; it is open after the first.
+/// An account after `sequence` events; it is open after the first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct AccountAt {
     pub(super) sequence: u64,
@@ -68,15 +68,15 @@ pub(super) struct Rejection {
     pub(super) figure: Option<i64>,
 }
 
-/// What a client heard in the end.
+/// The final outcome of a request, as its client saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The client gave up while it may have happened.
+    /// The client gave up without learning the outcome.
     Unknown,
     NotStored,
     Stored {
         position: u64,
-        /// Of each leg's account, after that leg.
+        /// The sequence number of each leg's account after that leg.
         sequences: Vec<u64>,
     },
     Rejected(Rejection),

@@ -1,7 +1,7 @@
 //! Restores the profiles and their claims from a backup in which one shard lags, by the product's [`Cut`].
 //!
-//! The rest of a real restore writes to RocksDB and reads the wall clock, so it would not replay. A simulated node is
-//! always on timeline 0, so the stored passes are left out: on a new timeline they would not count.
+//! The rest of a real restore uses RocksDB and the wall clock, so it is not deterministic. Records of backfill passes
+//! are dropped: a real restore invalidates them by starting a new timeline, but a simulated node stays on timeline 0.
 
 use std::fs;
 use std::path::Path;
@@ -92,7 +92,7 @@ fn write_store(store: &Path, shards: &[Vec<Record>]) {
     segments::lower_format(store);
 }
 
-/// Gaps take the positions of all other records.
+/// Keeps profiles and claims, and replaces all other records with gap records.
 fn profiles_and_claims(kept: Vec<Record>) -> Vec<Record> {
     let mut log: Vec<Record> = Vec::new();
     for record in kept {

@@ -8,13 +8,13 @@ use crate::effects::alarm::Rejection;
 
 pub(super) const TYPE: &str = "profile";
 
-/// Registers the type with the unique functions of one build.
+/// Registers the type with one version of its unique functions.
 pub(crate) type Build = fn(&mut TypeRegistry);
 
 pub(crate) const ORIGINAL: Build = register::<0>;
 pub(super) const ADDED: Build = register::<1>;
 pub(super) const RENAMED: Build = register::<2>;
-/// No pass follows, because all simulated builds have one id.
+/// Triggers no backfill pass, because all simulated binaries share one build id.
 pub(super) const CHANGED_UNNOTICED: Build = register::<3>;
 
 const FUNCTIONS: [&[Unique<State>]; 4] = [

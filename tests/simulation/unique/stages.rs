@@ -1,4 +1,5 @@
-//! Continues the contest through a deployment and then a restore, after the other workloads have been checked.
+//! Continues the `unique` workload through a deployment and a restore, after the other workloads have been
+//! checked.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) type Logs = BTreeMap<ShardId, Vec<LogEntry>>;
 
-/// Stored requests with names, after the pass of each stage.
+/// How many requests stored names after each stage's backfill pass.
 #[derive(Debug)]
 pub(crate) struct StageTally {
     pub(crate) deployed: usize,
@@ -35,7 +36,8 @@ pub(crate) async fn run(world: &mut World) -> StageTally {
     sleep(Duration::from_secs(1)).await;
     Box::pin(deploy(world)).await;
     Box::pin(wait_for_pass(world)).await;
-    // No shard's backup ends earlier: a renamed function's claims do not depend on losses before its pass.
+    // Each shard's backup must reach this far: a renamed function's claims record no dependency on values
+    // released before its backfill pass.
     let earliest_ends = Vec::from_iter((0..world.shards).map(|shard| {
         let journals = world.nodes.iter().filter_map(Node::journal);
         journals.map(|it| it.indexed_position(shard)).max().unwrap()
@@ -55,7 +57,7 @@ pub(crate) async fn run(world: &mut World) -> StageTally {
     Box::pin(wait_for_pass(world)).await;
     let restored = Box::pin(finish(world, clients)).await;
     Box::pin(Client::new(world).probe()).await;
-    // Simulated time, in which the only replica applies what it has acknowledged.
+    // Lets the only replica apply what it has acknowledged.
     sleep(POLL_INTERVAL).await;
     let logs = read_logs(world, |_| &world.nodes[0]);
     world.contest.lock().check(&world.trace, &logs);
