@@ -42,7 +42,7 @@ enum Outcome {
     RefusedAnAnswer,
     /// It threw the read models away and built them again, and then every answer was right.
     BuiltAgain,
-    /// It restarted in the midst of the questions, rebuilt its index and became ready.
+    /// The node restarted during the queries, rebuilt its index and became ready.
     RebuiltTheIndex,
 }
 
@@ -166,7 +166,7 @@ fn try_one(original: &Path, flip: Option<&Flip>, truth: &Truth) -> Result<Outcom
     }
 }
 
-/// The process has ended; that is a report when it chose to end and names what is damaged.
+/// An exit counts as reporting the damage if it has an error code and the log names what is damaged.
 fn ended_with_a_message(
     node: &mut Node,
     flip: Option<&Flip>,

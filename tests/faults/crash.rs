@@ -1,4 +1,4 @@
-//! Kill -9, at random moments and at each named step of the write path, while tellers pay money in
+//! Kill -9, at random moments and at each named step of the write path, while clients deposit money
 //! and retry every command with its key until it is answered: nothing acknowledged is lost and
 //! nothing happens twice.
 //!
@@ -38,11 +38,10 @@ const FAILPOINTS: [&str; 11] = [
 
 const TELLERS: i64 = 8;
 const ACCOUNTS: usize = 16;
-/// With fewer acknowledged commands per kill, the kills met a node that did nothing.
+/// With fewer acknowledged commands per kill, the node was too idle to prove anything.
 const LEAST_COMMANDS_PER_KILL: usize = 10;
-/// What is waited for before most kills.
 const COMMANDS_BEFORE_A_KILL: u64 = 20;
-/// Tellers pass each step again and again, so a node that does not get there hangs.
+/// The workload hits each failpoint often, so a node that takes longer has hung.
 const GETS_THERE_WITHIN: Duration = Duration::from_secs(30);
 
 fn kills() -> u64 {
@@ -190,7 +189,8 @@ fn every_crash_point_of_the_sources_is_visited_here() {
     }
     found.sort_unstable();
     found.dedup();
-    // A repair needs other members, a bulk load a rebuild, and a switch a standby.
+    // Tested elsewhere: repairs need other members, bulk loads need a rebuild, and switches need a
+    // standby.
     let elsewhere = concat!(
         include_str!("../api/standby/crashes.rs"),
         include_str!("../cluster/views/kills.rs"),

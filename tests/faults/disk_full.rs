@@ -22,11 +22,12 @@ use serde_json::json;
 
 const MIB: u64 = 1024 * 1024;
 const DISK_BYTES: u64 = 160 * MIB;
-/// Three write buffers, and what read models of large rows write after the journal has called a halt.
+/// Covers three write buffers, plus the large rows that views write after the journal starts refusing
+/// commands.
 const RESERVE_BYTES: u64 = 32 * MIB;
 const CLIENTS: u64 = 8;
 const LARGE_BYTES: usize = 500 * 1024;
-/// The promise is 5 s; a machine that does other things beside, or stands still, gets much more.
+/// The guarantee is 5 s; the rest allows for a busy or stalled machine.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
 
 fn small_disk(test: &str, directory: &Path) -> Option<MemoryDisk> {
@@ -89,7 +90,7 @@ fn a_full_disk_refuses_commands_and_answers_reads_until_there_is_space_again() {
     fill(&disk, &ballast);
     client::expect_success(&mut http, &client::fresh("a-0"));
     let refused = wait::until("a refusal with 507", BACK_WITHIN, || {
-        // A new command each time: a stored reply is given out on a full disk as well.
+        // Use a new command each time, because replays succeed even on a full disk.
         let response = http.send(&client::deposit("own", 1));
         (response.status == 507).then_some(response)
     });
@@ -142,7 +143,7 @@ fn commands_that_fill_the_disk_themselves_stop_at_the_reserve_and_the_node_lives
     );
 }
 
-/// Opens large accounts from several clients until each of them was refused; gives the ids of the
+/// Opens large accounts from several clients until each of them was refused; returns the ids of the
 /// stored ones.
 fn fill_with_accounts(address: SocketAddr) -> Vec<String> {
     std::thread::scope(|scope| {
@@ -217,7 +218,7 @@ fn a_node_that_stores_nothing_sees_its_disk_fill() {
         return;
     };
     let node = node_on(&disk, directory.path()).start();
-    // Until the last sync that follows a start is over.
+    // Wait out the syncs that follow startup.
     wait::let_pass(Duration::from_secs(5));
     fill(&disk, &disk.path().join("ballast"));
     wait::until("the node says so", BACK_WITHIN, || {

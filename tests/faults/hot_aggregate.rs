@@ -51,7 +51,7 @@ fn sixty_four_clients_on_one_account_get_each_sequence_number_once() {
     assert_eq!(recorded, given, "the history is what the clients were told");
 }
 
-/// Pays in amounts that no other client uses; gives what each reply said.
+/// Pays in amounts that no other client uses; returns what each reply said.
 fn pay_in(http: &mut Client, number: i64, together: &Barrier) -> Vec<(u64, i64)> {
     together.wait();
     (1..=COMMANDS_EACH)

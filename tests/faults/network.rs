@@ -1,15 +1,15 @@
-//! A cluster that is cut to pieces: three real nodes, each in a network namespace of its own, that are
-//! parted, slowed down, stopped, killed and left without disk, while clients go on.
+//! Three real nodes, each in its own network namespace, are partitioned, slowed, frozen, killed and
+//! given failing disks under load.
 //!
-//! Two kinds of clients use it meanwhile. *Tellers* retry each command with its key at any node until
-//! it is answered; *sentries* stand at one node, never retry, and note what it says and when. After
-//! each harm is mended, every acknowledged command is there once and in its place, what was refused is
-//! not, no fresh read was older than what had been acknowledged before it began, and all copies hold
-//! the same log. A run in which too little happened fails.
+//! There are two kinds of clients. *Tellers* retry each command with its idempotency key at any node.
+//! *Sentries* use one node, never retry, and record each answer and its time. After the faults, every
+//! acknowledged command must be stored once at its sequence number, no refused command may be stored,
+//! no fresh read may have been stale, and all replicas must have the same log. A run with too little
+//! traffic fails.
 //!
 //! Needs root, `ip`, `nft`, `nsenter` and `setpriv` (Debian: iproute2, nftables, util-linux) and says
-//! `SKIPPED` otherwise. `PHALANX_FAILOVERS=100 .ci/test
-//! --test faults failovers -- --nocapture` measures failover over more harms (default 10).
+//! `SKIPPED` otherwise. `PHALANX_FAILOVERS=100 .ci/test --test faults failovers -- --nocapture`
+//! measures failover over more faults (default 10).
 
 mod calm;
 mod clock;

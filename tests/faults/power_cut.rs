@@ -1,6 +1,6 @@
-//! The power fails while tellers pay money in, of one node here and of a whole cluster in
-//! `power_cut/all_at_once.rs`: the file system keeps what was synced and forgets the rest. Nothing
-//! acknowledged is lost, nothing happens twice, and the nodes open by themselves.
+//! Cuts one node's power under load; `power_cut/all_at_once.rs` does so for a cluster. The file system
+//! keeps only synced data. Nothing acknowledged is lost, nothing happens twice, and the nodes recover
+//! unaided.
 //!
 //! Needs root, loop devices, `mkfs.ext4` and `perl`; says `SKIPPED` otherwise. `PHALANX_CUTS` changes
 //! the number of power cuts of the one node (default 50), `PHALANX_CLUSTER_CUTS` that of the cluster (8).
@@ -72,7 +72,7 @@ fn after_a_power_cut_everything_acknowledged_is_there_once() {
                 assert!(!status.success(), "cut {cut}: {status}\n{}", node.log());
                 ended += 1;
             }
-            // It had nothing to write since, or the disk under it hangs.
+            // The node has not written since the cut, or its disk hangs.
             None => drop(node.kill()),
         }
         disk.unmount().expect("nobody uses the disk any more");

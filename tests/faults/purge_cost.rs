@@ -28,7 +28,7 @@ fn aggregates() -> u64 {
     number_from_env("PHALANX_AGGREGATES", 1_000_000)
 }
 
-/// Starts a node with so many accounts, and waits for its views. Returns [`ERASED`] closed ones, which are spread
+/// Starts a node with this many accounts, and waits for its views. Returns [`ERASED`] closed ones, which are spread
 /// evenly over the log.
 fn filled(directory: &Path, count: u64) -> (Node, Vec<String>) {
     assert!(count >= ERASED, "PHALANX_AGGREGATES is too small");
@@ -78,7 +78,7 @@ fn is_purged(node: &Node) -> bool {
         .is_some_and(Vec::is_empty)
 }
 
-/// Commands a second, in one turn of a second. The first turn creates the aggregates.
+/// Measures commands per second for one second. The first call creates the aggregates.
 fn rate(node: &Node, is_first: bool) -> f64 {
     let mut bench = Command::new(binary());
     bench.args(["bench", &format!("http://{}", node.address)]);
@@ -128,7 +128,7 @@ fn the_rate_of_commands_during_a_purge() {
         during.push(rate(&node, false));
         is_purged(&node).then_some(())
     });
-    // The purge has ended within the last turn.
+    // The purge ended during the last sample.
     during.pop();
     assert!(!during.is_empty(), "the purge was too short to measure");
     let idle = mean(&[before, turns()].concat());

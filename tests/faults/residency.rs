@@ -68,7 +68,7 @@ fn many_aggregates_pass_through_a_small_memory_and_all_stay_readable() {
         bytes_each < 500.0,
         "{bytes_each} bytes for each of {cached}"
     );
-    // One that is asked for while it passivates is loaded again, which is rare.
+    // An aggregate that gets a request during passivation is loaded again, which is rare.
     let loads = metric("phalanx_activations_total");
     assert!(loads < aggregates as f64 * 1.1, "{loads} loads");
     assert!(peak.resident > 0.0, "the metric must move");

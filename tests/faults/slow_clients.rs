@@ -1,12 +1,10 @@
 //! A thousand clients that send half a header, nothing at all, or a body that never comes: the
 //! others are served as before, and the slow ones lose their connections.
 //!
-//! The slow ones come back as soon as they are thrown out, spread evenly over time, so about a thousand
-//! are connected as long as the others are measured; the node's own count says so. The others are
-//! measured alone and beside them, in turns. What is asserted is that each of their requests succeeds
-//! and none has to wait for a slow client's time limit. The ratio of their latencies is printed and
-//! held against no limit: a machine that begins other work in the wrong seconds breaks any that would
-//! mean something.
+//! Slow clients reconnect as soon as they are dropped, staggered over time, so about a thousand stay
+//! connected; the node's metric confirms it. Normal clients are measured alternately with and without
+//! them. Each normal request must succeed without waiting for a slow client's timeout. The latency ratio
+//! is only printed, because machine noise would break any useful limit.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -22,15 +20,15 @@ use harness::node::{Node, NodeSetup};
 use harness::{measured, number_from_env, temp_dir, wait};
 
 const SLOW: usize = 1_000;
-/// What the node must count at most looks; a slow client that was thrown out needs a moment to come back.
+/// The minimum median connection count. A dropped client needs a moment to reconnect.
 const LEAST_CONNECTED: f64 = 900.0;
 const NORMAL: usize = 4;
 const LASTS: Duration = Duration::from_secs(3);
-/// What a slow client is given, for its header as for its body.
+/// The node's header and body timeouts.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two looks at who was thrown out.
+/// How often to check for dropped connections.
 const LOOK: Duration = Duration::from_millis(10);
-/// Until then each slow client must have been thrown out, on a busy machine as well.
+/// The node must drop each slow client within this time, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A connection that stops in the middle of its request.
@@ -64,7 +62,7 @@ impl Slow {
         self.came.elapsed() > TIMEOUT * 9 / 10
     }
 
-    /// Whether the node has told it to go, or closed.
+    /// Whether the node has answered or closed the connection.
     fn is_thrown_out(&mut self) -> bool {
         let waits = |error: &std::io::Error| error.kind() == ErrorKind::WouldBlock;
         let out = !self.socket.read(&mut [0; 4096]).as_ref().is_err_and(waits);
@@ -77,7 +75,7 @@ impl Slow {
     }
 }
 
-/// Slow clients that come back until they are called off.
+/// Slow clients that reconnect until stopped.
 struct Crowd {
     stop: Arc<AtomicBool>,
     came: Arc<AtomicUsize>,
@@ -85,7 +83,7 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// Starts them one after the other within the time that each is given, and waits for the last.
+    /// Connects the slow clients, spread over one `TIMEOUT`, and waits for the last.
     fn gather(address: SocketAddr) -> Self {
         let (stop, came) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
         let (stopped, count) = (Arc::clone(&stop), Arc::clone(&came));
@@ -98,12 +96,12 @@ impl Crowd {
         crowd
     }
 
-    /// How often one came.
+    /// The number of connections opened so far.
     fn came(&self) -> usize {
         self.came.load(Ordering::Relaxed)
     }
 
-    /// Nobody comes back from now on; gives those who are connected.
+    /// Stops reconnecting, and returns the open connections.
     fn call_off(self) -> VecDeque<Slow> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("no slow client is kept for ever")
@@ -113,7 +111,7 @@ impl Crowd {
 fn come_and_go(address: SocketAddr, stop: &AtomicBool, came: &AtomicUsize) -> VecDeque<Slow> {
     let began = Instant::now();
     let pause = TIMEOUT / u32::try_from(SLOW).expect("fits");
-    // Whoever came first is thrown out first, or almost.
+    // Connections time out roughly in the order of their opening.
     let mut connected = VecDeque::new();
     let come = |connected: &mut VecDeque<Slow>| {
         let n = came.fetch_add(1, Ordering::Relaxed);
@@ -168,7 +166,7 @@ fn deposits(address: SocketAddr, number: usize, lasts: Duration) -> Vec<Duration
     times
 }
 
-/// The same while the node is asked again and again how many are connected; gives that, sorted, too.
+/// Like `serve_normal_clients`, and also returns sorted samples of the node's connection count.
 fn serve_beside(node: &Node) -> (Vec<Duration>, Vec<f64>) {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -180,7 +178,7 @@ fn serve_beside(node: &Node) -> (Vec<Duration>, Vec<f64>) {
             }
             seen
         });
-        // Set even when a request fails, as the scope waits for who looks.
+        // Set `done` even if a request fails, because the scope waits for the sampling thread.
         let times = scope
             .spawn(|| serve_normal_clients(node.address, LASTS))
             .join();
@@ -229,7 +227,7 @@ fn a_thousand_slow_clients_do_not_keep_others_from_being_served_and_are_thrown_o
                 format!("{with:?} against {before:?} alone, ratio {ratio:.2}"),
             );
         }
-        // One of each client may have met a machine that stood still.
+        // Ignore one request per client, which a machine stall may have delayed.
         let longest = beside[beside.len() - 1 - NORMAL.min(beside.len() / 2)];
         assert!(longest < TIMEOUT, "normal clients waited {longest:?}");
         if pair < pairs {

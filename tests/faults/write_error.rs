@@ -23,7 +23,7 @@ fn tracing_works() -> Result<(), String> {
     run("strace", &["-f", "-o", "/dev/null", "-e", inject, "true"]).map(drop)
 }
 
-/// A raft group that could not read its log would be gone until the next start, and nothing would tell.
+/// Otherwise a Raft group that cannot read its log would silently stay down until the next start.
 #[test]
 fn a_failed_read_of_the_log_ends_the_node_with_a_message_and_loses_nothing_acknowledged() {
     let _alone = crate::exclusive();

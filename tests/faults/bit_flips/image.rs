@@ -21,7 +21,6 @@ pub(crate) struct Flip {
 }
 
 impl Flip {
-    /// The file's own name.
     pub(crate) fn file_name(&self) -> String {
         file_name(&self.file)
     }

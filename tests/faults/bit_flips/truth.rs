@@ -1,6 +1,6 @@
 //! What an undamaged node says, recorded once and compared with what a damaged one says.
 //!
-//! An answer is right, or it is a 5xx problem; everything else is wrong, a 404 as well as a balance.
+//! Each answer must be correct or a 5xx problem. A 404 fails just like a wrong balance.
 
 use std::time::{Duration, Instant};
 
@@ -14,14 +14,14 @@ use crate::bit_flips::views::Lists;
 
 const ACCOUNTS: usize = 40;
 const DEPOSITS: i64 = 9;
-/// Long enough that a few dozen accounts fill a table.
+/// Long enough that a few dozen accounts fill an SST file.
 const OWNER_BYTES: usize = 12_000;
 /// A damaged shard may need a moment until it is refused.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How long read models may take to be built again.
 const REBUILT_WITHIN: Duration = Duration::from_secs(20);
 
-/// What is right.
+/// The answers of the undamaged node.
 #[derive(Debug)]
 pub(crate) struct Truth {
     accounts: Vec<Account>,
@@ -37,7 +37,7 @@ struct Account {
     state: Value,
 }
 
-/// What a node showed when it showed nothing wrong.
+/// The acceptable results of a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Seen {
     /// Every answer was right.
@@ -51,8 +51,8 @@ impl Truth {
     pub(crate) fn record(setup: &NodeSetup) -> Self {
         let mut accounts: Vec<Account> = Vec::new();
         let mut lists = None;
-        // The first third ends in tables by an orderly stop, the second by the recovery after a
-        // kill, and the last one stays in the log.
+        // An orderly stop flushes the first third to SST files, crash recovery flushes the second, and
+        // the last stays in the WAL.
         for (third, orderly) in [(0, true), (1, false), (2, false)] {
             let mut node = setup.start();
             let numbers = (0..ACCOUNTS).filter(|n| n * 3 / ACCOUNTS == third);

@@ -1,8 +1,8 @@
-//! What the views of an undamaged node say, each row and lists by filters and sorts, recorded once and
-//! compared with what a damaged one says.
+//! Records rows and filtered, sorted lists from an undamaged node's views, and compares a damaged
+//! node's with them.
 //!
-//! A list is asked for with the last position of each shard, so there is one right answer; a node that
-//! builds its read models again has some time to give it, and until then it gives none.
+//! Each query names the last position of each shard, so only one answer is right. A node may refuse
+//! for a while as it rebuilds its views.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use harness::http::{Client, Request, Response};
 use harness::{client, wait};
 use serde_json::Value;
 
-/// Once through the key, through each index, and by each column without one.
+/// Queries that use the primary key, each index, and each unindexed column.
 const LISTS: [&str; 9] = [
     "accounts?limit=1000",
     "accounts?limit=1000&sort=owner",
@@ -24,10 +24,10 @@ const LISTS: [&str; 9] = [
     "orders?limit=1000",
 ];
 
-/// What is right.
+/// The answers of the undamaged node.
 #[derive(Debug)]
 pub(crate) struct Lists {
-    /// The rows by what is asked.
+    /// The rows by request target.
     rows: BTreeMap<String, Value>,
 }
 
@@ -59,7 +59,7 @@ impl Lists {
         Self { rows }
     }
 
-    /// Whether anything was refused until the end; an error when anything was wrong.
+    /// Returns whether a query was still refused at the deadline. A wrong answer is an error.
     pub(crate) fn compare(&self, http: &mut Client, patience: Duration) -> Result<bool, String> {
         let deadline = Instant::now() + patience;
         for (target, rows) in &self.rows {

@@ -1,5 +1,5 @@
-//! Kill -9 at each named step of a purge, while tellers pay money in. After the restart the purge ends by itself, no
-//! file holds the erased text, and nothing else is lost.
+//! Kill -9 at each named step of a purge, while clients deposit money. After the restart the purge ends by itself,
+//! no file holds the erased text, and nothing else is lost.
 //!
 //! `PHALANX_PURGE_KILLS` limits the steps of each group; by default all are visited.
 

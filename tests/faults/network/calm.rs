@@ -1,8 +1,7 @@
-//! Notices when the machine itself stands still, so that no node is blamed for it.
+//! Notices when the machine itself stalls, so that no node is blamed for it.
 //!
-//! A thread sleeps again and again for a moment and notes by how much it woke up too late, and another one
-//! how long the disk takes for a byte. A limit on time is held against a measurement only if the machine
-//! kept going meanwhile.
+//! One thread measures how late it wakes from short sleeps, and another how long the disk takes to write a
+//! byte. Time limits apply only to measurements without a stall.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,16 +12,15 @@ use std::time::{Duration, Instant};
 use harness::wait;
 
 const NAP: Duration = Duration::from_millis(10);
-/// Between two looks at the disk.
+/// The pause between disk probes.
 const DISK_NAP: Duration = Duration::from_millis(100);
-/// What a busy machine may be late by.
+/// A longer delay counts as a stall.
 const LATE: Duration = Duration::from_millis(40);
-/// Stalls within one measurement after which it counts for nothing.
+/// The total stall time that invalidates a measurement.
 const TOO_LATE: Duration = Duration::from_millis(300);
 
 type Stalls = Arc<Mutex<Vec<(Instant, Duration)>>>;
 
-/// See the file's description.
 #[derive(Debug)]
 pub(crate) struct Calm {
     stalls: Stalls,
@@ -31,7 +29,6 @@ pub(crate) struct Calm {
 }
 
 impl Calm {
-    /// Begins to look.
     pub(crate) fn start() -> Self {
         let (stalls, stop) = (Stalls::default(), Arc::<AtomicBool>::default());
         let watch = |mut look: Box<dyn FnMut() -> (Instant, Duration) + Send>| {
@@ -66,7 +63,7 @@ impl Calm {
         }
     }
 
-    /// Whether a measurement between these moments says something about the nodes.
+    /// Whether the machine stalled little enough in this period for a measurement to count.
     pub(crate) fn held(&self, from: Instant, to: Instant) -> bool {
         let stalls = self.stalls.lock().expect("nobody panics here");
         let within = stalls

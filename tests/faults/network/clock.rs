@@ -1,9 +1,8 @@
 //! A leader whose wall clock jumps under load: a day ahead, then two days back, then right again.
 //!
-//! One node runs under `libfaketime`, which reads what to add to the time of day from a file that the
-//! test replaces; its monotonic clock is left alone, as by an operator or a time server that sets a
-//! clock. Invariant: each jump is seen in the skew metric before anything is held against it, so
-//! a node whose clock did not jump fails the test.
+//! One node runs under `libfaketime`, which reads its offset from a file that the test replaces. The
+//! monotonic clock is unaffected, as when an operator or NTP sets the time. Each jump must show in the
+//! skew metric, so the test fails if the clock did not jump.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,30 +26,31 @@ const TEST: &str = "clock jumps";
 const JUMPS: u64 = 1;
 /// Who leads each shard: the node whose clock jumps leads two.
 const LEADERS: [u64; SHARDS] = [JUMPS, JUMPS, 2, 3];
-/// A shard of it, which is handed to the heir while the clock is wrong.
+/// A shard that moves from `JUMPS` to `HEIR` while the clock is wrong.
 const SHARD: usize = 0;
 const HEIR: u64 = 2;
-/// By more than keys live.
+/// Longer than idempotency keys are kept.
 const AHEAD: SignedDuration = SignedDuration::from_hours(25);
-/// Two days before that. The heir's clock is right, so for it a key that is used now has an hour to live.
+/// Two days before `AHEAD`. By a correct clock, an idempotency key with this timestamp expires in an
+/// hour.
 const BEHIND: SignedDuration = SignedDuration::from_hours(-23);
-/// Those at which sentries stand: the ones that the node with the clock leads at first.
+/// Sentries watch only the shards that `JUMPS` leads at first.
 const WATCHED_SHARDS: usize = 2;
 const JUMPS_IN_ALL: usize = 3;
-/// What events' times may differ by from the test's clock.
+/// The allowed difference between event times and the test's clock.
 const PRECISION: SignedDuration = SignedDuration::from_secs(60);
-/// After each jump: long past every lease and every election, and past the patience of sentries.
+/// How long to watch after each jump: longer than a lease, an election and the sentries' timeout.
 const WATCHED: Duration = Duration::from_millis(2_700);
 /// Clients with one retry.
 const CLIENTS: i64 = 2;
 const LEAST_DEPOSITS: usize = 30;
-/// Writes in a second, and fresh reads in a second, below which a jump met a cluster that stood still.
+/// The minimum of writes per second, and of fresh reads per second, after a jump.
 const LEAST_RATE: f64 = 4.0;
 
 /// A cluster in which one node goes by this clock.
 fn testbed_with(clock: &FakeClock, test: &str) -> Option<Testbed> {
     let testbed = Testbed::start_with(test, |node, setup| {
-        // Leaders that are moved to even the load out would look like leaders that are lost.
+        // Leader balancing would look like lost leadership.
         let setup = patient(setup).set("CLUSTER__BALANCE_INTERVAL_MS", 0);
         match node {
             JUMPS => clock.given_to(setup),
@@ -66,9 +66,9 @@ struct Witness {
     account: String,
     /// Key, amount and reply.
     used: Vec<(String, i64, Response)>,
-    /// The time of its first deposit, with another one after it.
+    /// The time of the first deposit, for `as_of` reads.
     early: String,
-    /// Accounts without a past before a jump, whose keys are as old as the clock said.
+    /// Accounts opened just after a jump, so that no earlier event affects their timestamps.
     opened: Vec<String>,
 }
 
@@ -99,14 +99,14 @@ impl Witness {
         self.used.push((key, amount, reply));
     }
 
-    /// Every key that was used is known, and what was said of the past still holds.
+    /// Every used idempotency key must still replay, and an `as_of` read must be unchanged.
     fn assert_remembered(&self, testbed: &Testbed, when: &str) {
         let past = format!(
             "{}?as_of={}",
             client::account_target(&self.account),
             self.early
         );
-        // Through each node in turns: whoever is asked, the leader knows or nobody does.
+        // One node per request is enough, because they all forward to the leader.
         let mut nodes = NODES.into_iter().cycle();
         let mut ask = |request: &Request| {
             let node = nodes.next().expect("they go round");
@@ -129,14 +129,14 @@ impl Witness {
     }
 }
 
-/// A time in which the clock had jumped, for what clients saw then.
+/// The observation period after a clock jump.
 struct Watched {
     when: &'static str,
     from: Instant,
     to: Instant,
     /// By how much an event's time was off.
     offset: SignedDuration,
-    /// Whether the machine kept going.
+    /// Whether the machine ran without stalls.
     calm: bool,
 }
 
@@ -169,8 +169,8 @@ fn time_of(event: &Value) -> Timestamp {
     text.parse().expect("a time is RFC 3339")
 }
 
-/// By how much the clock of a shard's leader is ahead of the test's: an aggregate without a past has
-/// the leader's time as it is. Gives that aggregate as well.
+/// Opens an account, whose first event carries the leader's time. Returns its id, and how far that time
+/// is ahead of the test's clock.
 fn offset_seen(testbed: &Testbed, shard: usize, name: &str) -> (String, SignedDuration) {
     let id = open_in(testbed, shard, name);
     let first = time_of(&events(testbed, &id)[0]);
@@ -189,7 +189,7 @@ fn terms(testbed: &Testbed) -> Vec<(u64, u64, u64)> {
     NODES.into_iter().flat_map(of_node).collect()
 }
 
-/// Hands every shard to whom it is to be led by.
+/// Moves each shard to its node in `LEADERS`.
 fn place(testbed: &Testbed) {
     for (shard, leader) in LEADERS.into_iter().enumerate() {
         wait::until("a shard is led by whom it shall", SOON, || {
@@ -202,8 +202,8 @@ fn place(testbed: &Testbed) {
     }
 }
 
-/// Lets the clock jump, proves that it did, and holds leaders and keys against it; `None` when a leader
-/// was lost and the machine stood still meanwhile, which says nothing about clocks.
+/// Steps the clock, confirms the step, and checks that leaders and idempotency keys survive. Returns
+/// `None` if a leader changed while the machine stalled, which is inconclusive.
 fn jump(
     testbed: &Testbed,
     clock: &FakeClock,
@@ -244,7 +244,7 @@ fn jump(
     })
 }
 
-/// All jumps and a move of a shard to a node whose clock is right; those after which leaders stayed.
+/// Runs all jumps, and moves a shard to a node with a correct clock. Returns the conclusive periods.
 fn jumps(testbed: &Testbed, clock: &FakeClock, witness: &mut Witness) -> Vec<Watched> {
     let mut watched = Vec::new();
     for (offset, when) in [(AHEAD, "a day ahead"), (BEHIND, "two days back")] {
@@ -278,12 +278,11 @@ fn assert_times(testbed: &Testbed, accounts: &[String]) {
     }
 }
 
-/// After each jump, clients that never retry were refused nothing, and all clients together did enough
-/// for that to mean something.
+/// After each jump, clients without retries must see no refusal, and throughput must reach `LEAST_RATE`.
 fn assert_unnoticed(report: &Report, deposits: &[Deposit], watched: &[Watched]) {
     for period in watched {
-        // What ends later may meet the move of its shard. One that hangs because of the jump ends sooner:
-        // sentries wait no longer than that.
+        // Requests that end later may be hit by the shard's move. A request that the jump blocks times
+        // out within the period.
         let within = |at: Instant| (period.from..period.to).contains(&at);
         let all = report.seen.iter();
         let seen: Vec<&Seen> = all.filter(|s| within(s.began) && within(s.ended)).collect();
@@ -296,7 +295,7 @@ fn assert_unnoticed(report: &Report, deposits: &[Deposit], watched: &[Watched]) 
         let (writes, reads) = (per_second(done(true) + retrying), per_second(done(false)));
         let mut harmed: BTreeMap<String, usize> = BTreeMap::new();
         for seen in seen.iter().filter(|seen| !seen.is_done()) {
-            // Declared reads have a limit.
+            // Fresh reads with a justification are rate limited.
             if !matches!(&seen.said, Said::Refused { status: 429, .. }) {
                 let which = format!("node {}, shard {}: {:?}", seen.node, seen.shard, seen.said);
                 *harmed.entry(which).or_default() += 1;
@@ -380,9 +379,9 @@ fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
         testbed.transfer(SHARD, first);
         let witness = Witness::create(&testbed);
         if first == JUMPS {
-            // Nobody has looked at a key while it was behind.
+            // No idempotency key was retried while the clock was behind.
             clock.set(0);
-            // For a few pings to tell the others, of which nothing shows outside.
+            // Wait for pings to spread the new time; there is nothing to poll.
             wait::let_pass(Duration::from_secs(1));
         }
         testbed.transfer(SHARD, second);
@@ -410,7 +409,7 @@ fn a_key_from_a_dead_leader_whose_clock_was_behind_outlives_a_restart_of_the_oth
         testbed.cluster.start(node);
     }
     testbed.cluster.wait_ready(HEIR);
-    // For a few pings between the two, of which nothing shows outside.
+    // Wait for the two nodes to exchange pings; there is nothing to poll.
     wait::let_pass(Duration::from_secs(1));
     for (key, amount, reply) in &witness.used {
         let retry = client::deposit(&witness.account, *amount).key(key);

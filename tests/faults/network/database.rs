@@ -1,8 +1,8 @@
-//! The database of read models stands still, cannot be reached or is full, while commands go on.
+//! The views' database is frozen, unreachable or full while commands continue.
 //!
-//! A *reader* stands at each node: it pays into an account of its own and reads the row, with the
-//! position of that deposit and without. What it is shown must have the deposit, or say that it lacks
-//! it, or be an honest refusal; and it must come in time.
+//! A *reader* at each node deposits into its own account and reads the row, with and without the
+//! deposit's position. The answer must come in time, and must include the deposit, report a lag, or be
+//! a valid refusal.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -29,22 +29,23 @@ mod changes;
 
 /// The database that a server makes first.
 const DATABASE: &str = "test_0";
-/// The nodes that fill a scoped view take another advisory lock, so this names the key.
+/// Filters by lock key, because nodes that fill a scoped view hold other advisory locks.
 const WRITER_LOCKS: &str = "pg_locks WHERE locktype = 'advisory' AND granted \
                             AND ((classid::bigint << 32) | objid::bigint) = x'7068616c616e7801'::bigint";
 const DISK_BYTES: u64 = 256 * 1024 * 1024;
-/// Past every time limit of a session but the one on a process that stands still for a minute.
+/// Longer than every session timeout except the one-minute limit for a frozen process.
 const LASTS: Duration = Duration::from_secs(16);
 const CALM: Duration = Duration::from_secs(4);
 const BACK_WITHIN: Duration = Duration::from_secs(60);
 /// `http.request_timeout_ms` and room for a busy machine.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(18);
-/// Commands are not to notice. The machine does, and may begin other work at any time; commands that
-/// the database holds up would come to next to nothing.
+/// The minimum command rate during a fault, relative to the rate before. It is low to allow for a busy
+/// machine; commands blocked by the database would be near zero.
 const LEAST_RATE: f64 = 0.3;
-/// Sentries do not retry, and a busy machine may elect a leader in between.
+/// The share of deposits that must succeed. They are not retried, and a busy machine may cause an
+/// election.
 const LEAST_SHARE: f64 = 0.9;
-/// The same of a machine that stood still for a while, and lost leaders by that.
+/// Replaces `LEAST_RATE` and `LEAST_SHARE` if the machine stalled, which can cause elections.
 const LEAST_OF_A_BUSY_MACHINE: (f64, f64) = (0.1, 0.5);
 
 /// What a reader was told.
@@ -55,7 +56,6 @@ struct Read {
     status: u16,
 }
 
-/// See the file's description.
 struct Readers {
     log: Arc<Mutex<Vec<Read>>>,
     stop: Arc<AtomicBool>,
@@ -124,14 +124,15 @@ fn read(node: u64, address: SocketAddr, log: &Mutex<Vec<Read>>, stop: &AtomicBoo
                 200 => {
                     let row = answer.json();
                     let shown = row["balance_cents"].as_i64().expect("a balance");
-                    // Nobody else pays in, so it has all of it or says that it lacks some.
+                    // This is the only depositor, so the row must show the full balance or report a
+                    // lag.
                     let behind = row["lag"]["events"].as_u64().expect("a lag");
                     let honest = shown == balance || (fresh.is_empty() && behind > 0);
                     assert!(honest, "node {node}, {target}, {balance}: {row}");
                 }
                 503 => assert!(answer.header("Retry-After").is_some(), "{}", answer.text()),
                 504 => assert_eq!(answer.code(), "view-behind", "{}", answer.text()),
-                // The row is not there before its first event is taken in.
+                // The row is missing until its first event is projected.
                 404 if fresh.is_empty() && answer.code() == "row-not-found" => {}
                 status => panic!("{target}: {status} {}", answer.text()),
             }
@@ -147,7 +148,7 @@ fn read(node: u64, address: SocketAddr, log: &Mutex<Vec<Read>>, stop: &AtomicBoo
     }
 }
 
-/// A cluster whose read models are in a database of its own, with the port of that.
+/// Starts a cluster with its own PostgreSQL server. Also returns the server's port.
 fn started(name: &str, data: Option<&Path>) -> Option<(Testbed, Postgres, u16)> {
     let port = ports::free_address().port();
     let testbed = Testbed::start_with(name, |_, setup| {
@@ -166,7 +167,7 @@ fn started(name: &str, data: Option<&Path>) -> Option<(Testbed, Postgres, u16)> 
     Some((testbed, server, port))
 }
 
-/// Who writes, as itself says.
+/// The node that reports itself as the store's writer.
 fn writer_of(testbed: &Testbed) -> u64 {
     wait::until("somebody writes", BACK_WITHIN, || {
         NODES.into_iter().find_map(|node| {
@@ -205,12 +206,12 @@ impl Base {
         Some(base)
     }
 
-    /// Who writes, as a node that can look says.
+    /// The store's current writer.
     fn writer(&self) -> u64 {
         writer_of(&self.testbed)
     }
 
-    /// Who writes now, as another node than this one says.
+    /// The store's writer, according to a node other than `node`.
     fn writer_but(&self, node: u64) -> Option<u64> {
         let other = *Testbed::others(node).first()?;
         let mut http = Client::new(self.testbed.cluster.address(other));
@@ -218,7 +219,7 @@ impl Base {
         told["store"]["standing"]["writer"].as_str()?.parse().ok()
     }
 
-    /// How many events the accounts are behind at a node.
+    /// The lag of the view `accounts` at node 1, in events.
     fn lag(&self) -> Option<u64> {
         let mut http = Client::new(self.testbed.cluster.address(1));
         let told = http
@@ -228,8 +229,7 @@ impl Base {
         told["lag"]["events"].as_u64()
     }
 
-    /// Deposits of sentries that were acknowledged in a second, and the share of those that were asked
-    /// for.
+    /// The sentries' acknowledged deposits: per second, and as a share of those sent.
     fn writes(&self, from: Instant, to: Instant) -> (f64, f64) {
         let seen = self.load.sentries.since(from);
         let asked: Vec<&Seen> = seen
@@ -243,8 +243,8 @@ impl Base {
         )
     }
 
-    /// Harms the database for a while, holds what commands and queries did meanwhile against the time
-    /// before, and waits until all is back.
+    /// Injects a database fault, waits for recovery, and compares throughput during the fault with
+    /// that before.
     fn harmed<H>(&mut self, what: &str, harm: impl FnOnce(&mut Self) -> H) {
         let before = Instant::now();
         wait::let_pass(CALM);
@@ -258,7 +258,7 @@ impl Base {
         drop(harm);
         self.testbed.net.mend();
         if !self.server.answers() {
-            // It has ended itself, as one does that has no space for its log; somebody starts it.
+            // PostgreSQL exits when it has no space for its WAL, so restart it.
             self.server.down();
             self.server.up();
         }
@@ -320,7 +320,7 @@ impl Base {
         began.elapsed()
     }
 
-    /// Stops everybody; the views of every node are what the histories give, to the cent.
+    /// Stops the clients, and checks that every node's views match the histories exactly.
     fn finish(self) {
         self.readers.stop();
         let pens = format!("SELECT count(*) FROM {WRITER_LOCKS}");
@@ -353,7 +353,7 @@ fn a_database_that_stands_still_holds_up_no_command_and_is_caught_up_with() {
         return;
     };
     base.harmed("all of it", |base| base.server.freeze());
-    // The session of whoever writes, with its lock: nobody else can write meanwhile.
+    // Freeze the writer's session. It keeps its lock, so no other node can write.
     let session = format!("SELECT pid FROM {WRITER_LOCKS}");
     let session = base.server.sql(DATABASE, &session);
     let session = session.parse().expect("one holds the pen");
@@ -391,7 +391,7 @@ fn a_node_without_a_way_to_the_database_hands_writing_over_and_comes_back() {
 fn a_full_disk_under_the_database_holds_up_no_command_and_is_caught_up_with() {
     let _alone = crate::exclusive();
     let name = "full disk under the database";
-    // Not beside the build, where the server's user may not be let in.
+    // Not in cargo's target directory, which the server's user may be unable to enter.
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let open = std::fs::Permissions::from_mode(0o755);
     std::fs::set_permissions(directory.path(), open).expect("it can be opened");
@@ -409,7 +409,7 @@ fn a_full_disk_under_the_database_holds_up_no_command_and_is_caught_up_with() {
     base.finish();
 }
 
-/// What takes all space of a disk, until it is dropped.
+/// A file that fills a disk until dropped.
 struct Ballast(std::path::PathBuf);
 
 impl Ballast {
@@ -419,7 +419,7 @@ impl Ballast {
         let zeros = vec![0; 64 * 1024];
         let full = (0..DISK_BYTES / 1024).find(|_| file.write_all(&zeros).is_err());
         assert!(full.is_some(), "the disk does not fill up");
-        // What was free within its files is used up by and by.
+        // PostgreSQL first uses up the free space inside its files.
         let lags = wait::poll(BACK_WITHIN, || base.lag().filter(|lag| *lag > 100));
         measured(
             "full disk under the database, events behind",

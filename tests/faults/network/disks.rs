@@ -16,7 +16,7 @@ use super::net::NODES;
 use super::sentries::{Said, Seen};
 use super::testbed::{Load, Moment, SHARDS, Testbed, assert_short, assert_within, spread};
 
-/// The node whose disk it is.
+/// The node with the faulty disk.
 const ILL: u64 = 2;
 const MIB: u64 = 1024 * 1024;
 const LOOP_BYTES: u64 = 1024 * MIB;
@@ -29,10 +29,10 @@ const PROGRESS_WITHIN: Duration = Duration::from_secs(6);
 /// How long a disk is full to the last byte.
 const WITHOUT_SPACE: Duration = Duration::from_secs(10);
 const BACK_WITHIN: Duration = Duration::from_secs(10);
-/// What comes about by itself, as long as a busy machine may take.
+/// The timeout for anything that must happen eventually, even on a busy machine.
 const IN_THE_END: Duration = Duration::from_secs(60);
 
-/// Slows the writes of some processes to one device, by the first version of control groups.
+/// Throttles some processes' writes to one device, using cgroup v1.
 #[derive(Debug)]
 struct Brake {
     group: PathBuf,
@@ -66,7 +66,7 @@ impl Brake {
         fs::write(file, format!("{} {count}", self.device))
     }
 
-    /// What moves a process into the group and becomes it.
+    /// A wrapper that joins the cgroup and execs its arguments.
     fn wrapper(&self) -> [String; 4] {
         let enter = format!(
             "echo $$ > {}/cgroup.procs && exec \"$@\"",
@@ -84,7 +84,7 @@ impl Drop for Brake {
     }
 }
 
-/// Makes the disk slow for a while, and holds what it costs against the time before.
+/// Slows the disk for a while, and compares performance with the time before.
 fn slow_down(what: &str, testbed: &mut Testbed, load: &mut Load, brake: &Brake) {
     let all: Vec<usize> = (0..SHARDS).collect();
     let before = Instant::now();
@@ -137,7 +137,7 @@ fn a_slow_disk_of_one_node_does_not_stop_the_others() {
         Err(why) => return skipped(test, &why),
     };
     let testbed = Testbed::start_with(test, |node, setup| {
-        // Who leads is the test's to say.
+        // Only the test moves leaders.
         let setup = setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0);
         if node != ILL {
             return setup;
@@ -162,7 +162,7 @@ fn a_slow_disk_of_one_node_does_not_stop_the_others() {
     testbed.finish(load);
 }
 
-/// The sync of the ill node's writer that fails: long after the start, soon under load.
+/// Which sync of node `ILL` fails: well after startup, but soon under load.
 const FAILING_SYNC: u32 = 500;
 const FAILS_WITHIN: Duration = Duration::from_secs(180);
 
@@ -193,7 +193,7 @@ fn a_leader_whose_sync_fails_ends_is_replaced_and_rejoins() {
         .collect();
     let healthy = OnceCell::new();
     let testbed = Testbed::start_with(test, |node, setup| {
-        // Who leads is the test's to say.
+        // Only the test moves leaders.
         let setup = setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0);
         if node != ILL {
             return setup;
@@ -243,13 +243,13 @@ fn fill(disk: &MemoryDisk, ballast: &Path, leave: u64) {
     }
 }
 
-/// What the node with the full disk leads, and what the others lead.
+/// The shard led by the node with the full disk. Other nodes lead `REST`.
 const LED: usize = 0;
 const REST: [usize; 3] = [1, 2, 3];
 
 fn testbed_with_small_disk(test: &str, disk: &MemoryDisk) -> Option<Testbed> {
     let testbed = Testbed::start_with(test, |node, setup| {
-        // Who leads is the test's to say.
+        // Only the test moves leaders.
         let setup = setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0);
         if node != ILL {
             return setup;
@@ -281,8 +281,8 @@ fn full_disks(testbed: &Testbed, at: u64) -> Option<Vec<bool>> {
         .collect()
 }
 
-/// The disk is full up to the reserve: what the node led goes to those who have space, and nobody can
-/// give it back until there is space again.
+/// With its disk full up to the reserve, the node hands over its shards, and cannot lead again until it has
+/// space.
 fn hands_over_what_it_leads(testbed: &Testbed, load: &Load, disk: &MemoryDisk, ballast: &Path) {
     let filled = Moment::of(|| fill(disk, ballast, RESERVE_BYTES / 2));
     wait::until("the full node hands over", IN_THE_END, || {
@@ -294,7 +294,7 @@ fn hands_over_what_it_leads(testbed: &Testbed, load: &Load, disk: &MemoryDisk, b
     };
     let elsewhere = testbed.outages(load, &[LED], &NODES, handed);
     assert_within("a shard that left the full disk", &elsewhere, BACK_WITHIN);
-    // The time that the hand-over took is not theirs.
+    // For the other shards, measure from when the disk was full, not from the handover.
     let full = Moment {
         began: filled.done,
         ..filled
@@ -342,7 +342,8 @@ fn wait_lagging(testbed: &Testbed) {
     });
 }
 
-/// Most of the reserve is used up as well: the node keeps the rest, lags, and needs no restart.
+/// With most of the reserve gone too, the node stops replicating to save the rest. It recovers without a
+/// restart.
 fn spares_what_is_left(testbed: &mut Testbed, disk: &MemoryDisk, ballast: &Path) {
     fill(disk, ballast, RESERVE_BYTES / 8);
     let at = usize::try_from(ILL - 1).expect("fits");
@@ -354,8 +355,8 @@ fn spares_what_is_left(testbed: &mut Testbed, disk: &MemoryDisk, ballast: &Path)
     assert!(ended.is_none(), "{ended:?}: {}", ill.log());
 }
 
-/// Not even raft can write, and the others go on. The node needs little: it may live on what was set aside for
-/// its log, wait for space for its tables, or end.
+/// With no space even for Raft, the other nodes continue. The full node may use its log's preallocated space,
+/// wait for space to flush, or exit.
 fn goes_without_any_space(testbed: &mut Testbed, load: &Load, disk: &MemoryDisk, ballast: &Path) {
     let filled = Moment::of(|| fill(disk, ballast, 0));
     let at = usize::try_from(ILL - 1).expect("fits");
@@ -403,7 +404,7 @@ fn what_a_node_with_a_full_disk_leads_goes_to_those_with_space() {
     testbed.finish(load);
 }
 
-/// It has left off following, and then its confirmation is what the next leader needs.
+/// The full node has stopped replicating, but the next leader needs it for a quorum.
 #[test]
 fn a_node_that_spares_its_disk_follows_again_when_a_leader_dies() {
     let _alone = crate::exclusive();
@@ -432,13 +433,13 @@ fn a_node_that_spares_its_disk_follows_again_when_a_leader_dies() {
     testbed.finish(load);
 }
 
-/// Keeps every sync of a process from beginning for a while, until it is dropped.
+/// Delays every `fdatasync` of a process until dropped.
 struct Hang(Child);
 
 impl Hang {
     const TRACE: [&str; 4] = ["-f", "-o/dev/null", "-e", "trace=fdatasync"];
 
-    /// Whether that can be done here; if not, says why the test is skipped.
+    /// Whether `strace` works here. If not, reports the test as skipped.
     fn is_possible(test: &str) -> bool {
         let tried = run("strace", &[&Self::TRACE[..], &["true"]].concat());
         tried.map_err(|why| skipped(test, &why)).is_ok()
@@ -484,7 +485,7 @@ fn a_leader_whose_disk_hangs_hands_over() {
         &format!("{test}, others lead after"),
         format!("{:?}", began.elapsed()),
     );
-    // Each has to be loaded, which that node could not do.
+    // Each new account must be loaded, which the node with the hung disk could not do.
     for (number, node) in (0..24).zip(NODES.into_iter().cycle()) {
         testbed
             .cluster
@@ -539,7 +540,7 @@ fn a_leader_is_elected_by_nodes_whose_disks_are_slow() {
     drop(hangs);
     testbed.cluster.start(dead);
     testbed.wait_whole();
-    // The rate of the whole run is held against the least.
+    // Let the average rate recover, because `finish` requires a minimum.
     wait::let_pass(LASTS);
     testbed.finish(load);
 }
@@ -551,7 +552,7 @@ fn a_disk_that_takes_longer_for_a_vote_than_the_lease_is_named_in_the_log() {
     if !Hang::is_possible(test) {
         return;
     }
-    // Who leads is the test's to say.
+    // Only the test moves leaders.
     let testbed = Testbed::start_with(test, |_, setup| {
         setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });

@@ -26,7 +26,7 @@ fn failovers_are_short() {
             kills.extend(testbed.outages(&load, &led, &others, harmed));
             testbed.cluster.start(victim);
             testbed.wait_whole();
-            // What a node promised before it was killed it keeps for one lease after its start.
+            // A restarted node refuses to vote for one lease duration.
             wait::let_pass(Duration::from_millis(600));
         } else {
             let harmed = Moment::of(|| testbed.net.harm(&Testbed::ways_of(victim), Harm::Cut));

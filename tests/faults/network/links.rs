@@ -15,7 +15,7 @@ const LASTS: Duration = Duration::from_secs(4);
 /// The longest that any shard may be without an acknowledged write while links are bad.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(6);
 
-/// Every way between nodes, both directions.
+/// Every link between nodes, in both directions.
 fn all_ways() -> Vec<(u64, u64)> {
     let pairs = NODES
         .into_iter()
@@ -83,13 +83,13 @@ fn links_that_come_and_go_lose_packets_or_are_reset_stop_nobody() {
     testbed.finish(load);
 }
 
-/// Each of these commands takes longer to reach a follower than a sign of life may take. Lost connections and leaders
-/// are only counted: the link drops what overflows, and now and then TCP stands still for more than a second.
+/// Replicating one of these commands takes longer than the keepalive timeout. Lost connections and leaders are only
+/// counted, because the link drops excess packets and TCP sometimes stalls for over a second.
 #[test]
 fn large_commands_pass_narrow_links() {
     let _alone = crate::exclusive();
     let test = "narrow links";
-    // Who leads is the test's to say.
+    // Only the test moves leaders.
     let testbed = Testbed::start_with(test, |_, setup| {
         setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
     });
@@ -129,7 +129,7 @@ fn large_commands_pass_narrow_links() {
     testbed.finish(load);
 }
 
-/// Lets no large packet get to node 3, and where `is_both_ways`, none get away from it.
+/// Drops large packets to node 3 and, if `is_both_ways`, from it.
 fn drop_large_packets(test: &str, mut testbed: Testbed, is_both_ways: bool) {
     let load = testbed.load();
     let mut ways = Testbed::ways_of(3);
@@ -151,7 +151,7 @@ fn drop_large_packets(test: &str, mut testbed: Testbed, is_both_ways: bool) {
         format!("{:?}", began.elapsed()),
     );
     testbed.cluster.wait_log(3, "look at its MTU");
-    // The link stays as it is, and all copies are the same in the end.
+    // The replicas must converge while the link is still faulty.
     testbed.finish(load);
 }
 

@@ -1,4 +1,4 @@
-//! What planned moves cost clients: times of requests before leaders are moved and meanwhile.
+//! Compares request latency before and during planned leader transfers.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +12,12 @@ const CLIENTS: i64 = 6;
 const BEFORE: Duration = Duration::from_secs(3);
 const BETWEEN: Duration = Duration::from_millis(150);
 const TRANSFERS: u64 = 16;
-/// The promise: 99 of 100 requests take at most so many times as long as before.
+/// The guarantee: p99 latency grows by at most this factor.
 const TIMES: u32 = 3;
-/// Longer than 99 of 100 requests take on a machine that does nothing else: with less than a processor for
-/// each node, times say more about who gets one than about moves.
+/// A higher baseline p99 means that the nodes compete for CPUs, so latency says little about the
+/// transfers.
 const QUIET: Duration = Duration::from_millis(100);
-/// What a machine may need beyond that for its own affairs.
+/// Extra latency allowed for machine noise.
 const GRACE: Duration = Duration::from_millis(150);
 
 /// The sorted times of the deposits that began in this period.
@@ -28,7 +28,7 @@ fn times(deposits: &[Deposit], from: Instant, to: Instant) -> Vec<Duration> {
     times
 }
 
-/// Prints both, and holds the time of 99 of 100 against the promise if the machine kept going.
+/// Prints both distributions, and checks the p99 limit unless the machine stalled.
 fn compare(what: &str, before: &[Duration], during: &[Duration], calm: bool) {
     let (was, is) = (percentile(before, 99), percentile(during, 99));
     measured(

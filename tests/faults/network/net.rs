@@ -7,11 +7,10 @@
 //!                                                             --- phxK-3 (198.18.k.13)
 //! ```
 //!
-//! Owns namespaces, links and the rules that harm them. Between nodes packets are dropped on the
-//! bridge, all by one replacement of its rules, so a cut has one moment; the way between clients and
-//! nodes stays whole. Refuses to touch any namespace, link or rule that it did not make, the rules of
-//! the machine included. Invariant: no two networks have the same number, and the next owner of a
-//! number removes what a killed owner left behind.
+//! Packets between nodes are dropped on the bridge. Its rules are replaced atomically, so a partition
+//! starts at one instant. Clients always reach the nodes. Only namespaces, links and rules created here are
+//! touched. Invariant: each network has a unique number, whose next owner removes what a killed owner left
+//! behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -29,7 +28,7 @@ const HTTP_PORT: u16 = 8080;
 const MEMBER_PORT: u16 = 7080;
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
 
-/// What is needed beside root, and where Debian has it.
+/// The required tools and their Debian packages.
 const TOOLS: [(&str, &str); 4] = [
     ("ip", "iproute2"),
     ("nft", "nftables"),
@@ -40,24 +39,23 @@ const TOOLS: [(&str, &str); 4] = [
 /// What happens to packets on their way from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Harm {
-    /// None arrives.
+    /// Drops all packets.
     Cut,
-    /// Those of the sender's own connections do not arrive; its answers on those of the receiver do.
+    /// Drops packets on connections that the sender opened, but not on those that the receiver opened.
     Firewall,
-    /// So many of a thousand do not arrive, picked at random.
+    /// Drops this many packets per thousand, at random.
     Loss(u16),
-    /// Those of more than 1,300 bytes do not arrive, and nobody is told.
+    /// Silently drops packets over 1,300 bytes.
     Mtu,
-    /// Each is answered with a TCP reset and does not arrive.
+    /// Rejects each packet with a TCP reset.
     Reset,
 }
 
-/// See the file's description.
 #[derive(Debug)]
 pub(crate) struct Net {
     number: u8,
     harms: BTreeMap<(u64, u64), Harm>,
-    /// Nodes that do not reach a port beside the bridge, where the test's clients are.
+    /// Nodes that are cut off from a port on the test's host.
     parted: BTreeSet<(u64, u16)>,
     /// The rules that each namespace has now.
     applied: BTreeMap<String, String>,
@@ -82,7 +80,7 @@ impl Net {
             rules_file: directory.join("rules.nft"),
             claim,
         };
-        // A container may have the tools and root but not the right, a kernel no bridge rules.
+        // Even root may lack the capability in a container, or the kernel may lack bridge filtering.
         match net.build().and_then(|()| net.apply()) {
             Ok(()) => Some(net),
             Err(why) => {
@@ -122,9 +120,9 @@ impl Net {
         (self.host_of(node), MEMBER_PORT).into()
     }
 
-    /// What starts a process in a node's namespace and becomes it. The process dies with the thread
-    /// that starts it, so nothing runs on when a test is killed. (`ip netns exec` would give it mounts
-    /// of its own, which keep the file systems of other tests busy.)
+    /// A wrapper that execs its arguments in a node's namespace. The process dies with the thread that
+    /// starts it, so it cannot outlive a killed test. (`ip netns exec` would copy the mounts, and keep
+    /// other tests' file systems busy.)
     pub(crate) fn wrapper(&self, node: u64) -> Vec<String> {
         let namespace = format!("--net=/run/netns/{}", self.namespace(node));
         ["setpriv", "--pdeathsig", "KILL", "nsenter", &namespace]
@@ -159,7 +157,7 @@ impl Net {
         Ok(())
     }
 
-    /// Harms several ways at the same moment.
+    /// Applies a fault to several (from, to) links at once.
     pub(crate) fn harm(&mut self, ways: &[(u64, u64)], harm: Harm) {
         for (from, to) in ways {
             assert_ne!(from, to);
@@ -174,7 +172,7 @@ impl Net {
         self.apply().expect("rules can be set");
     }
 
-    /// Lets a node send at this rate and no faster, as `tc` writes rates, for as long as the network lasts.
+    /// Permanently limits a node's outgoing bandwidth. `rate` uses the syntax of `tc`.
     pub(crate) fn narrow(&self, node: u64, rate: &str) -> Result<(), String> {
         let inside = self.namespace(node);
         let words =
@@ -296,7 +294,7 @@ fn missing() -> Option<String> {
     ))
 }
 
-/// Takes the lowest number that nobody has, and removes what its owner before left behind.
+/// Locks the lowest free network number, and removes its previous owner's leftovers.
 fn claim() -> (u8, File) {
     for number in 0..NUMBERS {
         let file = File::create(format!("/run/phalanx-test-net-{number}"))
@@ -316,7 +314,7 @@ fn claim() -> (u8, File) {
 
 /// Removes a network with whatever still runs in it.
 fn remove(name: &str) {
-    // The link goes first: namespaces take a moment to be gone with theirs.
+    // Delete the link first, because a deleted namespace removes its links only later.
     if Path::new("/sys/class/net").join(name).exists() {
         drop(ip(&format!("link del dev {name}")));
     }

@@ -11,9 +11,9 @@ use super::net::{Harm, NODES};
 use super::sentries::{Said, Seen};
 use super::testbed::{Load, Moment, SHARDS, Testbed, assert_short, percentile, shard_of, spread};
 
-/// Until a node that is cut off knows it and says so to everybody.
+/// How soon an isolated node must start refusing all requests.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
-/// From then on it refuses each request this soon, as a rule and at most.
+/// The p90 latency limit for an isolated node's refusals.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 const REFUSED_AT_MOST: Duration = Duration::from_secs(3);
 const LASTS: Duration = Duration::from_secs(4);
@@ -62,7 +62,7 @@ fn a_leader_that_reaches_the_others_and_is_not_reached_hands_over() {
     testbed.finish(load);
 }
 
-/// Holds what a node that was cut off answered against what it may say.
+/// Checks the answers of an isolated node.
 fn assert_refused(testbed: &Testbed, asked: &[Seen], cut: Instant) {
     let stored = asked.iter().find(|seen| seen.is_write() && seen.is_done());
     assert!(stored.is_none(), "stored without a majority: {stored:?}");
@@ -90,7 +90,7 @@ fn assert_refused(testbed: &Testbed, asked: &[Seen], cut: Instant) {
     }
 }
 
-/// Cuts these ways of the busiest leader for a while.
+/// Temporarily cuts the links that `ways` selects for the busiest leader.
 fn cut_some(
     what: &str,
     testbed: &mut Testbed,
@@ -159,7 +159,7 @@ fn two_nodes_that_cannot_talk_use_the_third_as_a_bridge() {
         } else {
             "bridge"
         };
-        // Somebody can always be asked, and in the end anybody.
+        // Each shard must soon be writable through some node, and then through every node.
         let outages = testbed.outages(&load, &all, &NODES, cut);
         assert_short(&format!("{what}, through any node"), &outages);
         for node in NODES {

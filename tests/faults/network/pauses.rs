@@ -1,5 +1,5 @@
-//! A leader that stands still past its lease, under load. (What it answers the moment it goes on is
-//! tried more closely in `tests/cluster`.)
+//! Freezes a leader past its lease, under load. `tests/cluster` checks its first answers after
+//! resuming more closely.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use rustix::process::Signal;
 
 use super::testbed::{Moment, Testbed, assert_short};
 
-/// Long after every lease has run out, and shorter than a sentry waits, so that what they asked is
-/// answered by the process that wakes up.
+/// Well past any lease but within the sentries' timeout, so that the resumed process answers their
+/// pending requests.
 const STANDS_STILL: Duration = Duration::from_millis(2_200);
 const ROUNDS: usize = 2;
 

@@ -1,5 +1,5 @@
-//! What `/readyz` says while nodes are cut off, die and are restarted: a node that can do nothing says
-//! so, and nobody else does, for whoever sends traffic by it would have nowhere to send it.
+//! `/readyz` under partitions, kills and restarts. Only a node that cannot serve may be unready, or a
+//! load balancer would have no node left.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +61,7 @@ fn readiness(testbed: &Testbed, node: u64) -> Option<u16> {
     Some(http.try_send(&Request::get("/readyz")).ok()?.status)
 }
 
-/// Waits for a status and gives the time that it took.
+/// Waits for a status and returns the time that it took.
 fn wait_says(testbed: &Testbed, node: u64, status: u16, within: Duration) -> Duration {
     let began = Instant::now();
     let said = wait::poll(within, || {
@@ -81,7 +81,7 @@ fn a_node_that_is_cut_off_is_not_ready_and_the_others_are_all_the_while() {
     let Some(mut testbed) = Testbed::start("readiness of a node that is cut off") else {
         return;
     };
-    // One that leads finds out by its followers, one that leads nothing by its connections.
+    // A leader notices the partition through its followers; other nodes, through their connections.
     for leads in [true, false] {
         let (busiest, _) = testbed.busiest();
         let victim = if leads {
@@ -115,7 +115,7 @@ fn a_node_that_is_cut_off_is_not_ready_and_the_others_are_all_the_while() {
         let others = probes.into_iter().map(|(_, probe)| probe.stop(began));
         let others: Vec<Vec<u16>> = others.collect();
         if !testbed.calm.held(began, Instant::now()) {
-            // Leases run out meanwhile and connections are given up, by all of them.
+            // A stall expires leases and connections on all nodes.
             skipped("readiness, all the while", "the machine stood still");
             continue;
         }

@@ -1,9 +1,8 @@
-//! Sentries: clients that each stand at one node and ask for one shard, in turns a deposit and a
-//! fresh read, and note what they were told and when.
+//! Sentries: clients that each use one node and one shard, alternate deposits with fresh reads, and
+//! record each answer and its time.
 //!
-//! They refuse to retry, so that each answer speaks for itself: what a node calls "not applied" must
-//! never appear. Three of them share an account, one at each node, and each read is held against all
-//! that any of them had been told before it began.
+//! They never retry, so a deposit refused as "not applied" must never appear. Three sentries, one per
+//! node, share an account. Each read must reflect all answers that any of them got before it began.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -17,9 +16,9 @@ use harness::http::{Client, Request, Response};
 use harness::wait;
 use harness::workload::Known;
 
-/// Between two requests of one sentry.
+/// The pause between requests of one sentry.
 const PACE: Duration = Duration::from_millis(25);
-/// How long a sentry waits for an answer; a shard without a leader has one again sooner.
+/// The request timeout. An election takes less.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(2_500);
 const AMOUNTS_PER_NODE: i64 = 10_000_000;
 
@@ -28,7 +27,6 @@ const AMOUNTS_PER_NODE: i64 = 10_000_000;
 pub(crate) enum Said {
     /// Stored, or read, at this sequence number and with this balance (reads only).
     Done { sequence: u64, balance: i64 },
-    /// A refusal.
     Refused {
         status: u16,
         code: String,
@@ -36,7 +34,7 @@ pub(crate) enum Said {
     },
     /// No answer in time, or none at all.
     Silent,
-    /// Something that the contract does not know.
+    /// An answer that violates the API contract.
     Wrong(String),
 }
 
@@ -69,7 +67,7 @@ impl Seen {
         self.amount.is_some()
     }
 
-    /// Whether it showed less than somebody had been told before it was asked.
+    /// Whether this read returned an older state than a client had seen before it began.
     fn is_stale(&self) -> bool {
         let shown = match self.said {
             Said::Done { sequence, .. } if !self.is_write() => Some(sequence),
@@ -91,7 +89,7 @@ pub(crate) struct Sentries {
 }
 
 impl Sentries {
-    /// Posts them; `accounts` has an account of each shard that nobody else uses.
+    /// `accounts` has one otherwise unused account per shard.
     pub(crate) fn start(nodes: &[(u64, SocketAddr)], accounts: &[String]) -> Self {
         let (log, stop) = (Log::default(), Arc::<AtomicBool>::default());
         let known = Known::new(accounts.len());
@@ -140,7 +138,7 @@ impl Sentries {
             .min()
     }
 
-    /// Calls them in.
+    /// Stops the sentries and returns their records.
     pub(crate) fn stop(mut self) -> Report {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
@@ -160,9 +158,9 @@ impl Drop for Sentries {
     }
 }
 
-/// What began at this moment or later; looks no further back than it must, for runs may be long.
+/// The requests that began at or after `from`. Scans only the log's tail, because runs may be long.
 fn newest(log: &[Seen], from: Instant) -> impl Iterator<Item = &Seen> {
-    // Notes are made in the order of answers, but for threads that overtake each other.
+    // The log is only roughly ordered by end time, because threads race to append.
     let near = move |seen: &&Seen| seen.ended + PATIENCE >= from;
     let latest_first = log.iter().rev().take_while(near);
     latest_first.filter(move |seen| seen.began >= from)
@@ -247,7 +245,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Holds every answer against the histories.
+    /// Checks every answer against the histories.
     ///
     /// # Panics
     /// At the first answer that is not true, or not in the contract.
@@ -269,8 +267,7 @@ impl Report {
         }
     }
 
-    /// What was asked of the same shard in the second and a half before this ended, for the person who
-    /// reads a failure: how long before, at which node, what, and what came back.
+    /// For a failure message: the shard's requests from 1.5 s before `seen` began until it ended.
     fn before(&self, seen: &Seen) -> String {
         let near = Duration::from_millis(1_500);
         let of_shard = self.seen.iter().filter(|other| other.shard == seen.shard);

@@ -1,7 +1,6 @@
-//! A cluster on a network of the test's own, under load, and what must hold of it in the end.
+//! A cluster under load on a private network, and its final checks.
 //!
-//! Owns the order of a run: start, load, harm (which the tests do), mended, stop, audit.
-//! Refuses a run in which too little happened.
+//! A test starts it, adds load, injects and ends faults, and audits. A run with too little traffic fails.
 //! Invariant: dropping a testbed kills its nodes before it removes their network.
 
 use std::net::SocketAddr;
@@ -27,15 +26,13 @@ pub(crate) const SHARDS: usize = 4;
 const TELLERS: i64 = 4;
 const ACCOUNTS: usize = 12;
 const PACE: Duration = Duration::from_millis(8);
-/// Acknowledged commands in a second, of all clients together, below which a run says nothing; far below
-/// what a busy machine does.
+/// The minimum of acknowledged commands per second for a valid run. Even a busy machine does far more.
 const LEAST_RATE: f64 = 5.0;
-/// The promise about a shard whose leader is gone, for 99 of 100.
+/// The guaranteed p99 failover time.
 const WRITABLE_WITHIN: Duration = Duration::from_secs(2);
-/// A copy that lacks no more than this follows.
+/// A replica that lags by at most this many entries counts as caught up.
 const FOLLOWS: u64 = 64;
 
-/// See the file's description.
 #[derive(Debug)]
 pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
@@ -54,7 +51,7 @@ pub(crate) struct Testbed {
 #[derive(Debug)]
 pub(crate) struct Load {
     tellers: Workload,
-    /// What the tellers use.
+    /// The tellers' accounts.
     accounts: Arc<[String]>,
     pub(crate) sentries: Sentries,
     began: Instant,
@@ -66,7 +63,7 @@ impl Testbed {
         Self::start_with(test, |_, setup| setup)
     }
 
-    /// The same, with nodes that are set up differently.
+    /// Like `start`, with a changed setup for each node.
     pub(crate) fn start_with(
         test: &str,
         change: impl Fn(u64, NodeSetup) -> NodeSetup,
@@ -115,7 +112,7 @@ impl Testbed {
         self.load_on(&(0..SHARDS).collect::<Vec<_>>())
     }
 
-    /// The same, with tellers that use these shards only.
+    /// Like `load`, but the tellers use only these shards.
     pub(crate) fn load_on(&mut self, shards: &[usize]) -> Load {
         let used = self
             .accounts
@@ -133,12 +130,11 @@ impl Testbed {
         }
     }
 
-    /// The accounts of the tellers.
     pub(crate) fn tellers_accounts(&self) -> Vec<String> {
         self.accounts.iter().map(|(id, _)| id.clone()).collect()
     }
 
-    /// A random time in milliseconds, so that harm does not always come at the same moment.
+    /// A random duration, to vary the timing of faults.
     pub(crate) fn random_ms(&mut self, range: std::ops::Range<u64>) -> Duration {
         Duration::from_millis(rand::Rng::random_range(&mut self.rng, range))
     }
@@ -181,7 +177,7 @@ impl Testbed {
         NODES.into_iter().filter(|other| *other != node).collect()
     }
 
-    /// All ways between a node and the others.
+    /// All links to and from a node.
     pub(crate) fn ways_of(node: u64) -> Vec<(u64, u64)> {
         let others = Self::others(node).into_iter();
         others
@@ -189,12 +185,12 @@ impl Testbed {
             .collect()
     }
 
-    /// Hands a shard to a node, waiting until that one may have it.
+    /// Transfers a shard's leadership, retrying until it succeeds.
     pub(crate) fn transfer(&self, shard: usize, to: u64) {
         self.cluster.transfer(shard, to);
     }
 
-    /// Heals the network and waits until every node is connected and follows.
+    /// Heals the network and waits until every node is connected and caught up.
     pub(crate) fn mend(&mut self) {
         let began = Instant::now();
         self.net.mend();
@@ -205,7 +201,7 @@ impl Testbed {
         );
     }
 
-    /// Waits until every node is ready, connected to the others and behind in nothing.
+    /// Waits until every node is ready, connected and caught up.
     pub(crate) fn wait_whole(&self) {
         let mut last = None;
         let whole = wait::poll(SOON * 2, || {
@@ -219,7 +215,7 @@ impl Testbed {
         );
     }
 
-    /// The first thing that keeps the cluster from being whole.
+    /// The first reason why the cluster is not healthy, if any.
     fn lacks(&self) -> Option<String> {
         for node in NODES {
             let mut http =
@@ -253,8 +249,7 @@ impl Testbed {
         None
     }
 
-    /// How long shards could not be written to through these nodes, from some harm on. Waits for each
-    /// to be writable again.
+    /// Waits until each shard accepts a write through these nodes, and returns each outage since `harm`.
     pub(crate) fn outages(
         &self,
         load: &Load,
@@ -286,12 +281,12 @@ impl Testbed {
         }
     }
 
-    /// Stops the load, waits until all copies are the same, and holds everything against them.
+    /// Stops the load, waits for the replicas to converge, and audits all replies.
     pub(crate) fn finish(self, load: Load) -> Report {
         self.finish_and(load, |_| ())
     }
 
-    /// The same; `look` looks at the cluster when nobody writes any more.
+    /// Like `finish`, and calls `look` once the writes have stopped.
     pub(crate) fn finish_and(self, load: Load, look: impl FnOnce(&Self)) -> Report {
         let lasted = load.began.elapsed();
         let books = load.tellers.stop();
@@ -330,17 +325,17 @@ impl Load {
     }
 }
 
-/// When something was done to the cluster. Doing it takes a moment itself.
+/// The interval in which a fault was injected.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moment {
-    /// Not yet done then: times are measured from here.
+    /// Just before the injection. Outages are measured from here.
     pub(crate) began: Instant,
-    /// Done by then: only what was asked later shows its effect.
+    /// Just after the injection. Only later requests are sure to meet the fault.
     pub(crate) done: Instant,
 }
 
 impl Moment {
-    /// Does it.
+    /// Runs and times `deed`.
     pub(crate) fn of(deed: impl FnOnce()) -> Self {
         let began = Instant::now();
         deed();
@@ -348,7 +343,7 @@ impl Moment {
         Self { began, done }
     }
 
-    /// This one, at which nothing is done.
+    /// The current instant, without a fault.
     pub(crate) fn now() -> Self {
         Self::of(|| ())
     }
@@ -358,18 +353,17 @@ impl Moment {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outage {
     pub(crate) lasted: Duration,
-    /// Whether the machine kept going meanwhile.
+    /// Whether the machine ran without stalls meanwhile.
     pub(crate) counts: bool,
 }
 
-/// Prints how long shards were not writable, and asserts the promise about it.
+/// `assert_within` with the guaranteed failover time.
 pub(crate) fn assert_short(what: &str, outages: &[Outage]) {
     assert_within(what, outages, WRITABLE_WITHIN);
 }
 
-/// Prints how long shards were not writable, and asserts that 99 of 100 times it was no longer than
-/// this. A few times say nothing about 99 of 100: of those, most must be shorter, and none may take twice
-/// as long, which a busy machine is allowed.
+/// Prints the outages and asserts that their p99 is within `limit`. With fewer than 100 samples, the
+/// median must be within `limit`, and the maximum within twice that.
 pub(crate) fn assert_within(what: &str, outages: &[Outage], limit: Duration) {
     let counted = outages.iter().filter(|outage| outage.counts);
     let mut times: Vec<Duration> = counted.map(|outage| outage.lasted).collect();
@@ -383,7 +377,7 @@ pub(crate) fn assert_within(what: &str, outages: &[Outage], limit: Duration) {
         ),
     );
     if times.is_empty() {
-        // A limit that nothing is held against has not been kept.
+        // Without a valid measurement, the test must not count as passed.
         return skipped(what, "the machine stood still during each measurement");
     }
     if times.len() < 100 {
@@ -407,7 +401,7 @@ pub(crate) fn spread(times: &[Duration]) -> String {
     )
 }
 
-/// The smallest of these sorted times that this share of them does not exceed.
+/// The nearest-rank percentile of sorted times.
 pub(crate) fn percentile(times: &[Duration], percent: usize) -> Duration {
     let rank = (times.len() * percent).div_ceil(100).max(1);
     times.get(rank - 1).copied().unwrap_or_default()

@@ -1,9 +1,8 @@
-//! The power of three nodes fails at the same moment, so that no copy anywhere keeps what was not
-//! synced, while tellers write through all of them and retry with the same keys.
+//! Cuts the power of all three nodes at once, so that no replica keeps unsynced data, while clients
+//! write and retry through all of them.
 //!
-//! Owns the cluster, its disks and the cuts. Refuses a run in which too little was acknowledged
-//! between two cuts, or in which the disks kept what nobody had synced. Invariant: the nodes are gone
-//! before their disks are.
+//! A run fails if too little was acknowledged between cuts, or if the disks kept unsynced data.
+//! Invariant: the nodes are dropped before their disks.
 
 use std::fs;
 use std::sync::Arc;
@@ -22,11 +21,11 @@ const TEST: &str = "power cuts of a whole cluster";
 const SHARDS: usize = harness::node::SHARDS as usize;
 const TELLERS: i64 = 8;
 const ACCOUNTS: usize = 16;
-/// Between two requests of a teller.
+/// The pause between requests of a teller.
 const PACE: Duration = Duration::from_millis(2);
-/// With fewer answers to tellers since the start before it, a cut meets a cluster that does nothing.
+/// Answers to wait for before each power cut, so that it hits a busy cluster.
 const LEAST_COMMANDS_PER_CUT: u64 = 100;
-/// After each cut of this number the power fails once more while the nodes start.
+/// Every this many cuts, the power fails again during startup.
 const TWICE_EVERY: u64 = 3;
 /// For an election and what is left of the leases before, with room for a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -65,7 +64,6 @@ impl PoweredCluster {
         (1..=3).for_each(|node| self.cluster.start(node));
     }
 
-    /// Waits until every node is ready.
     fn wait_ready(&mut self) {
         for at in 0..self.cluster.nodes.len() {
             let node = self.cluster.nodes[at].as_mut().expect("it was started");
@@ -79,7 +77,7 @@ impl PoweredCluster {
     /// Cuts the power of all, and gives it back when no process is left.
     fn cut(&mut self, tellers: &Workload) {
         self.cuts += 1;
-        // Written just before: a disk on which this is found afterwards lost nothing.
+        // If this unsynced file survives, the cut lost nothing on that disk.
         let unsynced = format!("unsynced-{}", self.cuts);
         let paths: Vec<_> = self.disks.iter().map(LoopDisk::path).collect();
         for path in &paths {
@@ -93,7 +91,7 @@ impl PoweredCluster {
         for disk in &mut self.disks {
             disk.unmount().expect("nobody uses the disk any more");
             disk.mount().expect("the disk comes back");
-            // What the name points to is lost even if the name itself was synced with something else.
+            // Check the content, because another sync may have persisted the directory entry.
             let kept = fs::read(disk.path().join(&unsynced)).unwrap_or_default();
             self.forgot += usize::from(kept.is_empty());
         }
@@ -143,7 +141,6 @@ fn after_a_power_cut_of_all_nodes_everything_acknowledged_is_there_once() {
         forgot * 2 > disks,
         "the power was not really cut: {forgot} of {disks} disks lost something"
     );
-    // What was answered to a teller may have been a rejection as well.
     let least = usize::try_from(cuts * LEAST_COMMANDS_PER_CUT / 2).expect("fits");
     assert!(
         checked.promises >= least && checked.replays > 0,

@@ -1,11 +1,8 @@
-//! Changes of a view are followed at each node while the node that fills the views and those that lead
-//! are killed.
+//! Clients follow a view's changes at each node while the view's writer and the leaders are killed.
 //!
-//! A *follower* reads the stream of changes of one node, or of one node after the other, always from the
-//! place where it was cut; one goes away by itself for some seconds again and again. It may be told to read
-//! all rows again, as often as that is true. What must not be is that it hears nothing of a row. So rows
-//! are made that change once: each is told of at its position or behind it, or is in what a later reset has
-//! read.
+//! A `Follower` reads the change stream of one node, or of each in turn, and resumes where it was cut off.
+//! One also disconnects regularly. Resets are allowed, but no row may be missed. So each row changes once,
+//! and must be reported at or after its position, or be covered by a later reset.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,7 +24,7 @@ const TARGET: &str = "/v1/views/accounts/changes";
 const KILLS: usize = 4;
 const CALM: Duration = Duration::from_secs(2);
 const PACE: Duration = Duration::from_millis(15);
-/// How long the one that goes away stays, and is away: about as long as a node is dead.
+/// How long the intermittent client stays connected, and then disconnected: about a node's downtime.
 const AWAY: Duration = Duration::from_millis(2_300);
 const LEAVES: &str = "that goes away";
 
@@ -39,14 +36,14 @@ fn position(text: &str) -> Position {
     (shard.parse().expect("a number"), number)
 }
 
-/// What a follower was told.
+/// The changes and resets that a `Follower` received.
 #[derive(Debug, Default)]
 struct Book {
     /// By key, the last position.
     told: BTreeMap<String, Position>,
-    /// By shard, up to where the rows were read again.
+    /// By shard, the position that resets have covered.
     read: BTreeMap<u64, u64>,
-    /// How often for which reason.
+    /// The number of resets by reason.
     resets: BTreeMap<String, usize>,
     streams: usize,
 }
@@ -91,7 +88,6 @@ impl Book {
     }
 }
 
-/// See the file's description.
 struct Follower {
     what: String,
     book: Arc<Mutex<Book>>,
@@ -106,7 +102,7 @@ impl Follower {
         Self { what, book, thread }
     }
 
-    /// Waits until it knows of all rows; gives how many of them it was told of one by one.
+    /// Waits until changes or resets cover all rows. Returns how many came as individual changes.
     fn settle(&self, opened: &[(String, Position)]) -> usize {
         let missing = || {
             let book = self.book.lock().expect("no follower panics");
@@ -143,11 +139,11 @@ fn missing_of<'a>(opened: &'a [(String, Position)], book: &Book) -> Vec<&'a (Str
     missing.take(20).collect()
 }
 
-/// How a follower follows.
+/// How a `Follower` connects.
 struct Way {
-    /// One after the other.
+    /// The nodes to use in turn.
     addresses: Vec<SocketAddr>,
-    /// How long it stays and is away; nothing for one that stays.
+    /// How long to stay connected, and then disconnected. `None` stays connected.
     leaves: Option<Duration>,
 }
 
@@ -178,7 +174,7 @@ fn follow(way: &Way, book: &Mutex<Book>, stop: &AtomicBool) {
     }
 }
 
-/// Opens accounts, each once, until it is stopped; gives them with their positions.
+/// Opens accounts, each once, until it is stopped; returns them with their positions.
 fn open(addresses: &[SocketAddr], stop: &AtomicBool) -> Vec<(String, Position)> {
     let mut http = Client::anywhere(addresses).patient_for(Duration::from_secs(5));
     let mut opened = Vec::new();
@@ -191,7 +187,7 @@ fn open(addresses: &[SocketAddr], stop: &AtomicBool) -> Vec<(String, Position)> 
     opened
 }
 
-/// Kills in turns the node that fills the views and the one that leads most, and starts it again.
+/// Kills and restarts the views' writer in even rounds, and the busiest leader in odd ones.
 fn kill(testbed: &mut Testbed, round: usize) {
     let victim = match round % 2 {
         0 => writer_of(testbed),
@@ -267,7 +263,7 @@ fn changes_at_any_node_are_told_or_called_lost_while_writers_and_leaders_die() {
         );
     }
     stop.store(true, Ordering::Relaxed);
-    // The nodes end with it, and with them the streams.
+    // This kills the nodes, which ends the streams.
     testbed.finish(load);
     for follower in followers {
         follower
