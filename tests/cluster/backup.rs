@@ -21,7 +21,8 @@ use serde_json::json;
 
 use self::transfers::{ACCOUNTS, FUNDS, Transfers, account};
 
-/// A moment of the drill, and the transfers that a restore to it must have and must not.
+/// A restore target. It must include the first `acknowledged` transfers, and none from `started`
+/// on.
 struct Moment {
     target: [String; 2],
     acknowledged: usize,
@@ -90,7 +91,7 @@ fn verify_own_timeline(setup: &NodeSetup, http: &mut Client) {
     assert!(matches!(all.code, Some(0 | 3)), "{all:?}");
 }
 
-/// Returns the cluster with node 1 running alone, restored to the point.
+/// Returns the cluster with node 1 running alone, restored to the backup point `drill`.
 fn drill(directory: &Path, url: &str, reach: impl Fn(NodeSetup) -> NodeSetup) -> Cluster {
     let mut cluster = Cluster::started_with(directory, |setup| {
         reach(load::patient(setup.production_timers()))
@@ -160,7 +161,8 @@ fn total(http: &mut Client) -> i64 {
 }
 
 fn audit(http: &mut Client, moment: &Moment, all: usize) {
-    // Effects are paused, so this is the cut itself. Money may be on its way, but none is made.
+    // Effects are paused, so this is exactly the restored state. Money may be in transit, but none
+    // is created.
     let mut under_way = 0;
     for n in 0..all {
         let found = state(http, "transfer", &format!("t-{n}"));
@@ -198,7 +200,7 @@ fn a_restored_node_and_the_original_nodes_refuse_each_other() {
     point(&mut http, "p");
     cluster.kill(1);
 
-    // Under the id of node 1 and with its peers, while nodes 2 and 3 go on.
+    // Restore with the id and peers of node 1, while nodes 2 and 3 keep running.
     let home = directory.path().join("restored");
     let members = [
         (1, ports::free_address()),

@@ -27,7 +27,7 @@ fn example(language: &str) -> &'static str {
     rest.split_once("```").expect("its end").0
 }
 
-/// Deploys the manual's module after these statements about it, `m`.
+/// Deploys the manual's module after running `statements`, which can modify it as `m`.
 fn deployment(statements: &str) -> Request {
     let module = example("js").replace("export default", "const m =");
     let source = format!(
@@ -121,7 +121,7 @@ impl User {
         answer.json()
     }
 
-    /// Returns the query that reads this write.
+    /// Sends a command, and returns the `after` parameter for reading its write.
     #[track_caller]
     fn store(self, request: &Request) -> String {
         format!(

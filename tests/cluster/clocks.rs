@@ -1,4 +1,5 @@
-//! A leader whose wall clock is wrong by weeks fires, erases, purges and dates nothing by it.
+//! A leader whose wall clock is off by weeks does not use it for timers, erasures, purges or
+//! timestamps.
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ fn newest_event(http: &mut Client, id: &str) -> Value {
     .clone()
 }
 
-/// Runs a scenario at the leader of three, which has started with this offset.
+/// Runs a scenario at a three-node cluster's leader, whose clock starts with this offset.
 fn at_leader(offset_s: i64, scenario: impl FnOnce(&FakeClock, &Node)) {
     let Some(clock) = FakeClock::create("a leader's wrong clock") else {
         return;

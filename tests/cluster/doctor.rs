@@ -17,7 +17,7 @@ const MANUAL: &str = include_str!("../../docs/production.md");
 const SECURITY: &str = include_str!("../../docs/security.md");
 const TENANTS: &str = include_str!("../../docs/security/tenants.md");
 
-/// The first block of code in a language behind a heading.
+/// The first code block in `language` after a heading.
 fn block<'a>(page: &'a str, heading: &str, language: &str) -> &'a str {
     let (_, section) = page
         .split_once(&format!("## {heading}\n"))

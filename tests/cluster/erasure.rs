@@ -57,7 +57,7 @@ fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
     (1..=3).for_each(|node| cluster.wait_log(node, "is at format 5"));
     plant_everywhere(&cluster);
     let accounts = open_accounts(cluster.address(1), 4);
-    // An orderly stop moves the rows into tables.
+    // An orderly stop flushes the rows to SST files.
     for (at, node) in (1..=3).enumerate() {
         cluster.nodes[at].take().expect("it runs").stop();
         cluster.start(node);
@@ -80,7 +80,7 @@ fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
         assert_purged(&setup.data_dir);
     }
     assert_purged(&backup);
-    // That leaves the nodes' logs.
+    // This also covers the nodes' log output.
     assert_purged(directory.path());
 
     tellers.progress(10);

@@ -1,8 +1,8 @@
 //! Members come, go and are replaced while clients pay money in: real processes, asked over HTTP and
 //! by the command line.
 //!
-//! After each change every acknowledged deposit is there exactly once, every shard has its copies on
-//! members only, and the loads of the members differ by at most one.
+//! After each change, every acknowledged deposit is stored exactly once, only members hold replicas,
+//! and their replica counts differ by at most one.
 
 mod alone;
 mod few_shards;
@@ -37,12 +37,11 @@ fn member(setup: NodeSetup) -> NodeSetup {
     harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS)
 }
 
-/// Three settled nodes.
 fn three(directory: &Path) -> Cluster {
     Cluster::started_with(directory, member)
 }
 
-/// One more node that knows two members and waits; gives its id and its address for members.
+/// Starts a node that knows two members and waits to be added. Returns its id and cluster address.
 fn newcomer(cluster: &mut Cluster, directory: &Path) -> (u64, SocketAddr) {
     let (id, setup) = newcomer_setup(cluster, directory, &[1, 2]);
     let address = setup.cluster_address;
@@ -50,7 +49,7 @@ fn newcomer(cluster: &mut Cluster, directory: &Path) -> (u64, SocketAddr) {
     (id, address)
 }
 
-/// How one more node is set up that knows these members; gives its id as well.
+/// The id and setup of a new node that knows the members `known`.
 fn newcomer_setup(cluster: &Cluster, directory: &Path, known: &[u64]) -> (u64, NodeSetup) {
     let id = u64::try_from(cluster.setups.len()).expect("fits") + 1;
     let known = known.iter().map(|node| {
@@ -69,7 +68,6 @@ fn start_newcomer(cluster: &mut Cluster, id: u64, setup: NodeSetup) {
     cluster.start(id);
 }
 
-/// Accounts to pay into.
 fn accounts(cluster: &Cluster) -> Vec<String> {
     let opened = cluster.open_accounts(ACCOUNTS);
     opened.into_iter().map(|(id, _)| id).collect()
@@ -88,7 +86,7 @@ fn cli(cluster: &Cluster, at: u64, arguments: &[&str]) -> Child {
         .expect("the binary can be started")
 }
 
-/// Waits until such a run ends well, and gives what it printed.
+/// Waits for a `cli` process to succeed, and returns its output.
 fn finish(cluster: &Cluster, mut child: Child) -> String {
     let ended = wait::poll(CHANGE, || {
         child.try_wait().expect("a child can be waited for")
@@ -148,8 +146,8 @@ fn members(cluster: &Cluster, node: u64) -> BTreeMap<u64, String> {
     members.iter().map(member).collect()
 }
 
-/// Waits until a node sees every shard with `copies` copies on these members, nothing under way, and
-/// loads that differ by at most one.
+/// Waits until node `at` sees `copies` replicas of every shard on these members, no pending move,
+/// and replica counts that differ by at most one.
 fn assert_spread(cluster: &Cluster, at: u64, among: &[u64], copies: usize) {
     let look = || -> Result<(), String> {
         let shards = shards(cluster, at).ok_or("no answer")?;

@@ -30,7 +30,8 @@ fn source(path: &str) -> String {
     std::fs::read_to_string(path).expect("the module is there")
 }
 
-/// The type `name`, whose `Add` stores `mark` in place of its amount, after statements about its `view`.
+/// A module with the type `name`, whose `Add` always stores `mark` as the amount. `statements` can modify its
+/// `view`.
 fn tally(name: &str, mark: u64, statements: &str) -> String {
     let source = source("tests/api/modules/js/tally.js").replacen("export default", "const m =", 1);
     let changed = format!(
@@ -69,8 +70,8 @@ fn get(cluster: &Cluster, node: u64, target: &str) -> Value {
     cluster.store_at(node, &Request::get(target)).json()
 }
 
-/// Sends `Add` to each of [`IDS`] through one node, and asserts that the version with this mark decides them all.
-/// Returns their positions.
+/// Sends `Add` to each of [`IDS`] through one node, and asserts that the module version that stores `mark` decides
+/// them all. Returns their positions.
 #[track_caller]
 fn assert_decided_by(cluster: &Cluster, node: u64, name: &str, mark: u64) -> Vec<String> {
     let key = format!("{:x}", rand::random::<u64>());

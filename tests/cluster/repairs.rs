@@ -1,10 +1,8 @@
-//! A node with damaged copies repairs itself: three real processes, clients at work, and bits that flip
-//! in the files of one of them, before it starts or while it runs. It says what is damaged, is given new
-//! copies by the others, and is as good as before, without a hand being laid on it. Nothing that was
-//! acknowledged is lost, no byte is told that was never written, and its read models go on where they were.
+//! Bits flip in the files of one of three nodes under load, before it starts or while it runs. The node reports the
+//! damage and rebuilds its replicas from the others, unaided. Nothing acknowledged is lost, no corrupt data is
+//! served, and its views resume from their offsets.
 //!
-//! And the ways in which that could go wrong: the node dies in the midst of it, at each step; and it must
-//! not throw anything away while the others are no majority.
+//! Also covers a crash at each step of the repair, and that nothing is discarded while the others lack a majority.
 
 mod copied;
 mod index;
@@ -34,7 +32,7 @@ use serde_json::Value;
 const SHARDS: usize = 4;
 const ACCOUNTS: usize = 12;
 const TELLERS: i64 = 3;
-/// The promise is 60 s; a machine that runs other tests beside gets some more.
+/// The guarantee is 60 s; the rest allows for a busy machine.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(120);
 /// The node whose files are damaged.
 const ILL: u64 = 3;
@@ -48,12 +46,12 @@ struct LoadedCluster {
 }
 
 impl LoadedCluster {
-    /// With some events in every shard, old ones and new ones.
+    /// Starts a cluster with old and new events in every shard.
     fn start(directory: &Path, rng: &mut StdRng) -> Self {
         Self::start_with(directory, rng, 0)
     }
 
-    /// The quiet account also gets so many pairs of events that cancel out.
+    /// Also gives the account `QUIET` this many deposit and withdrawal pairs.
     fn start_with(directory: &Path, rng: &mut StdRng, pairs: u32) -> Self {
         let cluster = Cluster::started_with(directory, quick_elections);
         let mut http = cluster.anywhere();
@@ -82,14 +80,13 @@ impl LoadedCluster {
         }
     }
 
-    /// Stops the node in the orderly way, which puts all that it has into files.
+    /// Stops node `ILL` gracefully, which flushes its data to table files.
     fn stop_ill(&mut self) {
         let mut node = self.cluster.nodes[2].take().expect("the node runs");
         node.stop();
     }
 
-    /// Waits until the node counts in every shard again and has served its part of the log, for so many
-    /// repairs.
+    /// Waits until node `ILL` is ready, has made `repairs` repairs, and votes in every shard again.
     fn wait_repaired(&mut self, repairs: u32, since: Instant) {
         let mut last = String::new();
         let repaired = wait::poll(REPAIRED_WITHIN, || {
@@ -109,7 +106,7 @@ impl LoadedCluster {
         );
     }
 
-    /// Everything that was promised is there, on each of the nodes.
+    /// Checks that every node has every acknowledged command.
     fn audit(mut self) {
         self.tellers.progress(200);
         let books = self.tellers.stop();
@@ -119,7 +116,7 @@ impl LoadedCluster {
         let quiet = [QUIET.to_owned()];
         let told = self.accounts.iter().chain(&quiet);
         self.cluster.assert_copies_agree(SHARDS, told);
-        // Read models of the node went on where they were.
+        // The repaired node's views must have resumed without a rebuild.
         let all: Vec<String> = self.accounts.iter().chain(&quiet).cloned().collect();
         let histories = harness::views::histories(&mut self.cluster.anywhere(), &all);
         let mut http = Client::new(self.cluster.address(ILL));
@@ -153,7 +150,7 @@ fn wait_lasting(what: &str, holds: impl Fn() -> bool) {
     wait::until(what, SOON, || (0..30).all(check).then_some(()));
 }
 
-/// Nodes 1 to `count` with so many shards, not started yet. Leaders move only when a test asks for it.
+/// Nodes 1 to `count` with this many shards, not started yet. Leaders move only when a test asks for it.
 fn cluster_of(directory: &Path, count: u64, shards: u32) -> Cluster {
     let members: Vec<_> = (1..=count).map(|id| (id, ports::free_address())).collect();
     let setup = |id| {
@@ -207,7 +204,7 @@ fn wait_voters(cluster: &Cluster, at: u64, voters: &[u64]) {
     );
 }
 
-/// Opens the quiet account, and stores enough behind it that a start does not read its first event.
+/// Opens the account `QUIET`, then stores enough that startup does not read its first event.
 fn store_old_events(http: &mut Client) {
     client::store(http, &client::open("first"));
     for n in 0..8 {
@@ -313,7 +310,7 @@ fn a_leader_that_comes_upon_damage_steps_down_and_its_copy_is_built_again() {
     let (shard, quiet) = quiet_blocks(&blocks);
     site.cluster
         .transfer(usize::try_from(shard).expect("fits"), ILL);
-    // The node runs, leads the shard, and has not looked at these blocks for long.
+    // The node leads the shard and has not read these blocks recently.
     for block in &quiet {
         damage(block);
     }
@@ -322,7 +319,7 @@ fn a_leader_that_comes_upon_damage_steps_down_and_its_copy_is_built_again() {
     let mut http = Client::new(site.cluster.address(ILL));
     wait::until("a leader comes upon the damage", REPAIRED_WITHIN, || {
         let told = http.try_send(&Request::get(&history)).ok()?;
-        // The next leader tells it, or it is to be asked for again.
+        // Either the next leader answers, or the error is retryable.
         let text = told.text();
         match told.status {
             200 => assert!(text.contains("AccountOpened"), "{text}"),
@@ -398,7 +395,7 @@ fn nothing_is_thrown_away_while_the_others_are_no_majority() {
     site.cluster.kill(2);
     site.cluster.start(ILL);
     site.cluster.wait_log(ILL, "the replica is damaged");
-    // As long as a repair takes otherwise.
+    // Long enough for a repair, if one were possible.
     site.cluster.node(ILL).let_run(Duration::from_secs(15));
     let refused = wait::poll(SOON, || refuses(&site.cluster, 0).then_some(()));
     assert!(refused.is_some(), "{}", site.cluster.node(ILL).log());

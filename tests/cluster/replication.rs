@@ -1,6 +1,5 @@
-//! Three real nodes: every shard has a leader, leaders are spread, what was acknowledged is on a
-//! majority of disks, and killing, stopping or wiping one node harms nobody who was promised
-//! anything; with certificates, without, and with the wrong ones.
+//! Replication on three real nodes: leaders are elected and spread, and acknowledged commands
+//! survive killing, freezing or wiping one node. Also covers TLS between members.
 //!
 //! `PHALANX_CLUSTER_KILLS=100 .ci/test --test cluster killed_leaders --
 //! --nocapture` makes a longer run by hand (default 6 kills).

@@ -1,5 +1,5 @@
-//! Any node takes any request: three real processes, clients that know nothing of leaders, and
-//! nodes that are killed, drained and restarted under their hands.
+//! Any node serves any request. Clients know nothing of leaders, while three real nodes are killed,
+//! drained and restarted.
 //!
 //! A client here sends to one node and, if that fails, once more to the next. Nothing that happens
 //! to one node at a time may show it an error.
@@ -26,12 +26,12 @@ use harness::node::binary;
 use harness::wait;
 use serde_json::Value;
 
-/// Three settled nodes, each of which leads something.
+/// Three ready nodes, each of which leads a shard.
 fn ready_cluster(directory: &Path) -> Cluster {
     ready(Cluster::new(directory))
 }
 
-/// The same, for clients that must not see an error.
+/// Like `ready_cluster`, with long timeouts so that clients see no error.
 fn patient_cluster(directory: &Path) -> Cluster {
     let mut cluster = Cluster::new(directory);
     cluster.set_up(harness::load::patient);
@@ -62,7 +62,7 @@ fn leaders(cluster: &Cluster, node: u64) -> Vec<u64> {
     leaders.unwrap_or_default()
 }
 
-/// What is not yet, or not at all, as it must be in what a node says of the cluster.
+/// Checks a node's cluster status, and returns any mismatch as the error.
 fn looked_at(cluster: &Cluster, node: u64) -> Result<(), String> {
     let view = Client::new(cluster.address(node)).get("/v1/cluster").json();
     let members = view["members"].as_array().expect("members are listed");
@@ -99,7 +99,7 @@ fn the_cluster_can_be_looked_at_from_every_node() {
             (&view["name"], &view["node"], &view["shards"]),
             (&"phalanx".into(), &node.into(), &4.into())
         );
-        // What a node knows of the others it hears from them, and leaders may move meanwhile.
+        // Poll, because reports from peers take time and leaders may move.
         let mut last = String::new();
         let seen = wait::poll(SOON, || {
             looked_at(&cluster, node).map_err(|what| last = what).ok()
@@ -119,7 +119,7 @@ fn the_cluster_can_be_looked_at_from_every_node() {
     });
     assert!(status.contains("NODE  ADDRESS"), "{status}");
     assert!(status.contains("SHARD  LEADER"), "{status}");
-    // What it lacks from now on is counted where its shards are led.
+    // The leaders must report the dead node's replication lag.
     let accounts = cluster.open_accounts(16);
     wait::until("the metrics tell what the lost node lacks", SOON, || {
         for (id, _) in &accounts {

@@ -122,7 +122,7 @@ fn no_two_states_share_a_value_under_kills_deployments_and_a_restore() {
         cluster.start(node);
         cluster.wait_ready(node);
     }
-    // Its shards end at different moments of the contest.
+    // Taken under load, so the restore point ends each shard at a different moment.
     point(&mut http, "contested");
     let contenders = contest.finish();
 

@@ -1,4 +1,5 @@
-//! Empty nodes found no cluster beside a history, and a recovery compares its survivor with the backup.
+//! Empty nodes refuse to bootstrap if a history exists, and `recover` compares the surviving node with the
+//! backup.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -56,7 +57,7 @@ fn emptied_nodes_refuse_and_join_the_one_that_is_restored_in_place() {
     (1..=3).for_each(|node| cluster.start(node));
     (1..=3).for_each(|node| assert_refuses(&cluster, node, "was found to hold a history"));
 
-    // A founder that cannot see the backup does not outvote those that have.
+    // A founder that cannot see the backup does not override those that have seen it.
     cluster.kill(1);
     fs::remove_file(cluster.setups[0].data_dir.join(".founding-refused")).unwrap();
     cluster.nodes[0] = Some(cluster.setups[0].clone().set("BACKUP__URL", "").spawn());
@@ -147,7 +148,7 @@ fn empty_nodes_remember_that_a_peer_has_a_history() {
         (2..=3).for_each(|node| cluster.start(node));
         (2..=3).for_each(|node| assert_refuses(cluster, node, "when they last answered"));
     };
-    // Node 1 knows them with other data directories.
+    // Node 1 remembers the previous data directories of nodes 2 and 3.
     assert_remembered(&mut cluster, "emptied");
 
     // Node 1 is restored, and does not know them.

@@ -37,7 +37,8 @@ fn segments_are_merged_only_after_the_last_member_is_upgraded() {
 
     cluster.start_all();
     point(&mut cluster.anywhere(), "still-mixed");
-    // Each point waits for a check of the backup, and a leader merges between its first two checks.
+    // Each restore point waits for a backup check, and a leader would merge segments between its
+    // first two checks.
     point(&mut cluster.anywhere(), "checked-again");
     assert!(objects(&folder, "pack").is_empty());
 

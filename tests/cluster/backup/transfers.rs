@@ -55,7 +55,7 @@ impl Transfers {
         self.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// Waits for so many more.
+    /// Waits for `more` further transfers.
     pub(super) fn progress(&self, more: usize) {
         let goal = self.acknowledged() + more;
         wait::until("transfers go on", SOON, || {
@@ -63,7 +63,7 @@ impl Transfers {
         });
     }
 
-    /// Returns how many there were.
+    /// Returns the number of acknowledged transfers.
     pub(super) fn stop(self) -> usize {
         self.stop.store(true, Ordering::SeqCst);
         self.thread.join().expect("every transfer is accepted");

@@ -95,7 +95,7 @@ fn no_check_of_a_body_refuses_a_team_that_was_just_founded() {
         let item = |team| json!({"aggregate_type": "document", "aggregate_id": format!("{team}!a"), "command": "Write", "body": {"text": ""}});
         json!({"commands": teams.iter().map(item).collect::<Vec<_>>()}).to_string()
     };
-    // Each request finds the reading of the one before it.
+    // Each request meets the cached claims of the previous one, which lack the new team.
     for (team, request) in [
         ("a", write("a!plan")),
         ("b", write("b!plan")),
@@ -151,7 +151,7 @@ fn values_are_text_and_their_number_is_limited() {
     for _ in 0..17 {
         root.ok(&change("same", "Add", "bob"));
     }
-    // A reading from between those commands grants `same` for up to two seconds.
+    // Claims cached between those commands grant `same` for up to two seconds.
     let refused = wait::until("the limit applies", SOON, || {
         Some(bob.send(&write("same!plan"))).filter(|it| it.status >= 300)
     });

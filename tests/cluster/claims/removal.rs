@@ -1,4 +1,5 @@
-//! Nothing that is begun or written two seconds after a removal is served. A slow machine only adds to that time.
+//! Two seconds after removal from a team, a user can start no request and see no new write. A slow machine only
+//! lengthens the tests' wait.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -56,7 +57,7 @@ fn requests() -> [Request; 6] {
     ]
 }
 
-/// A member who has just been served, with open streams of every kind.
+/// A team member who has just been served, with open streams of every kind.
 struct Session {
     user: User,
     ticket: String,
@@ -109,7 +110,7 @@ impl Session {
     }
 }
 
-/// Removes the member of these sessions, and checks each with its status.
+/// Removes the sessions' user from the team, and checks that each session is refused with its status.
 fn remove(root: User, sessions: Vec<(Session, u16)>) {
     let person = sessions[0].0.user.0;
     root.ok(&change("red", "Remove", person));
@@ -215,7 +216,7 @@ fn a_view_that_is_paused_everywhere_fails_only_what_needs_the_claim() {
 fn the_stream_of_a_member_who_stays_outlasts_its_first_reading() {
     let (_fixture, [root, ada, _]) = single(example("toml"));
     fill(&[root.1]);
-    // A stalled machine ends it, as it must.
+    // Retry, because a machine stall rightly ends the stream.
     wait::until("a stream survives", SOON, || {
         let mut stream = ada.follow("/v1/events");
         root.ok(&change("red", "Remove", "bob"));
@@ -238,12 +239,12 @@ fn a_request_that_waits_does_not_outlast_a_removal() {
     let command = bob.sign(&write("red!late")).to_bytes(bob.1);
     let (begun, rest) = command.split_at(command.len() - 1);
     writer.write(begun).unwrap();
-    // Both are likely to be admitted by the time that this is answered.
+    // Gives the node time to admit both pending requests.
     bob.teams();
 
     root.ok(&change("red", "Remove", "bob"));
     wait::let_pass(LIMIT);
-    // A node that has refused it already has closed the connection.
+    // This fails if the node has already refused the command and closed the connection.
     drop(writer.write(rest));
     root.ok(&write("red!secret"));
     let page = reader.read_response(false).unwrap();

@@ -49,7 +49,7 @@ fn a_removed_member_cannot_return_by_a_schedule() {
     let allowed = [ada.ok(&later("Add", "x")), root.ok(&later("Add", "y"))];
     ada.ok(&change("red", "Remove", "bob"));
 
-    // Like a JWT, Bob's token is unknown by then.
+    // Bob's token is unknown when the schedule runs, as a JWT would be.
     let file = write_policy(fixture.directory(), example("toml"));
     let policy = std::fs::read_to_string(&file).unwrap();
     std::fs::write(file, policy.replace("'bob'", "'other'")).unwrap();

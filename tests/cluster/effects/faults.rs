@@ -74,7 +74,7 @@ fn money_is_conserved_and_every_timer_fires_once_under_kills_and_pauses() {
                     wait::let_pass(Duration::from_millis(rng.random_range(0..2000)));
                     cluster.start(victim);
                 } else {
-                    // It wakes up as a deposed leader with deliveries under way.
+                    // The node resumes as a deposed leader with deliveries in flight.
                     cluster.node(victim).freeze();
                     wait::let_pass(PAUSE);
                     cluster.node(victim).signal(Signal::CONT);

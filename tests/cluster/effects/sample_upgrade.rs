@@ -21,7 +21,8 @@ fn payments_go_on_and_a_failed_one_is_recorded_once_every_member_can_read_it() {
         None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
     cluster.start_all();
-    // The older member leads no shard, as it would not check a currency, and reads every event.
+    // The older member must not lead, because it would not check currencies. It still reads every
+    // event.
     cluster.drain(1, 3);
     let yen = json!({"owner": "yoko", "currency": "JPY"});
     let to = |to: &str| json!({"from": "a", "to": to, "amount_cents": 20});

@@ -38,7 +38,8 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     ] {
         cluster.store_at(1, &request);
     }
-    // Node 3 hands its shards over, so that the gate answers and not a node without the type.
+    // Drain node 3, so that the refusal comes from the version gate, not from a node that lacks the
+    // type.
     cluster.drain(1, 3);
     let body = json!({"from": "a", "to": "b", "amount_cents": 20});
     let transfer = command("transfer", "t", "StartTransfer?wait=9s", &body).key("k");
@@ -97,7 +98,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
         cluster.start(3);
         cluster.wait_log(1, "versions 10 to 10");
     }
-    // The gate stays open without that member, also across a restart.
+    // The version gate stays open without that member, even after a restart.
     cluster.kill(1);
     cluster.start(1);
     assert_eq!(http.send(&later.key("later")).status, 202);
@@ -110,7 +111,7 @@ fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
     }
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
-    // It parks the deposit of a transfer, and the command of a schedule.
+    // This limit parks a transfer's deposit and a schedule's command.
     cluster.set_up(|setup| setup.balancing().set("EFFECTS__MAX_DEPTH", 1));
     let upgraded = cluster.setups[2].clone();
     cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_2") {

@@ -19,7 +19,7 @@ fn any_node_releases_the_claims_of_all_shards() {
     let dry_run = Request::new("POST", "/v1/erasures/release-claims?dry_run=true");
     let arguments = ["claims", "release", "--erased"];
 
-    // Each holder can get the values only because those of the one before were released.
+    // Each holder can claim the values only because the previous holder's claims were released.
     for node in 1..=3 {
         let (id, holder) = (format!("h{node}"), format!("script/h{node}"));
         let claim = |n: u32| json!({"claim": "names", "value": n.to_string()});

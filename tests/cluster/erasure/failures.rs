@@ -32,7 +32,7 @@ fn a_node_that_was_away_is_waited_for_and_purges_when_it_returns() {
     wait_for_only(&mut http, &PERSON, &[]);
     assert_purged(&away);
     assert_purged(directory.path());
-    // As the leader, it answers from its own disk.
+    // Make node 3 the leader, so that it answers from its own disk.
     for shard in 0..2 {
         cluster.transfer(shard, 3);
     }

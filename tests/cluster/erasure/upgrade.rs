@@ -50,7 +50,7 @@ fn erasing_waits_for_the_last_upgrade_and_then_purges_what_the_older_member_stor
         for shard in 0..2 {
             cluster.transfer(shard, leader);
         }
-        // At once, because a request may wait two seconds for the gate.
+        // Concurrently, because each request may wait two seconds for the version gate.
         std::thread::scope(|scope| {
             for (node, request) in requests.iter().flat_map(|it| [(1, it), (2, it)]) {
                 scope.spawn(move || assert_refused(node, request));

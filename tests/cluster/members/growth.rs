@@ -18,10 +18,10 @@ use crate::members::{
 
 const POLLS: &str = "phalanx_feed_polls_total";
 const FOLLOWED: &str = "phalanx_feed_followed_shards";
-/// The account whose event ends a stream's reader.
+/// The stream reader stops at this account's event.
 const LAST: &str = "last";
 
-/// A node without views, which would have it follow every shard.
+/// A node without views, because views would make it follow every shard.
 fn plain(setup: NodeSetup, shards: usize) -> NodeSetup {
     let setup = patient(setup).set("CLUSTER__SHARDS", shards);
     setup.set("NODE__ROLES", r#"["command", "gateway"]"#)
@@ -90,7 +90,8 @@ fn a_gateway_polls_no_replica_without_a_reader_and_one_with_a_reader() {
         assert_eq!(stream.event()["position"], stored.json()["position"]);
     }
     let polls = series(&cluster, gateway, POLLS);
-    // Two standbys that were polled like the source would have twice its polls.
+    // If the two fallback members were polled as often as the source, they would have twice its
+    // polls.
     assert!(polls["standby"] < polls["source"], "{polls:?}");
     wait::until("one member is the source", SOON, || {
         let followed = series(&cluster, gateway, FOLLOWED);

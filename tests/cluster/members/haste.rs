@@ -1,4 +1,4 @@
-//! A script that takes its next step at once, at another node, and tries nothing twice.
+//! Admin requests in quick succession, at different nodes and without retries, as a script sends them.
 
 use std::path::Path;
 
@@ -48,7 +48,7 @@ fn a_leader_that_was_moved_is_known_everywhere_and_can_be_moved_on() {
     assert_spread(&cluster, 1, &[1, 2, 3, 4], 3);
     cluster.wait_ready(4);
     let (id, position) = &cluster.open_accounts(1)[0];
-    // A log of which a successor must not lack all.
+    // Makes the log too long for an empty replica to qualify as successor.
     for number in 0..300 {
         cluster.store_at(1, &client::deposit(id, 1).key(&number.to_string()));
     }

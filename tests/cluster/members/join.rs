@@ -57,7 +57,7 @@ fn a_fourth_node_joins_under_load_and_takes_its_share() {
     cluster.start(id);
     cluster.wait_ready(id);
     audit(Client::new(cluster.address(id)), &deposits);
-    // Asked once more, nothing happens.
+    // Repeating the join changes nothing.
     let told = finish(&cluster, cli(&cluster, 1, &join));
     assert!(told.contains("node 4 has joined the cluster"), "{told}");
     assert_spread(&cluster, 1, &[1, 2, 3, 4], 3);
@@ -162,14 +162,14 @@ fn what_cannot_be_is_refused_with_the_reason() {
         (answer.status, answer.code()),
         (404, "unknown-node".to_owned())
     );
-    // A member under its own address is what was asked for.
+    // Adding an existing member with its own address succeeds.
     let own = cluster.setups[2].cluster_address.to_string();
     let answer = ask("POST", "/v1/nodes", json!({"id": 3, "address": own}));
     assert_eq!(
         (answer.status, &answer.json()["standing"]),
         (200, &json!("member"))
     );
-    // The truth is an aggregate, but nobody's business.
+    // The membership is stored in an aggregate that clients cannot see.
     let types = http.get("/v1/types").text();
     assert!(!types.contains("_members"), "{types}");
     for target in [
@@ -239,7 +239,7 @@ fn a_cluster_of_one_says_what_it_needs_to_grow_and_then_grows() {
         (404, "unknown-node".to_owned())
     );
 
-    // As it was told to.
+    // Follow the error's advice: name the peer and restart.
     cluster.kill(1);
     cluster.setups[0] = setup(1, &both);
     cluster.start(1);
@@ -256,7 +256,7 @@ fn a_cluster_of_one_says_what_it_needs_to_grow_and_then_grows() {
     }
 }
 
-/// Two new ones are enough to found a cluster of three without the one that has the data.
+/// Two new nodes are a majority of three, so they could bootstrap without the node that has the data.
 #[test]
 fn nodes_that_a_cluster_does_not_know_found_none_beside_it() {
     let directory = temp_dir();
@@ -298,7 +298,7 @@ fn nodes_that_a_cluster_does_not_know_found_none_beside_it() {
         cluster.wait_ready(node);
         assert_spread(&cluster, node, &[1, 2, 3], 3);
     }
-    // What was stored before is still there: a second payment under the key would be another one.
+    // The old data survives: retrying the deposit with its idempotency key adds no event.
     for id in &accounts {
         let deposit = client::deposit(id, 5).key("alone");
         client::store(&mut Client::new(cluster.address(3)), &deposit);
@@ -334,7 +334,8 @@ fn one_founder_that_wants_a_single_copy_does_not_get_its_way() {
     assert_spread(&cluster, 2, &[1, 2, 3], 3);
 }
 
-/// With two copies of each shard in two zones, the node that is alone in its zone has one of every shard.
+/// With two replicas of each shard in two zones, the node that is alone in its zone has one of every
+/// shard.
 #[test]
 fn copies_of_a_shard_go_to_different_zones() {
     let directory = temp_dir();

@@ -13,11 +13,11 @@ use crate::members::{
     CLIENTS, accounts, assert_spread, cli, finish, members, newcomer, shards, three,
 };
 
-/// For a while without an election, which a busy machine does not have at any time.
+/// How long to wait for a period without elections, which can be rare on a busy machine.
 const CALM_WITHIN: Duration = Duration::from_secs(180);
-/// Longer than a node with calm timers waits before it starts an election.
+/// Longer than a node with the harness's timers waits before it starts an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(4_500);
-/// Between two comments of a stream that has nothing to tell.
+/// The interval of keepalive comments on an idle event stream.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
 fn join(cluster: &Cluster, at: u64, id: u64, address: std::net::SocketAddr) {
@@ -91,7 +91,7 @@ fn a_member_leaves_under_load_its_copies_are_rebuilt_and_it_disturbs_nobody() {
     assert_unharmed(&deposits, 200);
     audit(Client::anywhere(&others), &deposits);
     wait_no_election(&cluster, 2);
-    // Its id is used up.
+    // A removed node's id cannot be reused.
     let body = json!({"id": 1, "address": "127.0.0.1:9"}).to_string();
     let mut second = Client::new(cluster.address(2));
     let again = second.send(&Request::post("/v1/nodes", body));
@@ -125,11 +125,11 @@ fn a_dead_node_is_replaced_by_a_new_one_that_joined_before() {
     measured("replacement of a dead node", summary(&deposits));
     assert_unharmed(&deposits, 100);
     audit(Client::new(cluster.address(id)), &deposits);
-    // The dead one comes back and is told.
+    // The dead node restarts and learns of its removal.
     cluster.start(3);
     cluster.wait_log(3, "was removed from the cluster");
     wait_no_election(&cluster, 1);
-    // With the new one, another node may die.
+    // With the replacement, the cluster survives another failure.
     cluster.wait_ready(id);
     cluster.kill(1);
     audit(
@@ -158,7 +158,7 @@ fn a_dead_node_leaves_first_and_its_successor_joins_afterwards() {
     audit(Client::new(cluster.address(id)), &deposits);
 }
 
-/// The members have no leader to be read at, until the one who is back lets in a node that it has never heard of.
+/// The membership shard has no leader until the returning member accepts a node that it has never heard of.
 #[test]
 fn a_member_that_missed_a_join_makes_a_majority_with_the_newcomer() {
     let directory = temp_dir();
@@ -188,8 +188,8 @@ fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
     let (id, address) = newcomer(&mut cluster, directory.path());
     join(&cluster, 1, id, address);
     cluster.wait_ready(id);
-    // Every other deposit goes to it, and is tried once more at the other one: without a key, only if it was
-    // certainly not stored.
+    // Half of the deposits go to the leaving node, with one retry at node 1. Without an idempotency key, a
+    // deposit is retried only if it was certainly not stored.
     let load = Load::start(32, &[id, 1].map(|node| cluster.address(node)), &accounts);
     load.goes_on();
     let mut stream = Stream::open(
@@ -213,7 +213,7 @@ fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
             .text();
         answer.contains("removed from the cluster").then_some(())
     });
-    // Neither rows that grow older without a sign, nor a reason that sends the reader to look at the network.
+    // The node must report its removal, not serve stale rows or blame the network.
     let reads = [
         "/v1/views/accounts?wait=0".to_owned(),
         "/v1/views/accounts?after=0:999999999&wait=5s".to_owned(),

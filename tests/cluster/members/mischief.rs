@@ -1,9 +1,8 @@
-//! Everything at once: nodes die, stand still, are restarted, drained, added and removed, and leaders are
-//! moved, in no order, while tellers write through whichever node they come upon.
+//! Everything at once: nodes die, freeze, are restarted, drained, added and removed, and leaders are moved,
+//! in no order, while tellers write through whichever node they come upon.
 //!
-//! Owns what is done and what is still to be mended. Refuses to have more than one node out of service
-//! for itself, so that the cluster has a majority and tellers get on; now and then all die together.
-//! Invariant: a process is ended for good only once its node is no member any more.
+//! At most one node is down at a time, so that a majority remains, except when all are killed together.
+//! Invariant: a process is stopped for good only after its node has left the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,9 +27,9 @@ use crate::members::{CHANGE, SHARDS, everything, member, newcomer_setup, start_n
 
 const TELLERS: i64 = 6;
 const ACCOUNTS: usize = 16;
-/// Between two requests of a teller: the nodes need some of the processors themselves.
+/// Each client's pause between requests, which leaves CPU time for the nodes.
 const PACE: Duration = Duration::from_millis(2);
-/// With fewer answers to tellers between two harms, they meet a cluster that does nothing.
+/// The fewest answers between two faults, so that each hits a busy cluster.
 const LEAST_BETWEEN: u64 = 10;
 const FEWEST_MEMBERS: usize = 3;
 const MOST_MEMBERS: usize = 5;
@@ -48,7 +47,7 @@ enum Harm {
     Leave,
 }
 
-/// Each with how often it is chosen.
+/// The faults and their weights.
 const HARMS: [(Harm, u32); 8] = [
     (Harm::Kill, 6),
     (Harm::KillAll, 1),
@@ -60,11 +59,10 @@ const HARMS: [(Harm, u32); 8] = [
     (Harm::Leave, 3),
 ];
 
-/// Nodes with their harms.
 struct HarmedCluster {
     cluster: Cluster,
     directory: TempDir,
-    /// Where clients find each node, also those that are still to come.
+    /// The HTTP address of each node, including future ones.
     doors: Vec<SocketAddr>,
     members: BTreeSet<u64>,
     /// The node that was asked to leave.
@@ -76,7 +74,7 @@ struct HarmedCluster {
 }
 
 impl HarmedCluster {
-    /// Three members, with doors for so many that may join.
+    /// Starts three members, and reserves addresses for `newcomers` more.
     fn start(newcomers: usize) -> Self {
         let directory = temp_dir();
         let cluster =
@@ -119,7 +117,7 @@ impl HarmedCluster {
         Some((answer.status, answer.json()))
     }
 
-    /// Does a harm if it can be done now.
+    /// Injects the fault if it is possible now.
     fn harm(&mut self, harm: Harm, rng: &mut StdRng) {
         let node = self.any(rng);
         let whole = self.dead.is_none() && self.frozen.is_none();
@@ -145,8 +143,8 @@ impl HarmedCluster {
                 stopped.terminate();
                 let ended = stopped.wait_end(SOON).expect("it ends");
                 let log = stopped.log();
-                // With 1 if it could not hand over in time what it leads, and by the signal if it was started
-                // so shortly before that it does not listen to any yet.
+                // The node exits with 1 if its handover timed out, or dies by the signal if it has no handler
+                // yet.
                 let begun = ended.signal().is_none() || !log.is_empty();
                 let orderly = matches!(ended.code(), Some(0 | 1)) || !begun;
                 assert!(orderly, "after SIGTERM: {ended:?}\n{log}");
@@ -183,7 +181,7 @@ impl HarmedCluster {
         *self.done.entry(harm).or_default() += u32::from(done);
     }
 
-    /// Lets one more node join, if there is a door left for it.
+    /// Adds a node, if a reserved address is left.
     fn join(&mut self, rng: &mut StdRng) -> bool {
         let Some(door) = self.doors.get(self.cluster.setups.len()) else {
             return false;
@@ -196,7 +194,7 @@ impl HarmedCluster {
         start_newcomer(&mut self.cluster, id, setup.production_timers());
         let body = json!({"id": id, "address": address.to_string()}).to_string();
         let join = Request::post("/v1/nodes", body);
-        // Until somebody took note of it: from then on the cluster goes on by itself.
+        // Once a member accepts the request, the join continues by itself.
         wait::until("a node is added", CHANGE, || {
             matches!(self.ask(rng, &join), Some((200 | 202, _))).then_some(())
         });
@@ -204,7 +202,7 @@ impl HarmedCluster {
         true
     }
 
-    /// Takes back what was done to single nodes.
+    /// Restarts, resumes and undrains the affected nodes.
     fn mend(&mut self, rng: &mut StdRng) {
         if let Some(node) = self.dead.take() {
             self.cluster.start(node);
@@ -215,7 +213,7 @@ impl HarmedCluster {
         let drained = std::mem::take(&mut self.drained);
         for node in drained {
             let undrain = Request::new("DELETE", &format!("/v1/nodes/{node}/drain"));
-            // A member that leaves cannot be brought back, and one that is gone is unknown.
+            // A leaving member cannot be undrained (409), and a removed one is unknown (404).
             let over = matches!(self.ask(rng, &undrain), Some((200 | 404 | 409, _)));
             if !over {
                 self.drained.insert(node);
@@ -223,7 +221,7 @@ impl HarmedCluster {
         }
     }
 
-    /// Ends the process of a member that has left. Whether none is on its way out.
+    /// Kills the leaving member once it is removed. Returns whether no removal is pending.
     fn see_off(&mut self, rng: &mut StdRng) -> bool {
         let Some(node) = self.leaving else {
             return true;
@@ -236,7 +234,7 @@ impl HarmedCluster {
             self.leaving = None;
             self.dead = self.dead.filter(|dead| *dead != node);
             self.frozen = self.frozen.filter(|frozen| *frozen != node);
-            // Also if it stands still.
+            // SIGKILL also ends a frozen process.
             if let Some(mut process) = self.process(node).take() {
                 process.kill();
             }
@@ -246,14 +244,14 @@ impl HarmedCluster {
 
     /// No node ends by itself, whatever is done to others.
     fn assert_alive(&mut self) {
-        // Who was killed has no process.
+        // Killed nodes are `None`.
         for process in self.cluster.nodes.iter_mut().flatten() {
             let ended = process.status();
             assert!(ended.is_none(), "{ended:?}\n{}", process.log());
         }
     }
 
-    /// Mends everything, and waits until changes of the members have ended and each member is ready.
+    /// Ends all faults, and waits until membership changes have finished and each member is ready.
     fn wait_whole(&mut self, rng: &mut StdRng) {
         let settled = wait::poll(CHANGE, || {
             self.mend(rng);

@@ -1,4 +1,4 @@
-//! Config files that cannot lead to the cluster that was meant: somebody says so, and what to do.
+//! Misconfigured clusters report the mistake and how to fix it.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -109,7 +109,7 @@ fn two_clusters_of_one_name_cannot_be_joined() {
     let opened = cluster.store_at(2, &client::open("of-the-first"));
     assert_eq!(opened.header("Idempotent-Replay"), None);
 
-    // The others have counted on node 1 from the start, so it only has to come empty.
+    // The others already list node 1 as a member, so it only needs an empty data directory.
     fs::remove_dir_all(&cluster.setups[0].data_dir).expect("the directory can be removed");
     cluster.set_up(|setup| setup.set("CLUSTER__BOOTSTRAP", false));
     cluster.start(1);

@@ -60,7 +60,7 @@ fn replicas_that_moved_free_their_space_and_can_move_back() {
         assert!(!log.contains("the shard is refused"), "{log}");
         assert_eq!(cluster.send(node, &Request::get("/readyz")).status, 200);
     }
-    // Initial members must not bootstrap the groups of their empty logs again.
+    // Founders must not bootstrap the Raft groups of their discarded replicas again.
     restart(&mut cluster);
     let after = log_bytes(&cluster);
     assert!(after * 10 < before * 9, "{after} of {before} bytes");

@@ -7,7 +7,7 @@ use harness::http::Request;
 use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
-/// Waits until exactly these nodes lead so many shards.
+/// Waits until the leaders are exactly `expected`, as (node, number of shards).
 fn wait_leading(cluster: &Cluster, expected: &[(u64, usize)]) {
     wait::until(&format!("the leaders are {expected:?}"), SOON, || {
         let mut led = BTreeMap::new();

@@ -218,7 +218,7 @@ fn a_put_that_hung_at_a_stopped_node_does_not_revive_a_withdrawn_version() {
     for node in 1..=3 {
         assert_decided_by(&cluster, node, "tally", 1);
     }
-    // A new request means it.
+    // Unlike the stale request, a new one does deploy that version.
     cluster.store_at(1, &second);
     assert_decided_by(&cluster, 3, "tally", 2);
 }

@@ -154,7 +154,7 @@ fn a_node_that_was_away_skips_no_event_and_takes_over_with_the_new_version() {
         expected(&[("late", &[5, 5])])
     );
 
-    // A node answers from its own rows once they are whole.
+    // A node answers from its own view once that has caught up.
     let positions = ["tally", "late"]
         .map(|name| assert_decided_by(&cluster, 3, name, if name == "late" { 5 } else { 2 }));
     for view in ["tally_totals", "late_totals"] {

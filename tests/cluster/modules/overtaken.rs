@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::members::{pull, subscribe};
 use super::{SHARDS, deploy, get, put, tally, three};
 
-/// Slow commands in front of the transaction. All but a few are left to the new code, in which they are fast.
+/// Slow commands queued before the transaction. Most run after the deployment, which makes them fast.
 const BACKLOG: usize = 100;
 
 fn tolerant(setup: NodeSetup) -> NodeSetup {
@@ -34,7 +34,7 @@ fn charging(name: &str, fee: u64) -> String {
     tally(name, fee, &spin)
 }
 
-/// The fees of a transaction whose first participant has arrived, and whose second is busy, during a deployment.
+/// Deploys while a transaction holds its first participant and waits for its second. Returns the fees charged.
 fn fees(address: SocketAddr, [idle, busy]: [&str; 2], deployment: &Request) -> Value {
     let send = |request: &Request| expect_success(&mut Client::new(address), request);
     for name in [idle, busy] {

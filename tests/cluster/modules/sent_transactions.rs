@@ -18,7 +18,7 @@ fn deploy_both(cluster: &Cluster) {
     }
 }
 
-/// Notes a text at two scripts of a partition.
+/// A transaction that sends `Note` to two `script` aggregates in a partition.
 fn note(partition: &str, text: &str) -> Value {
     let ids = [1, 2].map(|it| format!("{partition}!{it}"));
     json!({"transaction": "Each", "body": {"ids": ids, "command": "Note", "body": {"text": text}}})

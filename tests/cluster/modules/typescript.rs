@@ -26,7 +26,7 @@ const CLIENTS: usize = 3;
 /// The payments that are acknowledged between two steps.
 const PAYMENTS_PER_STEP: usize = 60;
 
-/// All that the user's `PATH` has, beside the installed packages.
+/// The only programs on the user's `PATH`, apart from the installed packages.
 const PROGRAMS: [&str; 6] = ["node", "npm", "sh", "readlink", "tr", "uname"];
 
 /// Version 2 of `Started` has `amount` in place of `cents`.
@@ -58,7 +58,7 @@ struct Machine {
 }
 
 impl Machine {
-    /// `None` if this one lacks a program.
+    /// `None` if the host lacks one of `PROGRAMS`.
     fn new(home: &Path) -> Option<Self> {
         let bin = home.join("bin");
         fs::create_dir_all(&bin).unwrap();
@@ -88,7 +88,7 @@ impl Machine {
         setup.built_as(&self.phalanx()).variable("PATH", &self.path)
     }
 
-    /// Repeats it, as the manual advises, while nodes are dying.
+    /// Retries the deployment, as the manual advises, because nodes are being killed.
     fn deploy(&self, node: SocketAddr, version: u32) {
         let script = format!("npm run deploy -- --url http://{node}");
         let printed = wait::until("a deployment succeeds", SOON, || {
@@ -111,7 +111,7 @@ fn install_server(machine: &Machine) {
         .arg(machine.home.join("packages"));
     pack.arg(harness::node::binary());
     Ran::of(pack).ok();
-    // Offline, so none of our names can come from a registry.
+    // Offline, so that no Phalanx package can come from a registry.
     let script =
         r#"npm install --offline --global --prefix "$PWD" ./packages/phalanx-server-*.tgz"#;
     machine.run(".", script).ok();
@@ -172,7 +172,7 @@ impl Payment {
     }
 }
 
-/// Ends the load when the test goes on or fails.
+/// Stops the clients on drop, also after a panic.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -181,7 +181,8 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Starts payments during `steps`, whose argument waits for more of them. Returns their number; all are acknowledged.
+/// Sends payments while `steps` runs; its callback waits for further payments. Returns their number; all are
+/// acknowledged.
 fn under_load(addresses: &[SocketAddr], steps: impl FnOnce(&dyn Fn())) -> usize {
     let (next, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
     thread::scope(|scope| {

@@ -1,4 +1,5 @@
-//! A node that may lack a module refuses nothing for good. One that is up to date does.
+//! Only an up-to-date node refuses an unknown name for good. A node that may lack a module gives a
+//! retryable error.
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
@@ -19,7 +20,7 @@ const MORE: &str = "const t = m.aggregates.tally;
     const Added = {participants: () => [{type: 'tally', id: 'a'}], decide: ring};
     m.transactions = {Old: Added, Added};";
 
-/// An inbox that ignores, and a transaction that refuses, what those of [`MORE`] take.
+/// Old versions of the inbox and transaction in [`MORE`], which ignore or refuse the same requests.
 const OUTDATED: &str = "m.inboxes = {old: {id: () => 1, map: () => []}};
     m.transactions = {Old: {participants: () => [], decide: () => []}};";
 
@@ -68,7 +69,8 @@ fn requests() -> Vec<Request> {
     all
 }
 
-/// Sends all at once. Returns how many have succeeded; the others must be worth repeating.
+/// Sends all `requests()` concurrently, and returns how many succeeded. The others must be
+/// retryable.
 fn served(cluster: &Cluster, node: u64) -> usize {
     let is_served = |request: Request| {
         let response = cluster.send_once(node, &request);
@@ -162,7 +164,7 @@ fn unknown_names_are_final_beside_a_release_without_modules() {
     (0..SHARDS).for_each(|shard| cluster.transfer(shard, 3));
     wait_for_final_refusal(&cluster, 1);
 
-    // After a restart, it does not know the release of a member that is down.
+    // After a restart, node 1 does not know which release the dead member runs.
     cluster.kill(3);
     cluster.kill(1);
     cluster.start(1);

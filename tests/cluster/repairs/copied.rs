@@ -1,4 +1,4 @@
-//! A data directory that was copied back helps no quorum before it has caught up.
+//! A node whose data directory was restored from a copy joins no quorum until it has caught up.
 
 use std::fs;
 use std::path::Path;
@@ -66,7 +66,7 @@ fn an_old_copy_elects_no_leader_that_lacks_what_it_acknowledged() {
 fn neither_does_a_volume_snapshot_that_the_operator_declares() {
     let directory = temp_dir();
     let mut cluster = with_forgotten_deposit(directory.path());
-    // As undetectable as a snapshot, which keeps its inodes.
+    // Makes the copy as undetectable as a volume snapshot, which keeps its inodes.
     fs::remove_file(cluster.setups[2].data_dir.join("fingerprint")).expect("it is there");
     cluster.start(2);
     cluster.nodes[2] = Some(cluster.setups[2].spawn_with(&["--restored"]));

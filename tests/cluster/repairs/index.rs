@@ -27,7 +27,7 @@ fn index_files(data_dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Flips a bit in each of them, at the place that `at` computes from the length.
+/// Flips a bit in each index file, at the offset that `at` computes from its length.
 fn damage_index(data_dir: &Path, at: fn(usize) -> usize) {
     for file in index_files(data_dir) {
         let mut bytes = fs::read(&file).expect("it can be read");
@@ -59,7 +59,8 @@ fn a_single_node_rebuilds_its_index_wherever_the_damage_is() {
     store_old_events(&mut node.client());
     node.stop();
     let harms: [fn(&Path); 3] = [
-        // A data block, which a read meets; the footer, without which the database does not open.
+        // First a data block, which fails a read; then the footer, which keeps the database from
+        // opening.
         |dir| damage_index(dir, |_| 100),
         |dir| damage_index(dir, |length| length - 3),
         |dir| fs::remove_file(&index_files(dir)[0]).expect("it can be deleted"),
@@ -72,7 +73,7 @@ fn a_single_node_rebuilds_its_index_wherever_the_damage_is() {
     }
     let node = setup.spawn_with(&["--rebuild-index"]);
     assert_rebuilt(&node);
-    // The running node must not find a marker that a second process has left.
+    // A second process must not leave a rebuild marker for the running node.
     let second = setup
         .command()
         .arg("--rebuild-index")

@@ -12,7 +12,7 @@ use super::{cluster_of, wait_voters};
 
 const SHARDS: u32 = 2;
 
-/// Nothing reads old events by itself.
+/// Disables the background readers of old events.
 fn unread(setup: NodeSetup) -> NodeSetup {
     setup
         .set("CLUSTER__SHARDS", SHARDS)
@@ -38,8 +38,8 @@ fn damage_shard(setup: &NodeSetup, shard: u32) {
     damage(&blocks[blocks.len() * 3 / 8]);
 }
 
-/// Kills a node that has new entries in both shards. Its next start flushes them, and merges them with the files
-/// in between. Those are the files of shard 1.
+/// Kills and restarts a node with new entries in both shards. The flushed file's key range spans shard 1's files,
+/// so a compaction reads them.
 fn fail_in_merge(node: &mut Node, setup: &NodeSetup) {
     node.kill();
     let mut node = setup.spawn();

@@ -32,7 +32,8 @@ fn a_flipped_bit_on_the_leader_and_a_dead_follower_leave_the_shard_available() {
     start_ready(&mut cluster, &[ILL]);
     cluster.transfer(0, ILL);
     cluster.kill(2);
-    // Long enough for the leader to know that it is needed, so that only the new replica meets the damage.
+    // Let the leader learn that the quorum needs it, so that only replication to the new node meets the
+    // damage.
     wait_lasting("node 2 is gone", || {
         state(&cluster, ILL, 2).0 != "connected"
     });
@@ -94,7 +95,7 @@ fn two_dead_nodes_of_five_leave_the_others_ready() {
     cluster.kill(4);
     cluster.kill(5);
 
-    // Longer than a shard without a leader counts as ready anyway.
+    // Outlasts the grace period in which a leaderless shard still counts as ready.
     wait_lasting("the others stay ready", || {
         (1..=3).all(|node| readiness(&cluster, node) == 200)
     });

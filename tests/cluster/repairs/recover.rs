@@ -103,7 +103,7 @@ fn shards_that_a_survivor_lacks_come_from_the_other_survivors() {
     let directory = temp_dir();
     let mut cluster = cluster_of(directory.path(), 5, 8);
     start_ready(&mut cluster, &[1, 2, 3, 4, 5]);
-    // So that its own replicas are behind those of the others.
+    // Makes node 1's replicas lag.
     cluster.kill(1);
     let accounts = cluster.open_accounts(24);
     wait::until("every replica that runs has the whole log", SOON, || {

@@ -50,7 +50,7 @@ fn a_single_node_reports_damage_at_the_configured_rate_and_goes_on_serving() {
         |name: &str| wait::until(name, SOON, || node.metric(name).filter(|n| *n >= 1.0));
     at_least_one("phalanx_scrub_passes_total");
     let bytes = at_least_one("phalanx_scrub_bytes_total");
-    // The next pass may have read a chunk that it has not paid for yet.
+    // Halved, because the next scrub may have read a chunk before its rate-limit pause.
     assert!(
         bytes / 2.0 <= RATE * began.elapsed().as_secs_f64(),
         "{bytes} bytes"

@@ -1,4 +1,4 @@
-//! Not one copy is damaged but the database as a whole, or the data directory is one of the past.
+//! The entire database is damaged, or the data directory is replaced by an older copy.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ use harness::{build, client, seeded, temp_dir, wait};
 
 use crate::repairs::{ILL, LoadedCluster, refuses, wait_lasting};
 
-/// Kills the node and flips a bit early in the largest file of its database whose name has this in it; gives
-/// where that database will be kept.
+/// Kills the node and flips an early bit in the largest database file whose name contains `kind`. Returns
+/// where the damaged database will be set aside.
 fn flip(site: &mut LoadedCluster, kind: &str) -> PathBuf {
     site.cluster.kill(ILL);
     let data = &site.cluster.setups[2].data_dir;
@@ -40,7 +40,7 @@ fn a_database_that_does_not_open_is_kept_until_the_others_have_replaced_it() {
     site.cluster.kill(2);
     site.cluster.start(ILL);
     site.cluster.wait_log(ILL, "the database is set aside");
-    // With a vote of its empty copies, node 1 would be a majority.
+    // If the empty replicas voted, node 1 would have a majority.
     wait_lasting("node 1 serves nothing", || {
         let shards = site.cluster.shards(1);
         let is_idle = shards.is_some_and(|all| all.iter().all(|shard| shard["serving"] == false));
@@ -90,7 +90,7 @@ fn killed_while_it_sets_a_database_aside_it_goes_on_at_the_next_start() {
 #[test]
 fn a_follower_whose_directory_was_put_back_gets_again_what_it_had_confirmed() {
     let directory = temp_dir();
-    // No leader may move: a new one would not know what it had confirmed.
+    // Leaders must not move: a new one would not know what the follower had acknowledged.
     let mut cluster = Cluster::started(directory.path());
     cluster.kill(ILL);
     let (data, backup) = (

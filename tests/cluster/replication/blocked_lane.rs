@@ -31,7 +31,7 @@ fn lane_of(seen: &[u8]) -> Option<u8> {
     }
 }
 
-/// Hands a connection on; that of commands only until it `is_blocked`.
+/// Proxies a connection. The command lane passes only until `is_blocked` is set.
 async fn carry(
     mut near: TcpStream,
     to: SocketAddr,

@@ -1,4 +1,4 @@
-//! A log that is only on disk is read off the runtime's workers.
+//! Reading an uncached log does not block the runtime's workers.
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};

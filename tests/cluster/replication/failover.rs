@@ -14,10 +14,8 @@ use rand::Rng as _;
 
 const TELLERS: i64 = 8;
 const ACCOUNTS: usize = 16;
-/// The promise is 2 s, which `tests/faults/network` holds against a machine that keeps going; one that runs
-/// other tests beside, or stands still for seconds, gets much more.
+/// The guarantee of 2 s is checked in `tests/faults/network`. This limit allows for a busy or stalled machine.
 const WRITABLE_WITHIN: Duration = Duration::from_secs(30);
-/// What is waited for before each kill.
 const DEPOSITS_BEFORE_A_KILL: u64 = 60;
 
 /// The node that is asked has not heard of the commit, and its first attempt goes to a leader that never answers.
@@ -87,7 +85,7 @@ fn writable_after(cluster: &Cluster, victim: u64, id: &str, kill: u64) -> Durati
         .map(|node| cluster.address(node))
         .collect();
     let mut http = Client::anywhere(&others).patient_for(Duration::from_secs(2));
-    // An overdraft is decided and refused, which needs a leader as much, and moves no money.
+    // Rejecting an overdraft also needs a leader, and moves no money.
     let request = client::overdraw(id).key(&format!("probe-{kill}"));
     wait::until("the shard is writable again", SOON, || {
         let response = http.try_send(&request).ok()?;

@@ -1,5 +1,5 @@
-//! Who sent a command and when it happened: the node that takes the request reads it, the leader
-//! stores it, every node shows it.
+//! A command's sender and time of occurrence survive forwarding to the leader, and show on every
+//! node.
 
 use harness::client;
 use harness::cluster::Cluster;
@@ -43,7 +43,7 @@ fn a_command_takes_them_to_whichever_node_leads() {
                 assert_eq!(event["occurredat"], "2026-02-03T10:00:00Z", "{event}");
             }
         }
-        // A retry at another node, which is told of somebody else.
+        // A retry at another node, with a different sender.
         let again = client::deposit(id, 5).key("at-1").header(HEADER, "bob");
         let again = cluster.store_at(3, &again);
         assert_eq!(
@@ -54,7 +54,7 @@ fn a_command_takes_them_to_whichever_node_leads() {
         );
         assert_eq!(last_event(&cluster, 2, id)["authid"], "ada");
     }
-    // Wherever the leaders were, each node was asked about every account: most were handed on.
+    // Each node got commands for every account, so some must have been forwarded.
     let forwards = |node| cluster.node(node).metric("phalanx_forwards_total");
     assert!((1..=3).filter_map(forwards).sum::<f64>() > 0.0);
 }

@@ -11,7 +11,7 @@ use harness::{measured, temp_dir};
 use rustix::process::Signal;
 
 const ROUNDS: u64 = 3;
-/// And at most so many, until somebody was answered.
+/// The limit on rounds while no reader has had a fresh answer.
 const MOST_ROUNDS: u64 = 20;
 /// Reads that wait in the stopped leader's sockets, so that it answers them the moment it runs.
 const READERS: usize = 8;
@@ -23,7 +23,7 @@ fn a_leader_that_slept_past_its_lease_gives_no_stale_answer() {
     let mut accounts = cluster.open_accounts(8);
     let (mut refused, mut fresh, mut rounds) = (0, 0, 0);
     for round in 0..MOST_ROUNDS {
-        // On a busy machine it may refuse all of them: its connections to the others are gone as well.
+        // On a busy machine the resumed node may refuse every read, having lost its connections too.
         if round >= ROUNDS && fresh > 0 {
             break;
         }
@@ -43,7 +43,7 @@ fn a_leader_that_slept_past_its_lease_gives_no_stale_answer() {
         let mut http = Client::anywhere(&others).patient_for(Duration::from_secs(2));
         let deposit = client::deposit(id, 100).key(&format!("while-{round}"));
         *position = client::store(&mut http, &deposit);
-        // Only now: what was asked before the deposit was acknowledged may be answered without it.
+        // Send only now, because an earlier read would be allowed to miss the deposit.
         for (number, reader) in readers.iter_mut().enumerate() {
             let request = if number % 2 == 0 { &read } else { &overdraw };
             reader

@@ -1,5 +1,5 @@
-//! A cluster whose members have one role each: whoever takes requests answers those about read models
-//! as well, by asking a member that keeps them, also while that one dies.
+//! Members with separate roles. Gateways forward view requests to a query node, and fail over when it
+//! dies.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use harness::sse::Stream;
 use harness::{ports, temp_dir, wait};
 use serde_json::{Value, json};
 
-/// Two found the cluster, two keep its read models, the last one only takes requests.
+/// Two founders, two query nodes and one pure gateway.
 const ROLES: [(u64, &str); 5] = [
     (1, "[\"command\", \"gateway\"]"),
     (2, "[\"command\", \"gateway\"]"),
@@ -22,10 +22,10 @@ const ROLES: [(u64, &str); 5] = [
     (4, "[\"query\"]"),
     (5, "[\"gateway\"]"),
 ];
-/// Those that take requests of clients.
+/// The nodes with the gateway role.
 const GATES: [u64; 3] = [1, 2, 5];
 
-/// Starts a member for each of [`ROLES`], and waits until every gate serves views.
+/// Starts a member for each of [`ROLES`], and waits until every gateway serves views.
 fn five_members(directory: &Path) -> Cluster {
     let members: Vec<(u64, SocketAddr)> = ROLES
         .iter()
@@ -75,7 +75,7 @@ fn shown(cluster: &Cluster, node: u64, target: &str) -> Value {
     client::expect_success(&mut cluster.client(node), &Request::get(target)).json()
 }
 
-/// Who answers for read models at a node.
+/// The member that serves the view requests sent to `node`.
 fn keeper(cluster: &Cluster, node: u64) -> u64 {
     let told = shown(cluster, node, "/v1/projections");
     told["node"].as_u64().expect("a node")
@@ -91,7 +91,7 @@ fn names_the_role(answer: &Response, role: &str) {
     );
 }
 
-/// Deposits through each gate in turns and reads at the others what must be there by then.
+/// Deposits through each gateway in turn, and reads the write back at all of them.
 fn write_and_read(cluster: &Cluster, from: u64, rounds: u64) {
     for round in from..from + rounds {
         let writes = GATES[usize::try_from(round % 3).expect("small")];
@@ -110,9 +110,9 @@ fn write_and_read(cluster: &Cluster, from: u64, rounds: u64) {
     }
 }
 
-/// Each answer is the same at every gate, whether it is one of rows or of a problem.
+/// Every gateway must give the same rows and the same errors.
 fn same_everywhere(cluster: &Cluster) {
-    // Answers say how far behind the rows are; only rows that are not can be told alike.
+    // Answers include the lag, so they are comparable only once it is zero.
     for (gate, view) in GATES
         .map(|gate| [(gate, "accounts"), (gate, "account_totals")])
         .concat()
@@ -171,7 +171,7 @@ fn same_everywhere(cluster: &Cluster) {
     let problem = stranger.json();
     assert_eq!(problem["parameter"], "node", "{problem}");
     assert_eq!(problem["members"], json!([1, 2, 3, 4, 5]), "{problem}");
-    // A wait travels with the request and ends by itself.
+    // `wait` is forwarded with the request, and times out.
     let began = Instant::now();
     let behind = Request::get("/v1/views/accounts?after=0:999999&wait=700ms");
     let behind = cluster.send_once(5, &behind);
@@ -186,7 +186,7 @@ fn same_everywhere(cluster: &Cluster) {
     );
 }
 
-/// Whoever is asked describes all that the cluster answers.
+/// Every node's OpenAPI document must cover the whole cluster's routes.
 fn described_alike(cluster: &Cluster) {
     let described = get(cluster, 3, "/openapi.json");
     let paths = &described.json()["paths"];
@@ -202,7 +202,7 @@ fn described_alike(cluster: &Cluster) {
     assert!(first.body == second.body && first.body == third.body);
 }
 
-/// The keys of the rows that a stream tells of, until all of these have come.
+/// Follows the change stream from event `id` until it has reported all `wanted` keys.
 fn follow(cluster: &Cluster, id: &str, mut wanted: BTreeSet<String>) {
     let mut last = id.to_owned();
     let deadline = Instant::now() + SOON;
@@ -231,7 +231,7 @@ fn follow(cluster: &Cluster, id: &str, mut wanted: BTreeSet<String>) {
             continue;
         }
         if message.kind == "reset" {
-            // All rows are to be read then, so nothing is missed.
+            // After a reset a client rereads all rows, so it misses none.
             if message.json()["reason"] != "begin" {
                 wanted.clear();
             }
@@ -253,10 +253,10 @@ fn every_gate_answers_for_read_models_that_other_members_keep() {
     write_and_read(&cluster, 0, 24);
     same_everywhere(&cluster);
     described_alike(&cluster);
-    // Who does not take requests says so, and operates all the same.
+    // A node without the gateway role names that role in its refusal, but still serves admin routes.
     let types = cluster.send_once(3, &Request::get("/v1/types"));
     names_the_role(&types, "gateway");
-    // What it keeps it shows, and the events that this is made of.
+    // A query node still serves its own views and the event stream.
     wait::until("a node without a gate shows its rows", SOON, || {
         let rows = get(&cluster, 3, "/v1/views/accounts").json();
         (rows["rows"].as_array().map(Vec::len) == Some(4)).then_some(())
@@ -293,7 +293,7 @@ fn every_gate_answers_for_read_models_that_other_members_keep() {
         }
         stream.last_id
     };
-    // Whoever has answered so far dies; the next one goes on, for rows, lists and streams.
+    // Kill the query node in use. The other takes over rows, lists and streams.
     let served = keeper(&cluster, 5);
     cluster.kill(served);
     let began = Instant::now();
@@ -302,7 +302,7 @@ fn every_gate_answers_for_read_models_that_other_members_keep() {
     assert!(other != served && began.elapsed() < SOON);
     let keys = (0..4).map(|n| format!("r-{n}")).collect();
     follow(&cluster, &place, keys);
-    // Without any keeper the truth is told, by each gate.
+    // With no query node left, each gateway names the missing role.
     cluster.kill(other);
     for gate in GATES {
         for target in [
@@ -316,7 +316,7 @@ fn every_gate_answers_for_read_models_that_other_members_keep() {
             });
             names_the_role(&refused, "query");
         }
-        // Commands do not care.
+        // Commands still work.
         cluster.store_at(gate, &client::open(&format!("alone-{gate}")));
     }
     cluster.start(served);
@@ -367,7 +367,7 @@ fn operations_go_to_the_node_that_is_named_and_to_no_other() {
         (build(4) > before.1).then_some(())
     });
     assert_eq!(build(3), before.0);
-    // Without a name, whoever answers says who it is.
+    // Without the `node` parameter, the response names the node that answered.
     let letters = get(&cluster, 5, "/v1/projections/orders/dead-letters?limit=5");
     assert_eq!(letters.status, 200, "{}", letters.text());
     assert_eq!(letters.json()["node"], keeper(&cluster, 5));
@@ -403,7 +403,7 @@ fn roles_that_do_not_fit_keep_a_node_from_starting() {
     for roles in ["[\"query\"]", "[\"gateway\"]", "[\"query\", \"gateway\"]"] {
         refused(setup(roles), &["node.roles", "cluster.bootstrap"]);
     }
-    // A node that holds copies does not fall silent.
+    // A node that holds replicas cannot drop the command role.
     let founds = NodeSetup::new(directory.path());
     let mut node = founds.start();
     client::expect_success(&mut node.client(), &client::open("a-1"));
@@ -421,12 +421,12 @@ fn what_was_set_aside_is_attempted_where_there_is_no_copy_of_its_shard() {
     for id in ["d-1", "d-2"] {
         cluster.store_at(5, &client::open(id));
     }
-    // The totals cannot hold both; whichever comes second is set aside.
+    // The second of these deposits overflows the total and becomes a dead letter.
     cluster.store_at(5, &client::deposit("d-1", i64::MAX).key("rich"));
     cluster.store_at(5, &client::deposit("d-2", 7).key("poor"));
     let letters = "/v1/projections/account_totals/dead-letters";
     let mut http = cluster.client(5);
-    // Neither keeps a copy of any shard: both have read what they attempt from another member.
+    // Neither query node has replicas, so both must fetch the event from another member.
     for keeper in [3, 4] {
         let list = format!("{letters}?node={keeper}");
         let letter = wait::until("a dead letter", SOON, || {

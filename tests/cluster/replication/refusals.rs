@@ -19,7 +19,7 @@ fn a_node_with_an_emptied_disk_is_refused_under_its_old_id_and_told_what_to_do()
     let directory = temp_dir();
     let mut cluster = Cluster::started(directory.path());
     let accounts = cluster.open_accounts(8);
-    // The third is known to the others once they have seen who it is.
+    // Wait until the other nodes have recorded node 3's incarnation.
     cluster.wait_log(3, "connected");
     for node in [1, 2] {
         wait::until("the third is known", SOON, || {
@@ -37,7 +37,7 @@ fn a_node_with_an_emptied_disk_is_refused_under_its_old_id_and_told_what_to_do()
         cluster.wait_log(node, "was emptied or replaced");
         cluster.wait_log(node, "Give it a new node.id");
     }
-    // Whoever asks the node itself why it is not ready hears the same, also when it was started to join.
+    // The node's own `/readyz` gives the same reason, with or without bootstrap.
     for founds in [true, false] {
         wait::until("readiness names the reason", SOON, || {
             let request = Request::get("/readyz?verbose");
@@ -77,7 +77,7 @@ fn a_node_of_another_cluster_or_with_other_shards_is_refused_by_name() {
         for node in 1..=3 {
             cluster.wait_log(node, words);
         }
-        // The two that fit serve every shard; the third serves none.
+        // The two compatible nodes serve every shard; the third serves none.
         let mut http = Client::anywhere(&[cluster.address(1), cluster.address(2)]);
         for number in 0..8 {
             let request = client::open(&format!("a-{number}"));

@@ -1,4 +1,4 @@
-//! A member behind a link that loses nothing and takes longer than a lease.
+//! A member behind a lossless link whose round trip exceeds a lease.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-/// Each way: there and back is more than a lease and less than a keepalive.
+/// The one-way delay. A round trip is longer than a lease and shorter than the keepalive timeout.
 const DELAY: Duration = Duration::from_millis(400);
 
-/// Hands connections on, until the runtime ends.
+/// Proxies connections until the runtime ends.
 async fn proxy(listener: TcpListener, to: SocketAddr, is_slow: Arc<AtomicBool>) {
     while let Ok((near, _)) = listener.accept().await {
         if let Ok(far) = TcpStream::connect(to).await {

@@ -5,7 +5,8 @@ use harness::http::{Client, Request};
 use harness::sse::Stream;
 use harness::{client, temp_dir};
 
-/// Loaded at once. On the runtime's workers their reads would take several election timeouts.
+/// Enough that loading them on the runtime's workers would block those for several election
+/// timeouts.
 const ACCOUNTS: usize = 120;
 
 fn total(cluster: &Cluster, metric: &str) -> f64 {

@@ -32,8 +32,8 @@ fn count(node: &Node, metric: &str) -> u64 {
     node.metric(metric).unwrap_or_default() as u64
 }
 
-/// Waits until a node has folded all of a stream but the tail that it may leave, and has saved the
-/// snapshots. They are queued when the counter moves, so it must have stood still for a while.
+/// Waits until a node has snapshots for all but a stream's tail. The counter moves when snapshots are
+/// queued, not saved, so it must also be stable for a while.
 fn wait_warm(node: &Node, events: u64) {
     let mut last_change = (0, Instant::now());
     wait::until("the snapshots are refreshed", SOON, || {
@@ -72,7 +72,7 @@ fn a_new_leader_replays_only_the_tail_also_if_it_had_to_catch_up() {
     cluster.start(late);
     cluster.wait_ready(late);
     wait_warm(cluster.node(late), EVENTS - 1);
-    // A new leader waits until this event is indexed, which happens behind the queued snapshots.
+    // A new leader waits for this event to be indexed, and so for the snapshots queued before it.
     client::store(&mut http, &client::deposit(id, 1).key("last"));
     let before = count(cluster.node(late), REPLAYED);
     let state = wait::until("the node that came late answers", SOON, || {

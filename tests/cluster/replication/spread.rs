@@ -26,8 +26,8 @@ fn leaders_are_spread_and_commands_are_on_every_disk() {
         spread.then_some(())
     });
 
-    // Whoever is killed, the other two have everything; so each disk has it, and each node that
-    // came back caught up.
+    // Kill each node in turn. The other two must have everything, which also shows that restarted
+    // nodes catch up.
     for victim in 1..=3 {
         cluster.kill(victim);
         let mut http = cluster.anywhere();
@@ -102,7 +102,7 @@ fn a_lost_shard_leaves_nodes_ready_that_have_another() {
     assert_eq!(nodes.each_ref().map(copies), [1, 1, 2], "{shards}");
     let [dead, apart, partner] = nodes;
     cluster.wait_log(apart, "the members of the cluster");
-    // Otherwise it would be named as the leader for ever.
+    // Otherwise the dead node would be reported as leader forever.
     cluster.drain(dead, dead);
     cluster.kill(dead);
     let ready = |node| cluster.send(node, &Request::get("/readyz?verbose"));
@@ -111,11 +111,11 @@ fn a_lost_shard_leaves_nodes_ready_that_have_another() {
         let counted = (0..2).filter(|shard| answer.text().contains(&format!("shard {shard}")));
         (answer.status == 200 && counted.count() == 1).then_some(())
     });
-    // Longer than a lost shard still counts as ready.
+    // Outlasts the grace period in which a lost shard still counts as ready.
     cluster.node(apart).let_run(Duration::from_secs(2));
     cluster.wait_ready(apart);
     cluster.wait_ready(partner);
-    // Nobody can tell it then who votes in the other shard.
+    // After this restart, no leader can tell `apart` who votes in the other shard.
     for node in [apart, partner] {
         cluster.kill(node);
     }

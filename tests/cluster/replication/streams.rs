@@ -31,7 +31,7 @@ fn open(cluster: &Cluster, node: u64, target: &str) -> Stream {
     })
 }
 
-/// As behind a firewall: it reaches the others, and no leader reaches it.
+/// Node 3 can connect to the others, but no leader can connect to it, as behind a firewall.
 #[test]
 fn a_node_that_nobody_finds_fetches_the_events_itself() {
     let directory = temp_dir();
@@ -58,7 +58,7 @@ fn a_node_that_nobody_finds_fetches_the_events_itself() {
     });
 }
 
-/// The status with which a node answers the head of a request, once it answers other than 503.
+/// Repeats a HEAD request until its status is not 503, and returns that status.
 fn settled_status(cluster: &Cluster, node: u64, target: &str) -> u16 {
     wait::until("an answer other than 503", SOON, || {
         let status = cluster.send(node, &Request::new("HEAD", target)).status;
@@ -78,8 +78,8 @@ fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
         let copied = Command::new("cp").arg("-a").args(paths).status();
         assert!(copied.expect("cp starts").success());
     }
-    // Stores events, and gives requests that resume after the last one: with a checksum, without, and
-    // a fresh read.
+    // Stores events, and returns requests that resume after the last one: with a checksum, without,
+    // and a fresh read.
     let go_on = |cluster: &Cluster, branch: &str, count: u64| {
         let mut stream = open(cluster, 1, "/v1/events");
         let mut position = String::new();

@@ -1,7 +1,7 @@
-//! Members that show one another certificates.
+//! Mutual TLS between members.
 //!
-//! Each refusal stands in the log and in `GET /v1/cluster` of both sides, and the members that fit
-//! one another go on.
+//! Both sides report each refusal in their logs and in `GET /v1/cluster`. Compatible members keep
+//! working.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -25,7 +25,8 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 const EXPIRY: &str = "phalanx_tls_certificate_expiry_timestamp_seconds";
 
-/// Waits until a node refuses another, or is refused, and both its log and its view say why.
+/// Waits until a node reports a refused connection, with this reason in both its log and its
+/// cluster status.
 fn wait_refused(cluster: &Cluster, node: u64, other: u64, words: &str) {
     let mut last = (String::new(), String::new());
     let found = wait::poll(SOON, || {
@@ -50,7 +51,7 @@ fn three_nodes_with_certificates_serve_and_survive_a_killed_leader() {
     let directory = temp_dir();
     let ca = Authority::new("ca");
     let mut cluster = members(directory.path(), &ca);
-    // Of the third, the certificate runs out in an hour, and the log shows all that it can show.
+    // Node 3 gets a certificate that expires in an hour, and the most verbose logging.
     let mut soon = Wish::node(3);
     (soon.since, soon.until) = (
         Duration::from_secs(90 * 24 * 3600),
@@ -98,11 +99,11 @@ fn three_nodes_with_certificates_serve_and_survive_a_killed_leader() {
         let log = cluster.node(node).log();
         assert!(!log.contains("ERROR"), "node {node}:\n{log}");
     }
-    // Last, as it is an error in the log of its own.
+    // Last, because this logs an error itself.
     not_in_plaintext(cluster.setups[0].cluster_address);
 }
 
-/// Somebody who does not speak TLS hears an alert and nothing of the protocol.
+/// A plaintext client must get only a TLS alert.
 fn not_in_plaintext(address: SocketAddr) {
     let mut socket = TcpStream::connect(address).expect("the node listens");
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -116,7 +117,7 @@ fn not_in_plaintext(address: SocketAddr) {
     assert_eq!(answer, [0x15, 3, 3, 0, 2, 2, 10]);
 }
 
-/// Starts a cluster whose third member has other files, or none, and looks at both sides.
+/// Gives the third member wrong TLS files, or none, and checks the refusal on both sides.
 fn third_is_refused(
     wrong: impl FnOnce(&Authority, &Path) -> Option<Files>,
     at_others: &str,
@@ -141,7 +142,7 @@ fn third_is_refused(
         wait_refused(&cluster, 3, node, at_third);
     }
     wait_connected(&cluster, 1, 2);
-    // The two that fit serve every shard; the third serves none.
+    // The two compatible nodes serve every shard; the third serves none.
     let mut http = Client::anywhere(&[cluster.address(1), cluster.address(2)]);
     for number in 0..8 {
         let request = client::open(&format!("a-{number}"));
@@ -239,7 +240,7 @@ fn a_node_whose_files_cannot_be_used_does_not_start() {
     assert!(log.contains("`transport.tls.private_key_file`"), "{log}");
 }
 
-/// The certificate that a node shows to the bearer of these files.
+/// The certificate that a node presents to a client using the files `bearer`.
 fn shown(address: SocketAddr, bearer: &Files, name: &'static str) -> CertificateDer<'static> {
     let pem = |file: &Path| fs::read(file).expect("a file");
     let certificate = |file| CertificateDer::from_pem_slice(&pem(file)).expect("a certificate");
@@ -308,7 +309,7 @@ fn changed_files_are_used_by_new_connections_and_broken_ones_are_not() {
     let pem = fs::read(&own.certificate).expect("a file");
     let written = CertificateDer::from_pem_slice(&pem).expect("a certificate");
     assert_eq!(second, written);
-    // Connections of before went on, and a new one comes about.
+    // Existing connections survived, and a new one succeeds.
     for node in 1..=3 {
         let log = cluster.node(node).log();
         assert!(

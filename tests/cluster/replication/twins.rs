@@ -26,7 +26,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Who stands still for some seconds keeps its place.
+/// Lets a node stall for a few seconds without losing its connections.
 fn patient(setup: NodeSetup) -> NodeSetup {
     setup.set("TRANSPORT__KEEPALIVE_TIMEOUT_MS", 6_000)
 }
@@ -50,7 +50,7 @@ fn copied(directory: &Path) -> (Cluster, NodeSetup, Vec<(String, String)>) {
     (cluster, twin, accounts)
 }
 
-/// Until it ends, it refuses whoever asks.
+/// The node must refuse requests until it exits.
 fn serves_nobody(node: &mut Node) {
     wait::until("it refuses, or has ended", SOON, || {
         if node.status().is_some() {
@@ -64,7 +64,7 @@ fn serves_nobody(node: &mut Node) {
     });
 }
 
-/// Waits until a process ends because another one of its node is connected.
+/// Waits until a process exits because another with the same node id is connected.
 fn ends(node: &mut Node) {
     let status = node.wait_end(SOON);
     let log = node.log();
@@ -106,7 +106,7 @@ fn whoever_comes_back_and_finds_its_place_taken_by_a_copy_ends() {
         });
     }
     let mut twin = twin.spawn();
-    // Ready it never is: leaders send their entries to the address in their files.
+    // The copy never becomes ready, because leaders replicate to the original's address.
     wait::until("the copy is let in", SOON, || {
         let started = twin.client().try_send(&Request::get("/startupz")).ok()?;
         (started.status == 200).then_some(())

@@ -29,7 +29,7 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
         return;
     }
     let (least, most) = OURS;
-    // Older releases, and the one behind this one.
+    // Older releases, and the next one.
     for neighbour in BTreeSet::from([
         (least - 1, most),
         (least, least),
@@ -54,7 +54,7 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
         for (node, other) in [(1, 2), (1, 3), (2, 1), (3, 1)] {
             wait_spoken(&cluster, node, other, common);
         }
-        // They understand one another's answers about how they are, and move leaders.
+        // Status exchange and leader transfers work across versions.
         for node in 1..=3 {
             wait::until("all are seen to serve", SOON, || {
                 let view = cluster.send(node, &Request::get("/v1/cluster")).json();
@@ -70,7 +70,7 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
             let roles = [0, 1, 2].map(|at| view["members"][at]["role"].clone());
             (roles == ["draining", "serving", "draining"]).then_some(())
         });
-        // Among themselves the neighbours speak their newest.
+        // Nodes 2 and 3 use their own newest version with each other.
         wait_spoken(&cluster, 2, 3, neighbour.1);
         wait_spoken(&cluster, 3, 2, neighbour.1);
     }

@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::routing::ready_cluster;
 
-/// A busy machine may elect a new leader in the middle of a run, before it, so that a node leads nothing, or
-/// lose a connection between nodes; such a run says so and is repeated.
+/// A run is repeated if a busy machine causes an election, leaves a node without shards to lead, or drops a
+/// connection.
 const ATTEMPTS: usize = 30;
 
 #[test]
@@ -24,7 +24,7 @@ fn the_load_generator_sends_to_leaders_or_past_them() {
     assert_eq!(detour.forwarded, detour.sent);
 }
 
-/// Opens what is asked for.
+/// Creates the benchmark's accounts.
 fn filled(cluster: &Cluster) {
     let mut last = Value::Null;
     let filled = (0..ATTEMPTS).any(|_| {

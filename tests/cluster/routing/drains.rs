@@ -1,4 +1,4 @@
-//! Nodes that are drained: what they lead all the same, and how they come back.
+//! When drained nodes still lead, and how they are undrained.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use crate::routing::{leaders, shards};
 
 const ACCOUNTS: usize = 12;
-/// An election among the others, which comes first, and one more; and what a busy machine takes, which may
-/// elect several times.
+/// Allows for an election among the undrained nodes, then one with the drained nodes, and repeats on a
+/// busy machine.
 const STANDS_IN_WITHIN: Duration = Duration::from_secs(30);
 
-/// Three settled nodes with production timers, which move leaders by themselves only when they must.
+/// Three ready nodes with production timers, which move leaders by themselves only when they must.
 fn unbalanced(directory: &Path) -> Cluster {
     Cluster::started_with(directory, |setup| {
         let setup = setup.production_timers();
@@ -44,7 +44,7 @@ fn wait_led_by(cluster: &Cluster, at: u64, nodes: &[u64]) {
     assert!(led.is_some(), "{last:?}, and not {nodes:?}");
 }
 
-/// Pays into every account, at whichever of these nodes; gives the time that it took.
+/// Pays into every account, at whichever of these nodes; returns the time that it took.
 fn pay(cluster: &Cluster, nodes: &[u64], accounts: &[(String, String)], key: &str) -> Duration {
     let addresses: Vec<_> = nodes.iter().map(|node| cluster.address(*node)).collect();
     let mut http = Client::anywhere(&addresses).patient_for(Duration::from_secs(2));
@@ -55,7 +55,7 @@ fn pay(cluster: &Cluster, nodes: &[u64], accounts: &[(String, String)], key: &st
     began.elapsed()
 }
 
-/// Waits until a node has heard that another one, or it itself, is in this role.
+/// Waits until node `at` reports this role for `node`.
 fn wait_role(cluster: &Cluster, at: u64, node: usize, role: &str) {
     let mut last = Value::Null;
     let heard = wait::poll(SOON, || {
@@ -84,7 +84,7 @@ fn drained_nodes_lead_when_the_last_that_is_not_drained_dies() {
         format!("{took:?}"),
     );
     assert!(took < STANDS_IN_WITHIN, "{took:?}");
-    // They drain as before, and hand over once somebody can take it.
+    // The drained nodes stay drained, and hand leadership back once node 1 returns.
     wait_role(&cluster, 2, 3, "draining");
     cluster.start(1);
     cluster.wait_ready(1);
@@ -100,7 +100,7 @@ fn a_drained_node_with_the_newest_log_leads_until_the_other_has_caught_up() {
     cluster.drain(1, 3);
     wait_led_by(&cluster, 3, &[1, 2]);
     cluster.kill(2);
-    // A majority of 1 and 3 has these, and 2 has not.
+    // Only nodes 1 and 3 store these deposits.
     pay(&cluster, &[1], &accounts, "without-2");
     wait_led_by(&cluster, 1, &[1]);
     cluster.kill(1);
@@ -130,7 +130,7 @@ fn a_drain_is_taken_back_and_the_node_gets_its_share() {
     cluster.drain(1, 2);
     wait_led_by(&cluster, 1, &[1, 3]);
     wait_role(&cluster, 1, 2, "draining");
-    // Asked at another node, then at the node itself, then of one that does not drain.
+    // Undrain through another node, then at the node itself, which no longer drains.
     for (at, was_draining) in [(3, true), (2, false)] {
         let back = ask(&cluster, at, "DELETE", "/v1/nodes/2/drain");
         assert_eq!(back.status, 200, "{}", back.text());
@@ -141,8 +141,7 @@ fn a_drain_is_taken_back_and_the_node_gets_its_share() {
     wait::until("it leads something again", SOON, || {
         leaders(&cluster, 1).contains(&2).then_some(())
     });
-    // The same by the command line.
-    // A copy may lag for a moment and be kept; who drains twice drains the rest.
+    // Now through the CLI. A lagging follower can block a handover, so repeat the drain.
     let mut last = None;
     let drained = wait::poll(SOON, || {
         let drained = last.insert(cli(&cluster, 1, &["drain", "2"]));
@@ -216,7 +215,7 @@ fn refusals_are_told_in_words_with_what_to_do_next() {
             told.lines().count() >= 3,
             "title, detail and advice: {told}"
         );
-        // Programs get what the node said.
+        // With `--json`, the CLI prints the node's response.
         let with_json: Vec<&str> = arguments.iter().copied().chain(["--json"]).collect();
         let refused = cli_until_answered(&cluster, 2, &with_json);
         assert_eq!(refused.status.code(), Some(1), "{with_json:?}: {refused:?}");
@@ -226,7 +225,7 @@ fn refusals_are_told_in_words_with_what_to_do_next() {
     assert_eq!(shards(&cluster, 1).len(), 4);
 }
 
-/// Sends what makes no sense and holds the answer against what it must be.
+/// Sends an invalid request, and checks the status and problem code.
 fn assert_refused(
     node: SocketAddr,
     method: &str,
@@ -338,7 +337,7 @@ fn what_makes_no_sense_is_refused_by_name() {
         (wrong.status, wrong.header("allow")),
         (405, Some("POST, DELETE, OPTIONS"))
     );
-    // Nothing of this has drained anybody. Asked by two at once, both are told the same.
+    // None of these requests drained the node. Two concurrent drains get the same answer.
     wait_role(&cluster, 3, 2, "serving");
     let both: Vec<Response> = std::thread::scope(|scope| {
         let asked = [1, 3].map(|at| {
@@ -374,7 +373,7 @@ fn the_only_node_is_asked_to_drain_to_leave_and_to_hand_over() {
                 .iter()
                 .all(|k| k["reason"] == "there is no other member")
     );
-    // It leads on.
+    // The node still leads.
     assert_eq!(node.send_once(&client::open("a-1")).status, 201);
     let back = node.send(&Request::new("DELETE", "/v1/nodes/1/drain"));
     assert_eq!(
@@ -403,8 +402,8 @@ fn the_only_node_is_asked_to_drain_to_leave_and_to_hand_over() {
     assert_refused(running.address, "POST", "/v1/nodes", Some(join), refused);
 }
 
-/// Asks again while there is no leader that could be asked: the founders are written down a moment after
-/// the start, and a busy machine may lose a leader.
+/// Retries while no leader can answer: the founders are recorded shortly after startup, and a busy machine
+/// may lose a leader.
 fn cli_until_answered(cluster: &Cluster, at: u64, arguments: &[&str]) -> Output {
     wait::until("an answer that means something", SOON, || {
         let output = cli(cluster, at, arguments);

@@ -37,7 +37,7 @@ fn a_killed_leader_costs_clients_of_other_nodes_time_and_nothing_else() {
         measured("kill -9 of a leader", summary(&deposits));
         assert_unharmed(&deposits, 100);
         assert_went_on(&deposits, killed, replaced);
-        // Whatever the routers retried was for their clients the first attempt.
+        // A router's internal retry must not look like a replay to the client.
         let marked = deposits.iter().filter(|d| d.replayed && !d.retried).count();
         assert_eq!(marked, 0);
         assert!(deposits.iter().any(|d| d.keyed) && deposits.iter().any(|d| !d.keyed));
@@ -69,7 +69,7 @@ fn a_node_that_is_left_alone_says_so_at_once() {
         (away.count() == 2).then_some(())
     });
     assert!(lonely.is_some(), "{}", cluster.node(1).log());
-    // Also for the shards that it leads, on a lease that is not over yet.
+    // The node refuses even for shards that it leads under an unexpired lease.
     std::thread::scope(|scope| {
         for (id, _) in &opened {
             let mut http = Client::new(cluster.address(1));
@@ -109,7 +109,7 @@ fn a_node_that_is_left_alone_says_so_at_once() {
         "a lonely node answers within",
         format!("{median:?}, at most {slowest:?}"),
     );
-    // The slowest may have met a machine that stood still; it is not kept until a leader comes.
+    // The slowest request may have hit a machine stall, but must not have waited for a leader.
     assert!(median < Duration::from_secs(1), "{times:?}");
     assert!(slowest < Duration::from_secs(8), "{times:?}");
     cluster.start(2);
@@ -170,8 +170,8 @@ fn a_node_that_cannot_finish_what_it_began_answers_it_and_ends_with_code_0() {
         let answer = client.join().expect("the client finishes");
         let answer = answer.expect("each request is answered");
         let told = (answer.status, answer.code());
-        // Whether a command is stored depends on whether it had reached the log. A read may have come
-        // while the others' promise to a leader still held.
+        // A command may be stored if it had reached the log. A read may have succeeded while the
+        // lease still held.
         let (unknown, early) = (told == (504, "outcome-unknown".to_owned()), told.0 == 200);
         let refused = answer.status == 503 && answer.json()["outcome"] == "not_applied";
         let allowed = if stores { unknown } else { early };

@@ -34,13 +34,13 @@ fn shards_move_under_load_and_nobody_notices() {
     for round in 0..12_u64 {
         load.progress(20);
         let shard = usize::try_from(round % 4).expect("fits");
-        // Asked at a node that is neither of the two as often as not.
+        // Vary the node asked, so that it is often neither the old nor the new leader.
         let at = round % 3 + 1;
         wait::until("a shard is moved", SOON, || {
             let before = leaders(&cluster, at).get(shard).copied()?;
             let to = before % 3 + 1;
             let answer = transfer(&cluster, at, shard, to);
-            // A copy may lag for a moment under load.
+            // A replica may lag for a moment under load.
             if answer.status == 409 {
                 return None;
             }
@@ -63,7 +63,7 @@ fn transfers_that_make_no_sense_are_refused() {
     let directory = temp_dir();
     let mut cluster = ready_cluster(directory.path());
     let leader = leaders(&cluster, 1)[0];
-    // Another one may lead by now, and a copy may lag.
+    // Retry, because leadership may have moved and the target may lag.
     let same = wait::until("a shard is where it shall be", SOON, || {
         let same = transfer(&cluster, leader % 3 + 1, 0, leader);
         (same.status != 409).then_some(same)
@@ -139,7 +139,7 @@ fn a_drained_node_leads_nothing_and_still_answers() {
     assert_unharmed(&deposits, 100);
     assert_went_on(&deposits, began, drained);
     audit(Client::new(cluster.address(2)), &deposits);
-    // A restart takes it back.
+    // A restart ends the drain.
     stop(&mut cluster, 2);
     cluster.start(2);
     cluster.wait_ready(2);
@@ -156,7 +156,7 @@ fn stop(cluster: &mut Cluster, node: u64) {
     stopped.stop();
 }
 
-/// Restarts one node after the other as these say, under load.
+/// Restarts the nodes one by one with these setups, under load.
 fn restart_all(what: &str, mut cluster: Cluster, setups: Vec<NodeSetup>) {
     let accounts = accounts(&cluster);
     let load = Load::start(CLIENTS, &cluster.addresses(), &accounts);
@@ -186,7 +186,7 @@ fn a_rolling_restart_shows_no_client_an_error() {
     restart_all("rolling restart", cluster, setups);
 }
 
-/// Nodes that speak the version before this one's are replaced by those that speak both.
+/// Upgrades nodes from the previous protocol version to a binary that speaks both versions.
 #[test]
 fn a_rolling_restart_from_the_protocol_before_shows_no_client_an_error() {
     let what = "rolling restart from the protocol before";
@@ -201,7 +201,7 @@ fn a_rolling_restart_from_the_protocol_before_shows_no_client_an_error() {
     restart_all(what, ready(cluster), todays);
 }
 
-/// Says how to make the older build: a node of another release is another program.
+/// Needs an older release's binary in `PHALANX_OLDER`.
 #[test]
 #[ignore = "needs an older build, which `make upgrade FROM=<commit>` makes"]
 fn a_rolling_upgrade_from_an_older_build_shows_no_client_an_error() {

@@ -13,11 +13,11 @@ use serde_json::json;
 use crate::routing::ready;
 
 const CLIENTS: i64 = 48;
-/// Answers of each kind that there must be.
+/// The minimum number of answers of each kind.
 const ENOUGH: usize = 50;
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// Every permit comes back, also of requests that were handed on and refused by the other node.
+/// Every permit is released, even if the request was forwarded and then refused.
 #[test]
 fn a_crowd_is_refused_and_leaves_nothing_behind() {
     let directory = temp_dir();
@@ -152,7 +152,7 @@ fn a_hot_aggregate_leaves_room_for_others_while_its_shard_has_no_leader() {
     assert_eq!(answer.status, 200, "{}", answer.text());
 }
 
-/// Each read makes a copy of the state, and makes it sooner than a connection takes it.
+/// Each read copies the state, faster than a connection can send it.
 #[test]
 fn readers_of_a_large_state_do_not_fill_its_leaders_memory() {
     read_large_state("readers", |position| format!("?after={position}"));
@@ -203,6 +203,6 @@ fn read_large_state(what: &str, asking: fn(&str) -> String) {
         format!("{} MB", grown / 1_000_000),
     );
     assert!(grown < READERS * STATE_BYTES as u64 / 5, "{grown}");
-    // Every share was given back.
+    // The memory budget was released.
     cluster.store_at(leader, &read);
 }

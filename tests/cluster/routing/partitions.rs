@@ -36,7 +36,7 @@ fn partitions_and_transactions_wait_for_the_last_upgrade() {
             is_named.then_some(refused)
         });
         assert_eq!(refused.code(), "not-ready");
-        // At once, because a refusal waits for the gate first.
+        // Concurrently, because each request waits for the version gate before it is refused.
         std::thread::scope(|scope| {
             for request in [&open, &read, &history, &transfer, &list] {
                 let mut http = cluster.client(node);

@@ -1,5 +1,5 @@
-//! A leader dies under many aggregates that are in memory: what its heirs load, how fast, and what
-//! clients see of it.
+//! Kills a leader with many resident aggregates. Measures what the new leaders load, how fast, and the
+//! clients' latency.
 //!
 //! `PHALANX_RESIDENT=100000 PHALANX_RATE=1000` makes the large run by hand; `PHALANX_BINARY` names
 //! another build of the node.
@@ -17,20 +17,20 @@ use serde_json::json;
 
 use crate::routing::leaders;
 
-/// Clients that prepare and read back, as many as there may be.
+/// The number of clients that create and read back the accounts.
 const CROWD: usize = 64;
-/// Aggregates that may load at once on a node: less than want to.
+/// Concurrent activations per node; deliberately below the demand.
 const SLOTS: u32 = 16;
 const SHARDS: u32 = 6;
-/// Who asks in this time after the kill is counted as hit by it.
+/// Requests within this time after the kill count as affected by it.
 const HIT: Duration = Duration::from_secs(10);
-/// A command is tried for so long.
+/// How long a command is retried.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// And at least so often.
+/// The fewest attempts before giving up, even after `PATIENCE`.
 const LEAST_TRIES: u32 = 20;
-/// About the time for which a leader that hears nothing goes on.
+/// Roughly how long an isolated leader keeps serving.
 const LEASE: Duration = Duration::from_millis(400);
-/// How often the nodes are looked at.
+/// How often the nodes' metrics are sampled.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// One aggregate and what clients were told of it.
@@ -47,11 +47,11 @@ struct Told {
     position: String,
 }
 
-/// One command of the load, in times since the load began.
+/// One command. Times are relative to the start of the workload.
 #[derive(Debug, Clone, Copy)]
 struct Asked {
     account: usize,
-    /// When it was to be sent. The schedule waits for nobody.
+    /// The scheduled send time, regardless of earlier delays.
     due: Duration,
     /// When the attempt began that was answered.
     sent: Duration,
@@ -89,7 +89,7 @@ fn p99(mut times: Vec<Duration>) -> Duration {
     times.get(at).copied().unwrap_or_default()
 }
 
-/// Lets a crowd visit each of so many things once.
+/// Calls `visit` once for each index below `count`, from `CROWD` threads.
 fn each<T: Send>(
     count: usize,
     addresses: &[SocketAddr],
@@ -113,7 +113,7 @@ fn each<T: Send>(
     all.into_iter().map(|(_, found)| found).collect()
 }
 
-/// A client whose first node is one of these in turn.
+/// A client that starts at the node selected by `turn`.
 fn anywhere(addresses: &[SocketAddr], turn: usize) -> Client {
     let mut mine = addresses.to_vec();
     mine.rotate_left(turn % addresses.len());
@@ -165,7 +165,7 @@ fn pay(http: &mut Client, account: &Account, key: &str, began: Instant) -> (Dura
             // The dead node does not answer.
             Err(error) => error.to_string(),
         };
-        // A machine that stands still for a while has used the time up, but not the tries.
+        // Count attempts too, because a machine stall can use up the time.
         let id = &account.id;
         let goes_on = tries < LEAST_TRIES || Instant::now() < deadline;
         assert!(goes_on, "{id} takes no money: {heard}");
@@ -173,7 +173,7 @@ fn pay(http: &mut Client, account: &Account, key: &str, began: Instant) -> (Dura
     }
 }
 
-/// Clients that send by a schedule to whatever aggregate chance picks, until they are stopped.
+/// Clients that send commands to random aggregates at a fixed rate until stopped.
 struct Load<'a> {
     accounts: &'a [Account],
     addresses: &'a [SocketAddr],
@@ -184,7 +184,7 @@ struct Load<'a> {
 
 impl Load<'_> {
     fn clients(&self) -> u64 {
-        // One that waits for an answer misses its next turn after two seconds at the earliest.
+        // Enough clients that each has about two seconds for an answer before its next command is due.
         (self.rate * 2).clamp(48, 2_048)
     }
 
@@ -252,7 +252,7 @@ struct Seen {
     heirs: Vec<u64>,
 }
 
-/// Kills whoever leads most while clients ask, and looks on.
+/// Kills the busiest leader under load, and records what follows.
 fn kill_under_load(
     cluster: &mut Cluster,
     accounts: &[Account],
@@ -315,7 +315,7 @@ impl Seen {
         self.orphans.contains(&accounts[asked.account].shard)
     }
 
-    /// When each shard that lost its leader took the first command again, since the kill.
+    /// For each shard that lost its leader, the time from the kill to its first stored command.
     fn first_answers(&self, accounts: &[Account]) -> BTreeMap<u32, Duration> {
         let mut first = BTreeMap::new();
         for asked in self.asked.iter().filter(|a| a.sent >= self.killed) {
@@ -328,7 +328,8 @@ impl Seen {
         first
     }
 
-    /// Times of commands that were due in this time and are for such shards.
+    /// Latencies of the commands due in this period. `orphans` filters by whether their shard lost its
+    /// leader.
     fn times(
         &self,
         accounts: &[Account],
@@ -341,7 +342,7 @@ impl Seen {
         asked.map(Asked::took).collect()
     }
 
-    /// After how many whole seconds three in turn have a p99 as before.
+    /// Seconds from the kill until p99 stays within twice `before` for three seconds.
     fn settled_after(&self, accounts: &[Account], before: Duration) -> Option<u64> {
         let end = self.looks.last()?.at;
         let second = |n: u64| {
@@ -352,7 +353,8 @@ impl Seen {
         (0..120).find(|n| (*n..n + 3).all(second))
     }
 
-    /// Whether nobody looked for as long as a lease lasts; the last look waited for the clients to end.
+    /// Whether two samples were more than a lease apart. Ignores the last, which waited for the clients to
+    /// stop.
     fn stood_still(&self) -> bool {
         let regular = &self.looks[..self.looks.len() - 1];
         let mut pauses = regular.windows(2).map(|pair| pair[1].at - pair[0].at);
@@ -364,10 +366,9 @@ impl Seen {
         last - self.looks.first().map_or(0.0, |look| look.activations)
     }
 
-    /// The most that may be loaded when nothing is loaded that nobody asked for, so that nobody waits
-    /// behind it: each aggregate of a shard of the dead that was asked for, and the list of the cluster's
-    /// members, which is an aggregate as well. Heirs that share unevenly hand a shard on, which then
-    /// loads what it is asked for once more, and a little of it twice when the hand-over is refused first.
+    /// The most activations if aggregates load only on demand, so that no request waits behind preloading:
+    /// each requested aggregate of the dead node's shards, plus the membership aggregate. A shard that is
+    /// then rebalanced loads its aggregates again, some twice if the first handover is refused.
     fn may_load(&self, accounts: &[Account]) -> f64 {
         let asked = self.asked.iter().filter(|a| a.done >= self.killed);
         let asked: BTreeSet<usize> = asked.map(|a| a.account).collect();
@@ -419,7 +420,7 @@ impl Seen {
     }
 }
 
-/// Everything that clients were told is there, through the heirs.
+/// Checks that the surviving nodes have every acknowledged command.
 fn read_all(cluster: &Cluster, heirs: &[u64], accounts: &[Account]) {
     let addresses: Vec<_> = heirs.iter().map(|node| cluster.address(*node)).collect();
     let loaded = || sum(cluster, heirs, "phalanx_activations_total");
@@ -459,7 +460,7 @@ fn heirs_of_many_aggregates_load_those_that_are_asked_for() {
     let mut cluster = start(directory.path(), slots);
     let count = usize::try_from(count).expect("fits");
     let accounts = each(count, &cluster.addresses(), open);
-    // A leader that is lost on a busy machine leaves its aggregates to heirs that load what is asked for.
+    // An election on a busy machine unloads aggregates, so read them again until all are resident.
     let in_memory = (0..10).any(|_| {
         let resident = sum(&cluster, &[1, 2, 3], "phalanx_actors_resident");
         measured("aggregates in memory", format!("{resident} of {count}"));
@@ -487,7 +488,7 @@ fn heirs_of_many_aggregates_load_those_that_are_asked_for() {
     }
     let (loaded, most) = (seen.loaded(), seen.may_load(&accounts));
     if seen.stood_still() {
-        // Leaders that have lost their lease give up what they have in memory, with an election or without.
+        // A leader that loses its lease unloads its aggregates, even without an election.
         skipped("what heirs may load", "the machine stood still");
     } else {
         assert!((1.0..=most).contains(&loaded), "{loaded} of {most}");

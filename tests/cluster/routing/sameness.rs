@@ -99,7 +99,8 @@ fn every_node_answers_for_every_aggregate_and_says_the_same() {
         }
     }
     same(&mut nodes, &client::fresh("nobody"), 404);
-    // Each led something at first, and may have lost it meanwhile on a busy machine; each has forwarded.
+    // Each node led a shard at first, but a busy machine may have moved some. Each must have forwarded
+    // requests.
     assert!(served_by.len() > 1, "requests are handed on: {served_by:?}");
     for node in 1..=3 {
         let forwards = cluster.node(node).metric("phalanx_forwards_total");
@@ -109,7 +110,7 @@ fn every_node_answers_for_every_aggregate_and_says_the_same() {
 
 /// Sends to every node; the answers agree in everything but what differs from request to request.
 ///
-/// They name who served them, and a leader may move between two of them; it does not do so each time.
+/// Retries, because answers name the serving leader, which may change between requests.
 fn same(nodes: &mut [Client], request: &Request, status: u16) -> Value {
     let found = (0..10).find_map(|_| try_same(nodes, request, status).ok());
     found.unwrap_or_else(|| {

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 const WITHIN: Duration = Duration::from_secs(90);
 
-/// Settings of three nodes on free ports; gives their addresses as well.
+/// Settings of three nodes on free ports; returns their addresses as well.
 fn settings(directory: &Path) -> (PathBuf, Vec<SocketAddr>) {
     let config = directory.join("config");
     fs::create_dir_all(&config).expect("a directory can be made");
@@ -101,7 +101,7 @@ fn a_tour_that_is_interrupted_stops_what_it_started() {
 fn a_tour_leaves_alone_whoever_listens_at_its_addresses_and_names_the_address() {
     let directory = temp_dir();
     let (config, addresses) = settings(directory.path());
-    // An address for members and one for clients, of the last node.
+    // The last node's cluster address and HTTP address.
     for at in [2, 5] {
         let taken = addresses[at];
         let listener = TcpListener::bind(taken).expect("the address is free");

@@ -15,12 +15,12 @@ use rand::Rng as _;
 use serde_json::{Value, json};
 
 const PARTITIONS: [&str; 3] = ["north", "south", "west"];
-/// Of each partition.
+/// Accounts per partition.
 const ACCOUNTS: usize = 3;
 const FUNDS_CENTS: i64 = 1_000_000_000_000;
 const PARTITION_CENTS: i64 = FUNDS_CENTS * ACCOUNTS as i64;
 const TOTAL_CENTS: i64 = PARTITION_CENTS * PARTITIONS.len() as i64;
-/// Between two requests of one client.
+/// The pause between requests of one client.
 const PAUSE: Duration = Duration::from_millis(15);
 
 /// One transfer; its amount is unique, and identifies its events.
@@ -34,7 +34,7 @@ struct Transfer {
 
 #[derive(Debug, PartialEq)]
 enum Outcome {
-    /// With the reply.
+    /// Holds the reply.
     Applied(Value),
     NotApplied,
     Unknown,
@@ -131,7 +131,7 @@ fn last_of_each_shard(positions: &[String]) -> String {
     last.into_values().collect::<Vec<_>>().join(",")
 }
 
-/// Sends transfers around a partition's accounts. A client that retries goes one way, and one that does not the other.
+/// Sends transfers around a ring of accounts. Clients with and without `retries` go in opposite directions.
 fn send_transfers(
     nodes: &[SocketAddr],
     partition: usize,
@@ -295,7 +295,7 @@ fn opposed_transfers_are_applied_once_or_not_at_all_and_views_keep_their_total_u
         (transfers, answers)
     });
 
-    // Keys outlive their leaders. The histories are read afterwards, and would show a second application.
+    // Idempotency keys survive failovers. The histories, read afterwards, would show a duplicate.
     for transfer in transfers.iter().step_by(10) {
         if let Outcome::Applied(reply) = &transfer.outcome {
             let again = client::expect_success(&mut http, &transfer.request());

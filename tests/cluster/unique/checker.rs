@@ -3,7 +3,7 @@
 use harness::unique::history::Outcome::{self, Stored, Taken, Unknown};
 use harness::unique::history::{Operation, Streams, Verdict, check};
 
-/// Its writes as `id=value`, when it began and ended, its answer, and whether the streams have it.
+/// An operation: its writes as `id=value`, start, end, outcome, and whether it is in the streams.
 type Step = (&'static str, u64, u64, Outcome, bool);
 
 fn verdict_on(steps: &[Step]) -> Verdict {

@@ -38,7 +38,7 @@ impl Ledger {
         self.moment.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// Returns whether it was stored.
+    /// Sends and records a request. Returns whether it was stored.
     fn send(&self, http: &mut Client, request: Request, key: &str, writes: Vec<Write>) -> bool {
         let began = self.next_moment();
         let answer = http.send(&request.key(key));
@@ -93,7 +93,7 @@ struct User {
 pub(super) struct Contender {
     number: usize,
     random: StdRng,
-    /// All that it has used, in any timeline.
+    /// Every user id that this client has used, in any timeline.
     ids: Vec<String>,
     users: Vec<User>,
 }
@@ -108,7 +108,7 @@ impl Contender {
         }
     }
 
-    /// Works until the ledger closes.
+    /// Works until `ledger.is_closing` is set.
     pub(super) fn run(mut self, mut http: Client, ledger: &Ledger) -> Self {
         self.adopt_restored(&mut http, ledger);
         while !ledger.is_closing.load(Ordering::SeqCst) {

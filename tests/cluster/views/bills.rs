@@ -60,7 +60,7 @@ pub(super) fn rows_after(
     view: &str,
     positions: &[String],
 ) -> Vec<Value> {
-    // Otherwise another node may answer.
+    // Wait for this node's view to catch up, or another node may answer.
     let mut status = Value::Null;
     let is_whole = wait::poll(SOON, || {
         status = cluster
@@ -76,7 +76,7 @@ pub(super) fn rows_after(
     views::rows(&mut Client::new(cluster.address(node)), view, positions)
 }
 
-/// Waits until each of these nodes says that they, and no others, fill a view. Gives each shard's node.
+/// Waits until these nodes all report that exactly they fill the view. Returns each shard's node.
 pub(super) fn wait_for_holders(cluster: &Cluster, view: &str, nodes: &[u64]) -> Vec<u64> {
     let (status, mut holders) = (Request::get(&format!("/v1/projections/{view}")), Vec::new());
     for node in nodes {

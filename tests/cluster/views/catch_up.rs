@@ -1,5 +1,5 @@
-//! A view that has not caught up is answered by a member that has, or refused. Pausing its projection stands in
-//! for the hours that a large one takes.
+//! Queries of a lagging view are forwarded to a member that has caught up, or refused. Pausing the projection
+//! simulates a long rebuild.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -65,7 +65,7 @@ fn fill(cluster: &Cluster, nodes: &[u64]) {
     }
 }
 
-/// With `PHALANX_OLDER`, the first three run that release.
+/// If `PHALANX_OLDER` is set, the first three nodes run that binary.
 #[test]
 fn a_new_member_answers_with_the_rows_of_others_until_it_has_its_own() {
     let directory = temp_dir();
@@ -129,7 +129,7 @@ fn a_new_cluster_answers_its_first_query_also_through_a_node_without_views() {
     let mut cluster = Cluster::new(directory.path());
     let setup = cluster.setups[2].clone();
     cluster.setups[2] = setup.set("NODE__ROLES", "command,gateway");
-    // Not settled: the views may still be catching up.
+    // Do not wait for the views to catch up.
     (1..=3).for_each(|node| cluster.start(node));
     (1..=3).for_each(|node| cluster.wait_ready(node));
     // Otherwise the first query may come before the members know each other's roles.
@@ -153,7 +153,7 @@ fn a_member_that_was_down_does_not_answer_from_its_old_rows() {
     cluster.kill(1);
     cluster.kill(2);
     cluster.start(3);
-    // Its own replicas say that nothing is missing.
+    // Judged only by node 3's stale replicas, its view looks current.
     for target in [PAGE, "/v1/views/accounts/a-0", "/v1/views/accounts/changes"] {
         assert_refused(cluster.address(3), target, "has not caught up");
     }
@@ -205,7 +205,7 @@ fn shards_without_a_leader_do_not_keep_the_views_of_a_restarted_member_down() {
     assert_whole_or_refused(cluster.address(3), ACCOUNTS);
 }
 
-/// A single node whose views take their time, or `None` in a build that cannot do that.
+/// A node setup with slow view commits. `None` if the binary has no failpoints.
 fn slow(setup: &NodeSetup, test: &str) -> Option<NodeSetup> {
     if build::lacks_failpoints(test) {
         return None;

@@ -1,4 +1,4 @@
-//! A cluster: every node has the views, a token of one node holds at another, also while leaders
+//! Every node has the views, and a position from one node works at another, even while leaders
 //! move.
 
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ fn every_node_answers_alike_and_a_position_holds_at_all_of_them() {
     for id in &accounts {
         client::store(&mut anywhere, &client::open(id));
     }
-    // A token from whichever node stored it, read at each of them in turns, while one dies.
+    // Write through any node and read that position at each in turn, while one is killed.
     let mut balance = 0;
     for round in 0..90 {
         if round == 40 {
@@ -57,8 +57,7 @@ fn opened(address: SocketAddr, target: &str, last_id: Option<&str>) -> Stream {
     })
 }
 
-/// The numbers of the events behind `seen` until `last`, at this node, over as many streams as it
-/// takes.
+/// The sequence numbers that this node streams after `seen`, up to `last`. Reconnects as needed.
 fn watched(address: SocketAddr, target: &str, mut seen: u64, last: u64) -> Vec<u64> {
     let mut numbers = Vec::new();
     while seen < last {
@@ -88,7 +87,7 @@ fn a_watch_at_any_node_misses_and_repeats_nothing_while_leaders_die() {
     client::store(&mut anywhere, &client::open("w-1"));
     let target = format!("{}/watch", client::account_target("w-1"));
     let deposits = 90;
-    // One watcher at each of two nodes; the third dies, whatever it leads, and then the second.
+    // Watch at nodes 1 and 2, while node 3 and then node 2 are killed.
     let (first, second) = std::thread::scope(|scope| {
         let [first, second] = [addresses[0], addresses[1]].map(|address| {
             let target = &target;

@@ -10,11 +10,11 @@ use harness::postgres::Postgres;
 use harness::{report, skipped, wait};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// Says what the run that is killed does with its server.
+/// Tells the child run which state to put its server in: `up`, `down` or `frozen`.
 const TO_BE_KILLED: &str = "PHALANX_TO_BE_KILLED";
 const SOON: Duration = Duration::from_secs(30);
 
-/// What the test below kills; without the variable it has nothing to do.
+/// The child process that the test below kills. Does nothing unless `TO_BE_KILLED` is set.
 #[test]
 fn a_run_that_is_killed() {
     let Ok(what) = std::env::var(TO_BE_KILLED) else {
@@ -31,7 +31,7 @@ fn a_run_that_is_killed() {
     }
 }
 
-/// Starts a run, waits until its server stands there in this way, and kills the whole group.
+/// Starts a child run, waits until its server is in the state `what`, and kills its process group.
 fn killed(what: &str) -> PathBuf {
     let mut child: Child = Command::new(std::env::current_exe().expect("a test binary"))
         .args([
@@ -59,7 +59,7 @@ fn killed(what: &str) -> PathBuf {
 
 #[test]
 fn a_killed_run_leaves_no_server_and_no_directory() {
-    // One that is there anyway says whether there can be any.
+    // The shared server shows whether PostgreSQL is available.
     if let Err(why) = Postgres::shared() {
         return skipped("servers of killed runs", &why);
     }
@@ -69,7 +69,7 @@ fn a_killed_run_leaves_no_server_and_no_directory() {
             (!home.exists()).then_some(())
         });
     }
-    // Nobody stands by a server that is down; the next start removes what is left of it.
+    // A stopped server has no supervising shell, so the next start cleans up after it.
     let home = killed("down");
     let next = Postgres::start().expect("one runs already");
     assert!(!home.exists() && next.home().exists());

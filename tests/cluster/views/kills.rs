@@ -12,7 +12,8 @@ use rand::Rng as _;
 
 /// The named steps of the writer of read models.
 const FAILPOINTS: [&str; 2] = ["projection::before_commit", "projection::after_commit"];
-/// There is always something to commit, so a node that does not get there hangs.
+/// There is always something to commit, so a node that takes longer to reach the failpoint has
+/// hung.
 const GETS_THERE_WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
@@ -77,7 +78,7 @@ fn kill_during_flushes(store: &str) {
         "{}",
         node.log()
     );
-    // A flush has at least two transactions, so this one dies during the recovery.
+    // A bulk load's flush takes at least two transactions, so the node dies again during recovery.
     let mut node = doomed.spawn();
     assert!(
         node.wait_end(GETS_THERE_WITHIN).is_some_and(was_killed),
@@ -111,7 +112,7 @@ fn kill_over_and_over(name: &str, kills: u64, store: &str) {
     node.kill();
     let mut fired = [0; 2];
     for round in 0..kills {
-        // Some at the writer's own steps, some in the midst of a rebuild, all others anywhere.
+        // Kill at the view writer's failpoints, during a rebuild, or at a random moment.
         let step = usize::try_from(round % 4).expect("fits");
         match FAILPOINTS.get(step) {
             Some(failpoint) if build::has_failpoints() => {

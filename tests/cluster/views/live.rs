@@ -26,7 +26,7 @@ fn a_result_does_not_go_back_at_a_lagging_node_and_a_cut_off_one_reports_its_lag
     cluster.store_at(1, &client::open("a"));
     let [mut first, mut second] = [1, 2].map(|it| Live::open(cluster.address(it), &queries()));
     second.expect("q", BALANCE, 0);
-    // A view that is paused before it is whole leaves its queries to another member.
+    // A view that is paused before it has caught up forwards its queries to another member.
     for node in [1, 2] {
         wait::until("the node's own view is whole", SOON, || {
             (cluster.node(node).metric("phalanx_live_query_runs_total") > Some(0.0)).then_some(())

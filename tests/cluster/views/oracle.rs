@@ -1,6 +1,6 @@
-//! After a random mix of operations on real nodes, every node's states and rows equal a plain fold of the exported
-//! events under the active rules, less the skips. Meanwhile, each answer of a view equals such a fold under one
-//! version of the rules, over some prefix of each shard.
+//! After random operations on real nodes, all states and rows must equal a replay of the exported events under the
+//! active code, without the skipped dead letters. During the operations, each view answer must equal such a replay
+//! under one code version, over some prefix of each shard.
 //!
 //! `PHALANX_ORACLE_SEEDS` (default 6) says how many seeds run, and `PHALANX_FIRST_SEED` (default 1) where they begin.
 //! The views are in two stores. Even seeds have `reports` in PostgreSQL, and every other one of them the default
@@ -155,7 +155,7 @@ fn check(run: &Run, log: &[Charge], present: &[String]) {
     for node in run.nodes() {
         for (view, wanted) in &expected {
             let mut found = (Vec::new(), Value::Null);
-            // A position does not cover a skip that was made at another node.
+            // Poll, because `after` does not wait for a dead letter skipped at another node.
             let is_equal = wait::poll(SOON, || {
                 let rows = rows_after(&run.cluster, node, view.name, present);
                 let page = Request::get(&format!("/v1/views/{}?limit=1", view.name));
@@ -184,7 +184,7 @@ fn check(run: &Run, log: &[Charge], present: &[String]) {
                 "{id} at node {node} after {:?}",
                 run.done
             );
-            // It is folded from this node's replica, which may be behind the rows in PostgreSQL.
+            // This row is computed from the node's replica, which may lag behind the rows in PostgreSQL.
             let after = present.join(",");
             let row = Request::get(&format!("/v1/views/bill_states_now/{id}?after={after}"));
             assert_eq!(

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::bills::{charge, deploy, rows};
 
-/// Counts the bills that came right behind their predecessor.
+/// Counts the charges that directly follow their predecessor.
 const IN_TURN: &str = "Charged: ({amount}, _, rows) => {
     const {last, count} = rows.get('all') ?? {last: 99, count: 0};
     rows.put({id: 'all', last: amount, count: count + (amount === last + 1)});
@@ -31,7 +31,7 @@ fn a_view_that_is_being_read_gets_consecutive_commands_in_their_order() {
     for amount in 100..400_u32 {
         let node = amount % 3 + 1;
         cluster.store_at(1, &charge(&format!("b{amount}"), "ada", amount.into()));
-        // A view that nobody reads takes its time.
+        // Keep reading, because an unread view is updated less often.
         cluster.send(u64::from(node), &Request::get("/v1/views/turns"));
     }
     for node in 1..=3 {

@@ -55,7 +55,7 @@ fn while_postgres_is_away_commands_go_on_views_say_503_and_nothing_shows_the_pas
         let row = wait::until("views are back", SOON, || {
             let answer = http.get("/v1/views/accounts/a-1");
             let row = (answer.status == 200).then(|| answer.json())?;
-            // The lag is taken before the rows are read, so it may be of a moment before.
+            // The lag is measured before the rows are read, so it may be slightly stale.
             (row["balance_cents"] == round && row["lag"]["events"] == 0).then_some(row)
         });
         assert_eq!(row["lag"]["seconds"], 0.0, "{row}");
@@ -66,7 +66,7 @@ fn while_postgres_is_away_commands_go_on_views_say_503_and_nothing_shows_the_pas
     let told = log
         .matches("the database of read models cannot be used; commands go on")
         .count();
-    // Each time that it goes away, and once more after each minute.
+    // Logged once per outage, and again each minute.
     let most = 4 + began.elapsed().as_secs() / 60;
     let told = u64::try_from(told).expect("fits");
     assert!((1..=most).contains(&told), "told {told} times:\n{log}");
@@ -97,7 +97,7 @@ fn nodes_of_a_cluster_share_a_database_and_take_over_from_one_that_dies() {
             client::store(&mut anywhere, &client::deposit(id, 1).key(&key));
             deposited += 1;
         }
-        // Whoever writes dies in the midst of it, and somebody else goes on.
+        // Kill the store's writer under load; another node takes over.
         let writer = wait::until("somebody writes", SOON, || {
             let told = anywhere.get("/v1/projections").json();
             let writer = told["store"]["standing"]["writer"].as_str()?;
@@ -173,7 +173,7 @@ fn no_member_of_an_emptied_cluster_shows_the_old_rows() {
     for setup in &cluster.setups {
         fs::remove_dir_all(&setup.data_dir).expect("it is removed");
     }
-    // These views never settle.
+    // Not `start_all`, because these views never catch up.
     (1..=3).for_each(|node| cluster.start(node));
     for node in 1..=3 {
         cluster.wait_ready(node);

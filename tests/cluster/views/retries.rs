@@ -1,4 +1,4 @@
-//! What becomes of a dead letter holds on every node.
+//! Retrying or skipping a dead letter takes effect on every node.
 
 use std::path::Path;
 
@@ -34,7 +34,8 @@ fn assert_totals(cluster: &Cluster, total: i64) {
     }
 }
 
-/// Repeats it while a leader, the store's writer or the view's projector is being replaced.
+/// Retries or skips all dead letters. Repeats while a leader, the store's writer or the projector is
+/// being replaced.
 fn attempt_all(cluster: &Cluster, what: &str) {
     let arguments = ["projections", what, "bill_totals", "--all"];
     let passing = ["(not-ready)", "(outcome-unknown)"];
@@ -59,7 +60,8 @@ fn a_mended_handler_gets_the_dead_letters_on_every_node() {
             "bills",
             &format!("checked = (amount) => amount % {UNLUCKY};"),
         );
-        // Until the swap, a retry would run the old handler. Afterwards it must apply nothing twice.
+        // Until the rebuilt view takes over, a retry would run the old handler. Afterwards it must
+        // apply nothing twice.
         assert_totals(&cluster, 12);
         attempt_all(&cluster, "retry");
         assert_totals(&cluster, 12);

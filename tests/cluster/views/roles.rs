@@ -1,5 +1,5 @@
-//! A member without copies: it has the views and the events of all shards from the others, also while
-//! leaders move and the members that it reads from die.
+//! A member without replicas: it has the views and the events of all shards from the others, also
+//! while leaders move and the members that it reads from die.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -74,7 +74,7 @@ fn a_node_without_copies_shows_every_event_once_while_its_sources_die() {
             130 => cluster.start(1),
             _ => {}
         }
-        // It may be refused.
+        // The transfer may be refused.
         cluster.try_transfer(round % 8, round as u64 % 3 + 1);
         let id = &accounts[round % accounts.len()];
         let deposit = client::deposit(id, 1).key(&format!("round-{round}"));

@@ -46,7 +46,7 @@ fn status(cluster: &Cluster, node: u64) -> Value {
         .json()
 }
 
-/// The writer, and the two standbys.
+/// The store's writer, then the other two nodes.
 fn roles(cluster: &Cluster) -> [u64; 3] {
     let writer = wait_for_holders(cluster, VIEW, &[1, 2, 3])[0];
     [writer, writer % 3 + 1, (writer + 1) % 3 + 1]
@@ -68,7 +68,7 @@ fn assert_totals(cluster: &Cluster, node: u64, total: i64) {
     );
 }
 
-/// The stream must name each bill's line of this number once, without a reset.
+/// The stream must report line `line` of each bill once, without a reset.
 fn assert_told(stream: &mut Stream, line: i64) {
     let mut left: BTreeSet<String> = (0..BILLS).map(|bill| format!("b{bill}/{line}")).collect();
     while !left.is_empty() {

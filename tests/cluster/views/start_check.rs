@@ -33,7 +33,7 @@ fn fill_and_kill(setup: &NodeSetup) -> String {
     format!("b{build}_accounts")
 }
 
-/// Damages the file as SQLite cannot notice.
+/// Corrupts the data through SQL, so that SQLite's own checks cannot notice.
 fn change(setup: &NodeSetup, statement: String) {
     let url = format!("sqlite:{}", setup.data_dir.join("views.sqlite").display());
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

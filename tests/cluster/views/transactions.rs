@@ -32,7 +32,7 @@ fn start(directory: &std::path::Path) -> Cluster {
     cluster
 }
 
-/// Moves 50 cents to the next account. The withdrawals come first, so every part of it has another sum.
+/// Moves 50 cents to the next account. The withdrawals come first, so any partial application changes the total.
 fn transfer(round: usize) -> Request {
     let item = |number: usize, command: &str| {
         json!({

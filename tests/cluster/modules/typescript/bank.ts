@@ -63,7 +63,7 @@ export default defineModule({
   api: 1,
   aggregates: { wallet, payment },
   views: {
-    // It adds up, so an event that is applied twice or never shows.
+    // A running sum, which reveals any duplicated or missed event.
     ledger: {
       key: "id",
       columns: { id: "text", cents: "integer" },

@@ -14,7 +14,7 @@ pub(super) struct View {
     pub(super) fails: bool,
 }
 
-/// Those whose rows do not depend on the order of shards.
+/// The views whose rows do not depend on the order of shards.
 pub(super) const VIEWS: [View; 5] = [
     View {
         name: "bill_states",
@@ -43,7 +43,7 @@ pub(super) const VIEWS: [View; 5] = [
     },
 ];
 
-/// The view, the bill and the sequence number.
+/// Skipped dead letters, as (view, bill, sequence number).
 pub(super) type Skips = BTreeSet<(&'static str, String, u64)>;
 
 pub(super) struct Charge {
@@ -85,7 +85,7 @@ pub(super) fn charges(export: &str) -> Vec<Charge> {
     charges
 }
 
-/// By bill.
+/// The expected state of each bill.
 pub(super) fn states(log: &[Charge], rules: Rules) -> BTreeMap<&str, Value> {
     let mut states = BTreeMap::<&str, Value>::new();
     for charge in log {

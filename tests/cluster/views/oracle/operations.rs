@@ -71,7 +71,7 @@ pub(super) const OPERATIONS: [Operation; 16] = [
     ("import", Run::import),
 ];
 
-/// And these, where it has a server.
+/// Additional operations for runs with PostgreSQL.
 pub(super) const POSTGRES_OPERATIONS: [Operation; 2] = [
     ("kill a holder", |run| {
         let holder = run.any_holder();
@@ -91,7 +91,8 @@ pub(super) const POSTGRES_OPERATIONS: [Operation; 2] = [
 const PARTITIONS: usize = 8;
 const BILLS: usize = 24;
 const WRITES: usize = 20;
-/// Of 64 events each. Beyond 1,024 events, a snapshot of other code is used until it is verified.
+/// The number of `Pad` commands, of 64 events each. Beyond 1,024 events, a snapshot from another code version is used
+/// until it is verified.
 const PADS: usize = 17;
 const ENGINE_KILLS: usize = 10;
 const ENGINE_KILL_INTERVAL: Duration = Duration::from_millis(30);
@@ -108,16 +109,16 @@ pub(super) struct Run {
     /// The operations so far.
     pub(super) done: Vec<String>,
     pub(super) rules: Rules,
-    /// What an import has stored for the charges that the upcaster had changed until then.
+    /// The upcast amount that an import has stored permanently for the old-version charges.
     pub(super) imported_amount: Option<i64>,
     /// Each activation's module, version and rules.
     activations: Vec<(&'static str, Value, Rules)>,
     verify_sample: u64,
-    /// A small one makes rebuilds of a few events load in bulk.
+    /// A small buffer makes even short rebuilds use a bulk load.
     rebuild_buffer_bytes: u64,
     directory: PathBuf,
     server: Option<Postgres>,
-    /// Of the default store and of `reports`; `None` for SQLite.
+    /// The databases of the default store and of `reports`; `None` for SQLite.
     databases: [Option<String>; 2],
     /// Bill `n` is in the partition `n % PARTITIONS`. An erased one is replaced.
     bills: Vec<String>,
@@ -171,7 +172,7 @@ impl Run {
         run
     }
 
-    /// It is never erased.
+    /// The bill with the long stream, which is never erased.
     pub(super) fn long_bill(&self) -> &str {
         &self.bills[0]
     }
@@ -210,12 +211,12 @@ impl Run {
                 .with_config(&format!("[stores.reports]\nurl = \"{reports}\"\n"))
                 .set("BACKUP__URL", &backup)
                 .set("BACKUP__INTERVAL_S", 1)
-                // A purge waits for those.
+                // A purge waits until moved replicas are deleted.
                 .set("JOURNAL__KEEP_MOVED_REPLICAS_S", 1)
         }
     }
 
-    /// Those that run.
+    /// The running nodes.
     pub(super) fn nodes(&self) -> Vec<u64> {
         let running = (1..)
             .zip(&self.cluster.nodes)
@@ -235,7 +236,7 @@ impl Run {
         Ran::asking(self.cluster.address(1), &["export"]).ok()
     }
 
-    /// Commands and transactions.
+    /// Sends random commands and transactions.
     pub(super) fn write(&mut self) {
         for _ in 0..WRITES {
             let (node, at) = (self.any_node(), self.random.random_range(0..BILLS));
@@ -270,8 +271,8 @@ impl Run {
         }
     }
 
-    /// A pause holds up the rebuild, so each node is sure to answer with outdated rows. Afterwards the old and the new
-    /// rows both have events to take in.
+    /// Pausing blocks the rebuild, so each node must answer with outdated rows. After resuming, both the old and the
+    /// new view build have events to apply.
     fn edit_while_paused(&mut self) {
         let (module, view, factor) = match self.random.random_ratio(1, 2) {
             true => ("bills", "bill_totals", &mut self.rules.totals_handler),
@@ -302,7 +303,7 @@ impl Run {
             );
             self.answers.push(Answer { view, node, page });
         }
-        // The old rows usually get there first.
+        // The old view build usually reaches these positions first.
         let after = views::present(&mut self.http()).join(",");
         let read = Request::get(&format!("{}&after={after}&wait=9s", reader::target(view)));
         for node in self.nodes() {
@@ -386,7 +387,7 @@ impl Run {
         }
     }
 
-    /// Skips the dead letter of one new unlucky charge, or an earlier one of that bill, in each view that has it.
+    /// Sends a charge that fails, then skips one of that bill's dead letters in each affected view.
     pub(super) fn skip(&mut self) {
         let bill = self.bills.choose(&mut self.random).expect("a bill").clone();
         self.cluster.store_at(1, &charge(&bill, "ada", UNLUCKY));
@@ -449,7 +450,7 @@ impl Run {
         self.kill_node(node);
     }
 
-    /// Waits until all nodes fill a view of `reports`.
+    /// Waits until all nodes share the filling of `bill_lines`, and picks one.
     fn any_holder(&mut self) -> u64 {
         let holders = wait_for_holders(&self.cluster, "bill_lines", &self.nodes());
         *holders.choose(&mut self.random).expect("a shard")
@@ -477,7 +478,7 @@ impl Run {
             .filter(|it| it.is_dir())
             .collect();
         self.refound(|setup| restore(setup, &backup, &[]));
-        // A purge waits for that.
+        // A purge waits until old timelines are deleted.
         for timeline in timelines {
             fs::remove_dir_all(timeline).expect("the old timeline is deleted");
         }
@@ -511,7 +512,7 @@ impl Run {
 
     /// Deletes all data directories, fills the first again, and grows that node to three.
     fn refound(&mut self, fill: impl FnOnce(&NodeSetup) -> Ran) {
-        // Its positions and answers belong to the history that ends here.
+        // The reader's positions and answers belong to the history that ends here.
         self.reader = None;
         for node in self.nodes() {
             self.cluster.kill(node);

@@ -1,7 +1,7 @@
 //! Decides whether an answer is what one version of the code gives for some prefix of each shard.
 //!
-//! A page's *digest* is the sum of those of its rows, and so the sum of what each shard contributes. That takes one
-//! fold for each shard, instead of one for each combination of prefixes.
+//! A page's *digest* is the sum of its rows' digests, so each shard contributes independently. That takes one
+//! replay per shard, not one per combination of prefixes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -20,13 +20,13 @@ pub(super) struct Prefixes<'a> {
     pub(super) reached: BTreeMap<u64, u64>,
     /// The versions of the code, oldest first.
     pub(super) codes: Vec<Rules>,
-    /// After and before the operation, which skips at most one event of a view.
+    /// The skipped events after and before the operation, which skips at most one per view.
     pub(super) skips: [&'a Skips; 2],
     pub(super) erased: &'a BTreeSet<String>,
 }
 
 impl Prefixes<'_> {
-    /// One of the view's answers that no version and no prefixes give.
+    /// Finds an answer that no code version and no combination of prefixes explains.
     pub(super) fn unexplained<'b>(
         &self,
         view: &'static str,
@@ -164,7 +164,7 @@ fn only_one_code_over_a_prefix_of_each_shard_explains_an_answer() {
         }];
         prefixes.unexplained(view, &answers).is_none()
     };
-    // The totals of the two bills: four right ones, two mixtures, a gap, and a prefix that is too short.
+    // The two bills' totals: four valid cases, two that mix code versions, a gap, and a prefix that is too short.
     for (first, second, is_right) in [
         (100, 20, true),
         (101, 0, true),

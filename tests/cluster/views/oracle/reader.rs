@@ -12,7 +12,7 @@ use super::fold::VIEWS;
 
 const READ_INTERVAL: Duration = Duration::from_millis(15);
 
-/// Only a single page comes from one snapshot, so it asks for the lines of one person.
+/// Filters `bill_lines` to one person, because only a single page is a consistent snapshot.
 pub(super) fn target(view: &str) -> String {
     match view {
         "bill_lines" => format!("/v1/views/{view}?limit=1000&person=bob"),

@@ -30,7 +30,7 @@ impl Rules {
         row_helper: 1,
     };
 
-    /// By which a view multiplies upcast amounts.
+    /// The factor by which a view multiplies upcast amounts.
     pub(super) fn factor(self, view: &str) -> i64 {
         match view {
             "bill_states" => self.evolve_helper,
@@ -56,7 +56,7 @@ impl Rules {
         }
     }
 
-    /// Gives one factor another value from 1 to 5, so that no upcast amount is unlucky.
+    /// Gives one factor another value from 1 to 5, so that no upcast amount equals `UNLUCKY`.
     pub(super) fn edit(&mut self, module: &str, random: &mut StdRng) {
         let mut factors = self.factors(module);
         let factor = factors.swap_remove(random.random_range(0..factors.len()));

@@ -66,7 +66,7 @@ fn a_switch_under_kills_keeps_every_command_once_and_the_clusters_never_both_ser
     }
 }
 
-/// Whether a first seal is taken back. The source then crashes in the unseal instead of the seal.
+/// Whether this seed undoes its first seal. The source then crashes while unsealing instead of sealing.
 fn unseals(seed: u64) -> bool {
     seed % 3 == 2
 }
@@ -79,7 +79,7 @@ struct Switch {
     /// Its cluster is the source, until [`Self::check`] swaps the two.
     run: Run,
     other: Cluster,
-    /// Whether the source's crash point has fired, and that of the promotion.
+    /// Whether the source's and the promotion's crash points have fired.
     has_crashed: [bool; 2],
 }
 
@@ -168,7 +168,7 @@ impl Switch {
         restart_with(&mut self.other, (crashed + 1) % 3 + 1, &promoting);
         self.traffic.progress(REQUESTS);
         let awaits_purge = self.run.random.random_ratio(1, 2);
-        // Six nodes rebuild their views. On a busy machine, they barely gain on the full traffic.
+        // Six nodes rebuild their views. On a busy machine, they would barely catch up under full traffic.
         self.traffic.slowed(|| {
             if awaits_purge {
                 wait_for_only(&mut self.run.http(), &[&erased], &[]);
@@ -270,7 +270,7 @@ impl Switch {
             self.run.cluster.wait_ready(node);
         }
         let run = &mut self.run;
-        // Otherwise the rows that the standby has filled are compared, and not rebuilt ones.
+        // An edit rebuilds views. The other runs check the rows that the standby filled.
         if run.random.random_ratio(1, 3) {
             run.edit();
         }

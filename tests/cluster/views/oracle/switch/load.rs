@@ -1,4 +1,4 @@
-//! The traffic during the oracle's switch, and the checks of what it was told.
+//! The traffic during the oracle's switch, and the checks of its replies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
