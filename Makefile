@@ -32,7 +32,7 @@ setup: ## Check for (and on Debian as root install) the build's tools; get a pre
 build: setup ## Compile the node; for production: make dist
 	$(CARGO) build --profile $(PROFILE)
 
-# Compiles the node twice, with a training run between. PGO=no compiles a slower one once.
+# `make dist` compiles twice, with a training run in between. PGO=no compiles once and gives a slower binary.
 PGO ?= yes
 .PHONY: dist
 dist: PROFILE := dist
@@ -91,7 +91,7 @@ test-full: ## Run every test at full counts, and lint the build without Kafka an
 	.ci/test
 	$(CARGO) clippy --release --package phalanx --no-default-features -- -D warnings
 
-# SEEDS says how many, FIRST where to begin; by default at fresh seeds. A seed that fails is printed with its replay.
+# Runs SEEDS seeds from FIRST, by default new ones. A failure prints the command that reproduces it.
 SEEDS ?= 2000
 FIRST := $(shell date +%s)
 ORACLE_SEEDS ?= 50
@@ -108,7 +108,7 @@ upgrade: setup ## Rolling upgrade of three nodes from an older build: make upgra
 	older=$$(.ci/release-binary $(FROM)) && PHALANX_OLDER=$$older .ci/test \
 		--test cluster rolling_upgrade -- --ignored --nocapture
 
-# A journal of so many events, as the first release stored them; a broken fold; a late payment.
+# Verifies a first-release journal of EVENTS events, and tests a broken `evolve` and a what-if query.
 EVENTS ?= 1000000
 .PHONY: history
 history: setup ## Show that events of the first release are understood: make history EVENTS=1000000
@@ -164,7 +164,7 @@ bench: build ## Drive a running node; BENCH_ARGS="URL --clients 64 ..."
 microbench: setup ## The criterion benches of the parts
 	$(CARGO) bench --bench '*'
 
-# The references beside Phalanx: each is started, measured and stopped, in turns.
+# Phalanx and the systems compared with it are started, measured and stopped in turn.
 # Three of them come from Debian: apt-get install postgresql redis-server etcd-server
 # Pekko needs PostgreSQL too, and: apt-get install maven default-jdk-headless
 # Restate takes part after: .ci/restate install
