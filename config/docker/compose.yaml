@@ -23,7 +23,7 @@ x-node: &node
     start_period: 5m
 
 x-settings: &settings
-  # Enable this before a new cluster's first start, so that any aggregates can share a transaction. The default is 8.
+  # Uncomment before a new cluster's first start to allow transactions across all aggregates. The default is 8 shards.
   # PHALANX__CLUSTER__SHARDS: "1"
   PHALANX__CLUSTER__LISTEN: 0.0.0.0:7080
   PHALANX__CLUSTER__PEERS: >-
@@ -34,7 +34,7 @@ x-settings: &settings
   PHALANX__AUTH__POLICY_FILE: /etc/phalanx/secrets/policy.toml
   # `after=` justifies a fresh read only this soon after a write; later reads must name a justification.
   PHALANX__HTTP__AFTER_WRITE_WINDOW_S: "60"
-  # `phalanx doctor` asks for the names that clients use, and for a backup.
+  # `phalanx doctor` recommends listing the host names that clients use, and a backup.
   # PHALANX__HTTP__ALLOWED_HOSTS: localhost,orders.example.com
   # PHALANX__BACKUP__URL: s3://company-backups/phalanx
   # PHALANX__BACKUP__REGION: eu-central-1

@@ -13,7 +13,7 @@ data:
     [http]
     # `after=` justifies a fresh read only this soon after a write; later reads must name a justification.
     after_write_window_s = 60
-    # `phalanx doctor` asks for the names that clients use, and for the backup below.
+    # `phalanx doctor` recommends listing the host names that clients use, and the backup below.
     # allowed_hosts = ["phalanx", "orders.example.com"]
 
     [http.tls]
@@ -35,7 +35,7 @@ data:
     # region = "eu-central-1"
     # credentials_file = "/etc/phalanx/secrets/s3-keys"
 
-    # Makes a new cluster a standby of the one whose backup this is. It needs a namespace and a backup.url of its own.
+    # Makes a new cluster a standby that follows this backup. It needs its own namespace and backup.url.
     # [standby]
     # from = "s3://company-backups/phalanx"
     # region = "eu-central-1"
@@ -43,9 +43,9 @@ data:
 
     [cluster]
     listen = "0.0.0.0:7080"
-    # Enable this before a new cluster's first start, so that any aggregates can share a transaction. The default is 8.
+    # Uncomment before a new cluster's first start to allow transactions across all aggregates. Default: 8 shards.
     # shards = 1
-    # Types that stay in one of several shards, from `phalanx cluster plan`. Also fixed at the first start.
+    # Types that must share a shard, as printed by `phalanx cluster plan`. Also fixed at the first start.
     # boundaries.enrolment = ["course", "student"]
     # Set this to false before you add or replace a node.
     bootstrap = true
@@ -54,7 +54,7 @@ data:
       { id = 2, address = "phalanx-2.phalanx-members:7080" },
       { id = 3, address = "phalanx-3.phalanx-members:7080" },
     ]
-  # A pod's ordinal is its node id. A pod that lost its volume needs a new one, given like this:
+  # A pod's ordinal is its node id. A pod that lost its volume needs a new id, set like this:
   # phalanx-2.id: "102"
   # phalanx-3.id: "103"
 
@@ -68,7 +68,7 @@ data:
     if [ -e "/etc/phalanx/settings/$POD_NAME.id" ]; then
       id=$(cat "/etc/phalanx/settings/$POD_NAME.id")
     fi
-    # During a restore, only the pod that the key `founder` names has a cluster, and the others wait to join it.
+    # During a restore, only the pod named in `founder` bootstraps; the others wait to join it.
     if [ -e /etc/phalanx/settings/founder ]; then
       export PHALANX__CLUSTER__BOOTSTRAP=false
       [ "$(cat /etc/phalanx/settings/founder)" != "$POD_NAME" ] || PHALANX__CLUSTER__BOOTSTRAP=true

@@ -171,7 +171,7 @@ groups:
           summary: "{{ $value }} shards of {{ $labels.job }} are not backed up, or cannot be restored."
           runbook: docs/runbook.md#backup
 
-  # A standby and its source both report, so one monitored site is enough. After a switch, the source's view is outdated.
+  # A standby and its source both report, so one monitored site is enough. A sealed source's reports are stale.
   - name: phalanx-standby
     rules:
       - alert: PhalanxStandbyFailing
@@ -201,7 +201,7 @@ groups:
   - name: phalanx-read-models
     rules:
       - alert: PhalanxProjectionLagging
-        # The lag is the age of an event, and a standby copies old ones.
+        # Standbys are exempt: lag is measured by event age, and they copy old events.
         expr: phalanx_projection_lag_seconds > 60 unless on (job, instance) phalanx_standby == 1
         for: 10m
         labels: { severity: warning }

@@ -10,7 +10,7 @@ rule_files:
 
 scrape_configs:
   - job_name: phalanx
-    # Leave these three out for nodes without [http.tls] and [auth]. Paths start at this file.
+    # Omit the next three keys for nodes without [http.tls] and [auth]. Paths are relative to this file.
     scheme: https
     tls_config:
       ca_file: ../docker/secrets/nodes/ca.crt
