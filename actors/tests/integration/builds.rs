@@ -1,4 +1,4 @@
-//! Snapshots across deployments: those of a faulty build go with it, and those of a sound one stay.
+//! Snapshots across deployments: a faulty binary's are discarded, and a correct binary's are kept.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -21,7 +21,7 @@ const INTERVAL: u64 = 10;
 const STABLE: u64 = 1;
 const CANARY: u64 = 2;
 const NEXT: u64 = 3;
-/// Makes a state so large that only its first record is hashed unasked.
+/// Makes the state so large that, by default, only the first record gets a state hash.
 const LINE_BYTES: usize = 2_000;
 
 type Sorted = BTreeMap<i64, String>;
@@ -50,7 +50,7 @@ struct Basket<L> {
     lines: L,
 }
 
-/// A tally with a large state. The faulty build adds what is taken.
+/// A tally with a large state. With `IS_FAULTY`, `Taken` adds instead of subtracting.
 #[derive(Debug)]
 struct Build<L, const IS_FAULTY: bool>(PhantomData<L>);
 
@@ -91,7 +91,7 @@ async fn leader<A: Aggregate>(journal: &Arc<MemoryJournal>) -> World {
     world
 }
 
-/// Stores so many events as the leader. Each adds 1, but the last takes 1.
+/// Stores `events` events as the leader. Each adds 1, but the last subtracts 1.
 async fn write<A: Aggregate>(journal: &Arc<MemoryJournal>, events: u64) {
     let world = leader::<A>(journal).await;
     for _ in 1..events {
@@ -122,7 +122,7 @@ fn refresh<A: Aggregate>(journal: &MemoryJournal) -> Result<(), RefreshError> {
     Ok(())
 }
 
-/// The total that a sound build answers, and the records that it reads for that.
+/// Loads `a` with the correct code. Returns its total and the number of records read.
 async fn load<L: Lines>(journal: &Arc<MemoryJournal>) -> (i64, usize) {
     let world = leader::<Build<L, false>>(journal).await;
     journal.records_read.store(0, Ordering::Relaxed);
@@ -189,7 +189,7 @@ async fn a_rollback_drops_a_leaders_snapshots_although_they_have_the_recorded_ha
 
 #[tokio::test]
 async fn an_upgrade_keeps_the_snapshots_of_a_long_stream() {
-    // The first journal is that of a release which signs nothing.
+    // The first journal mimics a release that stores no build id in snapshots.
     for leader in [Arc::default(), stable_journal()] {
         write::<Build<Sorted, false>>(&leader, 1043).await;
         assert_eq!(load::<Sorted>(&leader.opened_by(NEXT)).await, (1041, 2 + 3));
@@ -209,7 +209,7 @@ async fn a_long_stream_is_unverified_until_its_replay() {
     write::<Build<Sorted, true>>(&faulty, 1030).await;
     let journal = faulty.opened_by(NEXT);
     let world = leader::<Build<Sorted, false>>(&journal).await;
-    // Snapshots fall due, which must not pass for this build's own.
+    // Snapshots become due here, but must not count as verified by this binary.
     for _ in 0..25 {
         accepted(world.ask("a", add(1)).await);
     }

@@ -1,5 +1,4 @@
-//! Two states side by side: what inserted events lead to, what they may not do, and two moments of a
-//! history.
+//! State comparisons: what-if queries with inserted events, and diffs between two points in a history.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +7,7 @@ use phalanx_actors::history::{Compared, Comparison, MAX_EVENTS_BETWEEN};
 use phalanx_actors::request::{Failure, FailureKind};
 use serde_json::{Value, json};
 
-/// Adds 10, counts, takes 3, counts.
+/// A world in which `a` has run `Add(10)`, `Count`, `Take(3)` and `Count`.
 async fn counted() -> World {
     let world = World::new(Options::default()).await;
     for request in [
@@ -28,7 +27,7 @@ async fn ask(world: &World, body: &Value) -> Result<Option<Compared>, Failure> {
     world.model.compare(&stream("a"), &comparison).await
 }
 
-/// The two states.
+/// Returns the actual and the hypothetical state.
 async fn what_if(world: &World, inserts: &[(u64, &str, Value)]) -> (Value, Value) {
     let insert: Vec<Value> = inserts
         .iter()
@@ -58,7 +57,7 @@ async fn derived_facts_are_derived_again_behind_an_insertion_and_others_stay() {
         (vec![], state(7, 7)),
         (vec![(0, "Added", json!({"amount": 5}))], state(12, 12)),
         (vec![(3, "Added", json!({"amount": 5}))], state(12, 12)),
-        // Nothing is derived behind the last event.
+        // No `Counted` follows the insertion, so `last_count` is unchanged.
         (vec![(4, "Added", json!({"amount": 5}))], state(12, 7)),
         (
             vec![
@@ -68,7 +67,7 @@ async fn derived_facts_are_derived_again_behind_an_insertion_and_others_stay() {
             ],
             state(31, 32),
         ),
-        // At one place, the order of the question counts. What was inserted is taken as it is.
+        // Insertions at one position keep their request order, and are not recomputed.
         (
             vec![
                 (4, "Counted", json!({"total": 1})),
@@ -161,12 +160,12 @@ async fn code_that_panics_along_the_line_fails_the_question_and_nothing_else() {
             json!({"after_sequence": 2, "type": "Poison", "data": {}}),
             Some("/insert/0"),
         ),
-        // The recorded count that comes next does not want to be derived again.
+        // The total becomes 666, so `reconsider` panics on the next `Counted`.
         (
             json!({"after_sequence": 1, "type": "Added", "data": {"amount": 656}}),
             None,
         ),
-        // The state can be folded but not be shown.
+        // The replay succeeds, but the state cannot be serialized.
         (
             json!({"after_sequence": 4, "type": "Explosive", "data": {}}),
             None,
@@ -175,7 +174,7 @@ async fn code_that_panics_along_the_line_fails_the_question_and_nothing_else() {
         let failure = ask(&world, &json!({"insert": [data]})).await.unwrap_err();
         assert_eq!(failure.kind, FailureKind::Hypothesis, "{failure:?}");
         assert_eq!(failure.pointer.as_deref(), pointer, "{failure:?}");
-        // The aggregate goes on.
+        // The real aggregate is unaffected.
         assert_eq!(world.total("a").await, 7);
     }
     accepted(world.ask("a", add(1)).await);

@@ -1,5 +1,4 @@
-//! A shard whose storage turns out to be damaged: whoever waits is told to come back, and nobody holds
-//! on to a permit.
+//! A shard with damaged storage: waiting callers are told to retry, and all permits are released.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +7,7 @@ use phalanx_actors::model::At;
 use phalanx_actors::ports::Proposed;
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 
-/// A refusal that may pass.
+/// Asserts a retryable failure that reports the damage.
 fn assert_passing(answer: &Answer) {
     let passing = |failure: &Failure| {
         failure.kind == FailureKind::NotReady
@@ -59,7 +58,7 @@ async fn damage_that_a_request_comes_upon_is_no_fault_of_the_request() {
     }
     let past = world.model.history(&stream("old"), 1, 10, 1 << 20).await;
     assert_passing(&Answer::Failed(past.unwrap_err()));
-    // What may have been proposed stays unknown, whatever was found meanwhile.
+    // A proposed command's outcome stays unknown, even though the journal is damaged.
     world.replicator.hold();
     let sent = world.send("live", add(1));
     eventually(|| !world.replicator.pending().is_empty()).await;

@@ -1,5 +1,4 @@
-//! What an actor does about effects: invalid ones, timers that come at the wrong moment, receipts, and
-//! the bytes that it stores for them.
+//! How an actor handles invalid effects, mistimed timers and receipts, and the bytes that it stores.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +21,7 @@ use crate::support::{
 /// When the probe's timer is due.
 const DUE_US: i64 = 5_000_000;
 
-/// Counts its events, each of which has the effect that its command names.
+/// Counts its events. Each command names the effect that its event triggers.
 #[derive(Debug)]
 struct Probe;
 
@@ -120,7 +119,7 @@ fn newest_effect(world: &World) -> PendingEffect {
     }
 }
 
-/// The request under the effect's key, as a shard's leader sends it.
+/// Adds the effect's idempotency key to `request`, as a shard's leader does.
 fn delivery(effect: &PendingEffect, request: CommandRequest) -> CommandRequest {
     let timer = effect.delivery.timer.as_ref();
     let key = LastingKey {
@@ -152,7 +151,7 @@ async fn an_invalid_effect_stores_nothing_and_leaves_the_state_as_it_was() {
         ("too many", "3 effects; effects.max_per_command allows 2"),
     ];
     for (stored, (effect, reason)) in (1..).zip(mistakes) {
-        // The command before it is not committed yet, so the journal alone cannot give the state back.
+        // `before` stays uncommitted, so the journal alone cannot restore the state after `invalid`.
         world.replicator.hold();
         let before = world.send("a", run("none"));
         let invalid = world.send("a", with_key("k", run(effect)));
@@ -247,7 +246,7 @@ async fn a_cached_participant_waits_until_its_timer_is_indexed() {
     let reads = world.journal.reads.load(Ordering::Relaxed);
     let read = world.send_read("b");
     settle().await;
-    // Until then, it would take the timer for a cancelled one.
+    // Before the timer is indexed, the actor would mistake it for cancelled.
     assert!(!read.is_finished());
     world.journal.index_all();
     assert!(matches!(soon(read).await, Answer::State(view) if view.sequence_number == 1));
@@ -271,7 +270,7 @@ async fn an_effect_for_a_partition_needs_format_3() {
 #[tokio::test]
 async fn a_rejection_under_a_lasting_key_stands_when_the_state_has_changed() {
     let world = World::new(Default::default()).await;
-    // Until a receipt is indexed, the actor must know it.
+    // The actor must remember a receipt until it is indexed.
     accepted(world.ask("a", add(1)).await);
     let hold_index = &world.journal.hold_index;
     hold_index.store(true, std::sync::atomic::Ordering::Release);
@@ -311,7 +310,7 @@ async fn an_update_whose_caller_has_left_is_still_waited_for() {
     assert_eq!(world.journal.last_position(), 2);
 }
 
-/// A change here is a change of format. It also pins the keys of deliveries and the names of receipts.
+/// Pins the storage format, including delivery keys and receipt names.
 #[tokio::test]
 async fn the_stored_bytes_of_effects_causes_and_receipts_are_unchanged() {
     let world = World::of::<Probe>(Arc::default()).await;

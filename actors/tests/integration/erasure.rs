@@ -144,7 +144,7 @@ async fn nothing_of_an_erased_aggregate_is_served_by_any_later_actor() {
     let world = holding(1).await;
     world.replicator.has_lease.store(true, Ordering::Relaxed);
     accepted(world.ask("a", add(1)).await);
-    // It passes through a snapshot, the state cache and the kept rendering.
+    // Put the state into a snapshot, the state cache and the cached JSON.
     world.passivate_idle().await;
     assert_eq!(world.total("a").await, 2);
     assert!(world.journal.snapshot(&stream("a")).is_some());
@@ -322,7 +322,7 @@ async fn an_effect_keeps_the_outcome_that_it_had_before_the_tombstone() {
         world.lead(term).await;
         world.journal.purge();
     }
-    // A purge that is over would not see it.
+    // The late receipt must need no redaction, because the purge may have finished already.
     let receipt = world.journal.log().pop().unwrap();
     assert_eq!(erasure::redact(&receipt, &|_| true).unwrap(), None);
     assert!(!receipt.bytes.windows(5).any(|bytes| bytes == b"grace"));

@@ -53,7 +53,7 @@ fn foreign<E: Serialize>(id: &str, version: u16, position: u64, event: E) -> Rec
     Record::from_stored(draft.finish(position)).unwrap()
 }
 
-/// The state after so many events.
+/// The state after event `sequence`.
 async fn state(world: &World, id: &str, sequence: u64) -> Books {
     let past = world
         .model
@@ -77,7 +77,7 @@ async fn a_journal_of_the_first_release_gives_todays_states() {
         welcomed: true,
     };
     assert_eq!(state(&world, "a", 5).await, expected);
-    // The live aggregate goes on with the next number.
+    // New events continue from the last stored sequence number.
     let answer = accepted(
         world
             .ask("a", command("Pay", r#"{"amount":1,"fee":0}"#))
@@ -105,7 +105,7 @@ async fn a_history_shows_todays_events_with_the_numbers_of_the_stored_ones() {
     let (opened, welcomed) = (event(1, 0, "Opened"), event(2, 0, "Welcomed"));
     let paid = [event(3, 0, "Deposited"), event(3, 1, "FeeTaken")];
     let paid_again = [event(5, 0, "Deposited"), event(5, 1, "FeeTaken")];
-    // The note's number 4 is not used by anything else.
+    // The dropped note leaves a gap at sequence number 4.
     let mut all = vec![opened, welcomed];
     all.extend(paid.clone());
     all.extend(paid_again.clone());
@@ -140,7 +140,7 @@ async fn what_lies_between_two_moments_is_named_with_all_parts_of_the_last_one()
     let found = world.model.compare(&stream("a"), &between).await;
     let found = found.unwrap().unwrap();
     assert_eq!(found.after.sequence_number, 602);
-    // One event of one part, and then pairs.
+    // One unsplit event and then split pairs, so the last pair straddles the limit.
     assert_eq!(found.events.len(), MAX_EVENTS_BETWEEN + 1);
     let [.., before, last] = &found.events[..] else {
         panic!("{found:?}");
@@ -250,7 +250,7 @@ async fn events_of_one_command_keep_their_own_versions() {
     assert_eq!(versions, [3, 1]);
     world.lead(2).await;
     assert_eq!(state(&world, "a", 2).await.country, "CH");
-    // Where all are of one version, no byte is spent.
+    // If all events share a version, the record stores it only once.
     accepted(
         world
             .ask("b", command("PayWithNote", r#"{"amount":1,"fee":1}"#))
@@ -340,7 +340,7 @@ async fn a_projection_sees_todays_events_and_those_of_one_split_together() {
     let change = workspace.changes().next().unwrap();
     let values = format!("{:?}", change.values.unwrap());
     assert!(values.contains("+100 -1 +50 -2"), "{values}");
-    // What is too new is refused, which makes it a dead letter.
+    // An event with an unknown newer version fails to decode, and becomes a dead letter.
     events.clear();
     definition.decode(
         0,

@@ -1,4 +1,4 @@
-//! One key, one batch of events: in flight, committed, after passivation, after a restart.
+//! An idempotency key stores its events only once, even across passivation and restarts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::support::*;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Precondition};
 
-/// Everything that a transport renders.
+/// Formats every part of a reply that a client sees.
 fn bytes(accepted: &Accepted) -> String {
     let events: Vec<_> = accepted
         .events
@@ -67,7 +67,7 @@ async fn the_stored_reply_is_the_same_from_memory_from_the_index_and_after_a_res
     assert!(first.created && !first.replayed);
     accepted(world.ask("a", add(4)).await);
     let from_memory = accepted(world.ask("a", verbose("k", 3)).await);
-    // The retry need not repeat what it prefers.
+    // The retry may use different reply preferences.
     let plain = accepted(world.ask("a", with_key("k", add(3))).await);
     world.journal.index_all();
     let from_index = accepted(world.ask("a", verbose("k", 3)).await);
@@ -112,7 +112,7 @@ async fn only_replies_with_events_are_kept() {
     assert!(!accepted(world.ask("a", nothing).await).replayed);
     let nothing = with_key("n", command("Nothing", "{}"));
     assert!(!accepted(world.ask("a", nothing).await).replayed);
-    // A replay needs no precondition: it was checked when the command ran.
+    // A retry's precondition is not checked again.
     let mut once = with_key("c", add(1));
     once.precondition = Precondition::AtSequence(2);
     accepted(world.ask("a", once).await);
@@ -147,7 +147,7 @@ async fn a_dry_run_stores_nothing_and_leaves_its_key_alone() {
     assert!(!accepted(world.ask("a", with_key("k", add(1))).await).replayed);
     let refused = world.ask("a", dry_run(take(2))).await;
     assert!(matches!(refused, Answer::Rejected { .. }));
-    // What the command itself would be answered now.
+    // A dry run with a used key gets the same answer as a real command.
     let other = world.ask("a", dry_run(with_key("k", add(9)))).await;
     assert!(matches!(other, Answer::KeyReused));
     assert!(accepted(world.ask("a", dry_run(with_key("k", add(1)))).await).replayed);
@@ -270,7 +270,7 @@ async fn a_reply_is_a_replay_to_all_but_the_request_that_stored_it() {
     }
 }
 
-/// Asks while the first command is only in memory, once it is in the index, and after a restart.
+/// Sends `retry` three times: before `first` is indexed, afterwards, and after a restart.
 async fn retried(first: CommandRequest, retry: CommandRequest) -> [Answer; 3] {
     let world = World::new(Options::default()).await;
     world.journal.hold_index.store(true, Ordering::Release);

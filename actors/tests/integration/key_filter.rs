@@ -1,4 +1,4 @@
-//! An actor's filter saves new keys their lookup, and never takes a used key for new.
+//! An actor's idempotency key filter skips lookups of new keys, and never reports a used key as new.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ enum Use {
     Quoted,
     /// The first attempt says that the key is new.
     Forwarded,
-    /// As from an inbox or a schedule.
+    /// A key that never expires, as inboxes and schedules use.
     Lasting,
     Receipt,
     Effect,
@@ -58,7 +58,7 @@ fn cause() -> Cause {
     }
 }
 
-/// Sends a request to `a`. The retry of a plain command has the key's other spelling.
+/// Sends a request to `a`. For `Command` and `Quoted`, the retry toggles the key's quotes.
 fn send(world: &World, how: Use, number: usize, is_retry: bool) -> JoinHandle<()> {
     let key = format!("{how:?}-{number}");
     let item = |id: &str| json!({"aggregate_type": "tally", "aggregate_id": id, "command": "Count", "body": {}});
@@ -108,7 +108,7 @@ async fn add_under(world: &World, number: usize) -> Answer {
     world.ask("a", with_key(&number.to_string(), add(1))).await
 }
 
-/// The lookups and the pages since the last call.
+/// Counts the key lookups and key pages read since the last call.
 fn take_reads(world: &World) -> (usize, usize) {
     let journal = &world.journal;
     let lookups = journal.key_lookups.swap(0, Ordering::Relaxed);
@@ -210,7 +210,7 @@ enum Step {
     Commit,
     Index,
     Passivate,
-    /// The term ends with unknown outcomes, of which so many are in the log.
+    /// Ends the term with unknown outcomes. This many of the proposals still commit.
     Fail(usize),
 }
 

@@ -24,7 +24,7 @@ enum Step {
         id: u8,
     },
     Commit,
-    /// The oldest proposal fails; `survive` of those in flight are in the log all the same.
+    /// The oldest proposal fails. Unless `refused`, `survive` in-flight proposals still commit.
     Fail {
         survive: usize,
         refused: bool,
@@ -46,7 +46,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a sequential machine says.
+/// An answer of the sequential model.
 #[derive(Debug, Clone, PartialEq)]
 enum Said {
     Stored { sequence: u64, replayed: bool },
@@ -108,7 +108,7 @@ impl Sequential {
         entry.0
     }
 
-    /// What the log says.
+    /// Rebuilds the model from the log.
     fn from_log(log: &[Record]) -> Self {
         let mut this = Self::default();
         for record in log {
@@ -158,7 +158,7 @@ fn said(answer: Answer) -> Result<Said, FailureKind> {
 struct Run {
     world: World,
     sequential: Sequential,
-    /// Requests of this incarnation, with what they must be told if they are told anything.
+    /// This term's pending requests, each with its expected answer.
     open: Vec<(Step, Said, JoinHandle<Answer>)>,
     term: u64,
     generated: u32,
@@ -167,7 +167,7 @@ struct Run {
 impl Run {
     async fn new() -> Self {
         let mut options = Options::default();
-        // Two of three aggregates fit, so they take turns.
+        // Only two of the three aggregates fit in memory, which forces passivation.
         options.residency.max_resident = 2;
         options.residency.snapshot_every_events = 4;
         let world = World::new(options).await;
@@ -219,7 +219,7 @@ impl Run {
         settle().await;
     }
 
-    /// Whatever is answered is what the sequential machine said, and is in the log.
+    /// Checks each finished request against the sequential model and the log.
     async fn check(&mut self) {
         let committed = Sequential::from_log(&self.world.journal.log());
         for (step, expected, task) in std::mem::take(&mut self.open) {
@@ -256,7 +256,7 @@ impl Run {
         let mut batches = vec![replicator.fail_next(outcome)];
         batches.extend(replicator.abandon());
         let kept = if refused { 0 } else { survive };
-        // Loading waits for the index, whatever happens to the shard.
+        // An activation waits for the index even after the term has ended.
         self.world.journal.index_all();
         let waiting = std::mem::take(&mut self.open);
         let mut unknown = Vec::new();

@@ -12,7 +12,7 @@ use phalanx_actors::{Aggregate, Context};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Takes notes, of named people and of what is not over yet at the time only.
+/// Stores notes. Rejects a command without a principal, or with a future `occurred_at`.
 #[derive(Debug)]
 struct Notes;
 
@@ -151,7 +151,7 @@ fn projections_see_who_and_when() {
 async fn both_are_stored_with_the_events_and_no_part_of_what_makes_a_command_the_same() {
     let world = World::of::<Notes>(Arc::default()).await;
     let first = accepted(world.ask("a", note("k-1", ada(Some(long_ago())))).await);
-    // Another caller and no time: the same command all the same.
+    // This counts as a retry, although the principal and `occurred_at` differ.
     let again = note("k-1", Origin::said(Some("bob".to_owned()), None));
     assert!(accepted(world.ask("a", again.clone()).await).replayed);
     accepted(world.ask("a", note("k-2", ada(None))).await);
@@ -178,7 +178,7 @@ async fn both_are_stored_with_the_events_and_no_part_of_what_makes_a_command_the
     };
     assert_eq!(said, [ada(Some(-459_791_449_750_000)), ada(None)]);
 
-    // Somebody else leads, and folds what is stored.
+    // A new term replays the stored events.
     world.lead(2).await;
     let replayed = accepted(world.ask("a", again).await);
     assert!(replayed.replayed);

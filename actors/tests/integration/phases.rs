@@ -48,7 +48,7 @@ fn send_change(world: &World, change: PhaseChange) -> JoinHandle<Result<(), Fail
     tokio::spawn(async move { term.change_phase(&change, Vec::new()).await })
 }
 
-/// Returns the term in the new phase.
+/// Applies `change`, and returns the resulting leadership.
 async fn change(world: &World, change: PhaseChange) -> Leadership {
     soon(send_change(world, change)).await.unwrap();
     leadership(world).await
@@ -85,7 +85,7 @@ async fn source_records(count: usize) -> Vec<Record> {
     source.journal.log()
 }
 
-/// A record of another stream, whose event is a number.
+/// Copies `record` to the stream `name`, with a dummy event.
 fn renamed(record: &Record, name: &'static str) -> Record {
     let mut head = RecordView::open(&record.bytes).unwrap().head;
     (head.stream, head.flags) = (name, 0);
@@ -132,7 +132,7 @@ async fn a_seal_needs_no_index_and_leaves_no_queued_command_in_doubt() {
     let world = world(false).await;
     world.journal.hold_index.store(true, Ordering::Release);
     accepted(world.ask("a", add(1)).await);
-    // Their actor cannot load yet, so they stay in its mailbox.
+    // The actor of `b` cannot load yet, so these commands stay in its mailbox.
     let queued = [1, 2, 3].map(|amount| world.send("b", add(amount)));
     eventually(|| world.model.in_flight() == 3).await;
     settle().await;
@@ -170,7 +170,7 @@ async fn a_seal_fits_on_a_full_disk_and_binds_the_next_leader() {
 #[tokio::test]
 async fn each_phase_admits_its_own_types() {
     let world = world(true).await;
-    // None of these is registered, so an admitted request finds its type unknown.
+    // These types are unregistered, so `UnknownAggregateType` shows that a request was admitted.
     let kinds = ["_members", "_shapes", "_outbox", "other"];
     let is_admitted = |answer| failed(answer) == FailureKind::UnknownAggregateType;
     for (writable, readable, next) in [

@@ -1,4 +1,4 @@
-//! Domain code that panics or events that do not fit: one aggregate suffers, nobody else.
+//! Panicking domain code and invalid events affect only their own aggregate.
 
 use std::sync::atomic::Ordering;
 
@@ -6,7 +6,7 @@ use crate::support::*;
 use phalanx_actors::model::At;
 use phalanx_actors::request::{Answer, FailureKind};
 
-/// An idle time that has passed as soon as the clock is moved.
+/// Options under which aggregates become idle as soon as the clock advances.
 fn forgetful() -> Options {
     let mut options = Options::default();
     options.residency.idle_ns = 1;
@@ -60,7 +60,7 @@ async fn commands_before_a_panic_are_still_answered() {
     let broken = world.send("a", command("PanicInEvolve", "{}"));
     let after = world.send("a", add(1));
     settle().await;
-    // What was decided over a state that is not committed yet is told to nobody.
+    // Answers that depend on an uncommitted state wait for the commit.
     assert!(!before.is_finished() && !broken.is_finished() && !after.is_finished());
     world.replicator.let_go();
     assert_eq!(accepted(soon(before).await).sequence_number, 1);
@@ -68,7 +68,7 @@ async fn commands_before_a_panic_are_still_answered() {
     assert_eq!(failed(soon(after).await), FailureKind::Quarantined);
 }
 
-/// Whoever leads by now may have stored the command, or has no trouble with the state.
+/// The new leader may have stored the command, or may load the state without error.
 #[tokio::test]
 async fn a_leader_that_was_deposed_unnoticed_does_not_speak_of_a_quarantine() {
     let world = World::new(Options::default()).await;
@@ -87,7 +87,7 @@ async fn a_leader_that_was_deposed_unnoticed_does_not_speak_of_a_quarantine() {
     );
 }
 
-/// They would be in the log of the leader for ever, and all behind them would wait.
+/// An oversized record could never be replicated, and would block all later ones.
 #[tokio::test]
 async fn events_that_could_not_travel_to_other_nodes_are_not_stored() {
     let mut options = Options::default();
@@ -100,7 +100,7 @@ async fn events_that_could_not_travel_to_other_nodes_are_not_stored() {
     accepted(world.ask("b", add(1)).await);
 }
 
-/// What was stored stays stored: whoever retries it must not be told that nothing was applied.
+/// A retry of a stored command must never be answered with "not applied".
 #[tokio::test]
 async fn a_retry_of_what_was_stored_gets_its_reply_in_quarantine() {
     let world = World::new(Options::default()).await;
@@ -115,7 +115,7 @@ async fn a_retry_of_what_was_stored_gets_its_reply_in_quarantine() {
     assert_eq!(failed(soon(broken).await), FailureKind::Quarantined);
     let again = accepted(soon(again).await);
     assert_eq!((again.replayed, again.sequence_number), (true, 1));
-    // Once the journal shows the key as well.
+    // The same holds once the key is indexed.
     world.journal.index_all();
     assert!(accepted(world.ask("a", with_key("k", add(1))).await).replayed);
     let other = world.ask("a", with_key("k", add(2))).await;
@@ -183,7 +183,7 @@ async fn activation_happens_once_however_many_ask() {
         accepted(world.ask(&id.to_string(), add(1)).await);
     }
     passivate_all(&world).await;
-    // Nothing can be loaded as long as the index is behind what was answered.
+    // No aggregate can load while the index lags behind acknowledged commands.
     world.journal.hold_index.store(true, Ordering::Release);
     accepted(world.ask("new", add(1)).await);
     let before = world.journal.reads.load(Ordering::Relaxed);
@@ -192,7 +192,7 @@ async fn activation_happens_once_however_many_ask() {
         .collect();
     eventually(|| world.model.in_flight() == 200).await;
     settle().await;
-    // Who waits for the index keeps nobody of another shard from loading.
+    // Waiting for the index holds no activation permit, so other shards can still load.
     assert_eq!(world.services.activations.free(), 2);
     assert!(tasks.iter().all(|task| !task.is_finished()));
     assert_eq!(world.journal.reads.load(Ordering::Relaxed), before);
@@ -209,7 +209,7 @@ async fn activation_happens_once_however_many_ask() {
     }
 }
 
-/// Otherwise those who ask whether it is over would be the reason why it is not.
+/// Otherwise, polling a quarantined aggregate would keep it quarantined for ever.
 #[tokio::test]
 async fn an_aggregate_in_quarantine_is_loaded_anew_though_it_is_asked_for_all_the_time() {
     let mut options = Options::default();
@@ -227,7 +227,7 @@ async fn an_aggregate_in_quarantine_is_loaded_anew_though_it_is_asked_for_all_th
     assert_eq!(accepted(world.ask("a", add(1)).await).sequence_number, 2);
 }
 
-/// Passivation needs a moment in which nothing is in flight, and there may never be one.
+/// A busy aggregate may never be passivated, so the quarantine must end without passivation.
 #[tokio::test]
 async fn an_aggregate_in_quarantine_is_loaded_anew_by_a_message_once_its_time_is_over() {
     let mut options = Options::default();

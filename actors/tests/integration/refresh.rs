@@ -1,4 +1,4 @@
-//! Snapshots that a replica folds for itself, and the past states that start from them.
+//! Snapshots that a replica computes by replay, and reads of past states that use them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 const INTERVAL: u64 = 10;
-/// One read of a fold, and the record that a snapshot ends in.
+/// The records in one replay batch, plus the one read to validate a snapshot.
 const ONE_READ: usize = 256 + 1;
 
 /// Another build of the tally. It counts each amount `FACTOR` times, and panics for a factor of 0.
@@ -153,7 +153,7 @@ async fn a_follower_folds_each_event_once_and_a_leader_none() {
         records_read(&leader.journal);
         refresh::<Tally>(&leader.journal, sequence).unwrap();
         refresh::<Tally>(&follower, sequence).unwrap();
-        // Two snapshots are matched with their records.
+        // Validating two snapshots reads one record each.
         assert!(records_read(&leader.journal) <= 2);
         assert!(records_read(&follower) <= 2 + 10);
     }

@@ -1,4 +1,4 @@
-//! What leaves the sequencer, when, and what callers hear when a shard ends.
+//! When the sequencer releases proposals and replies, and what callers get when leadership ends.
 
 use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
@@ -18,7 +18,7 @@ async fn replies_wait_for_their_commit_and_leave_in_order() {
         settle().await;
     }
     assert!(replies.iter().all(|reply| !reply.is_finished()));
-    // No more than two proposals are in flight; the others wait and travel together.
+    // At most two proposals are in flight; the other commands are batched.
     assert_eq!(world.replicator.pending(), [1, 1]);
     let mut released = 0;
     while world.replicator.commit_next() {
@@ -49,7 +49,7 @@ async fn a_second_proposal_leaves_once_it_is_as_full_as_the_one_on_its_way() {
     }
     settle().await;
     assert_eq!(world.replicator.pending(), [1, 1]);
-    // The three that waited leave together, and then nothing until three more wait.
+    // The three waiting commands form one batch. The next batch waits until it is as large.
     assert!(world.replicator.commit_next());
     settle().await;
     assert_eq!(world.replicator.pending(), [1, 3]);
@@ -62,7 +62,7 @@ async fn a_second_proposal_leaves_once_it_is_as_full_as_the_one_on_its_way() {
     replies.push(world.send("a", add(8)));
     settle().await;
     assert_eq!(world.replicator.pending(), [3, 3]);
-    // What is too little to follow leaves when nothing is on its way any more.
+    // A smaller batch is proposed once nothing is in flight.
     replies.push(world.send("a", add(9)));
     while world.replicator.commit_next() {
         settle().await;
@@ -102,7 +102,7 @@ async fn a_dry_run_waits_for_the_commands_before_it_and_stores_nothing() {
     let world = World::new(Options::default()).await;
     world.replicator.hold();
     let first = world.send("a", add(5));
-    // Without the first there would be nothing to take, and without its commit nothing to tell.
+    // Both dry runs depend on `first`, so their answers wait for its commit.
     let dry = world.send("a", crate::support::dry_run(take(5)));
     let refused = world.send("a", crate::support::dry_run(take(6)));
     settle().await;
@@ -114,7 +114,7 @@ async fn a_dry_run_waits_for_the_commands_before_it_and_stores_nothing() {
     assert_eq!(accepted(soon(first).await).sequence_number, 1);
     assert_eq!(world.journal.log().len(), 1);
 
-    // When that commit fails, the answer goes with it; and nothing of a dry run is ever in doubt.
+    // A dry run fails if the commit before it fails, but never with an unknown outcome.
     let second = world.send("a", add(10));
     let dry = world.send("a", crate::support::dry_run(take(12)));
     settle().await;
@@ -185,7 +185,7 @@ async fn what_was_at_a_time_is_told_for_good() {
     let asked = state_at(3_000_000);
     settle().await;
     assert!(!asked.is_finished());
-    // Numbers are not moved by what comes later: nothing to wait for.
+    // A read by sequence number is unaffected by later events, so it does not wait.
     let first = world.model.state_at(&stream("a"), At::Sequence(1)).await;
     assert_eq!(first.unwrap().unwrap().sequence_number, 1);
     world.replicator.let_go();
@@ -196,7 +196,7 @@ async fn what_was_at_a_time_is_told_for_good() {
     let before = soon(state_at(1_999_999)).await;
     assert_eq!(before.unwrap().unwrap().sequence_number, 1);
 
-    // If it comes to nothing, so does the answer.
+    // If the pending commit fails, the read fails too.
     world.replicator.hold();
     let third = world.send("a", add(100));
     settle().await;
@@ -207,7 +207,7 @@ async fn what_was_at_a_time_is_told_for_good() {
     assert_eq!(soon(asked).await.unwrap_err().kind, FailureKind::NoLeader);
 }
 
-/// An event has the time at which its decision began.
+/// An event's timestamp is taken when its decision begins.
 #[tokio::test]
 async fn what_was_at_a_time_includes_what_was_being_decided() {
     let world = World::new(Options::default()).await;
@@ -239,7 +239,7 @@ async fn a_leader_that_was_deposed_unnoticed_does_not_tell_what_was() {
     let world = World::new(Options::default()).await;
     accepted(world.ask("a", add(1)).await);
     world.replicator.close_gate(true);
-    // Another leader may have stored something by then.
+    // A new leader may have stored events that this node lacks.
     for at in [At::Time(jiff::Timestamp::MAX), At::Sequence(1)] {
         let told = world.model.state_at(&stream("a"), at).await;
         assert_eq!(told.unwrap_err().kind, FailureKind::NoLeader, "{at:?}");
@@ -270,7 +270,7 @@ async fn a_failed_proposal_leaves_proposed_commands_unknown_and_queued_ones_undo
             Proposed::NotProposed => FailureKind::NoLeader,
             _ => FailureKind::OutcomeUnknown,
         };
-        // The second was proposed as well, and nobody said anything of it.
+        // The second command was also proposed, and its outcome was never reported.
         let expected = [first, FailureKind::OutcomeUnknown, FailureKind::NoLeader];
         assert_eq!(kinds, expected);
         assert_eq!(failed(soon(read).await), FailureKind::NoLeader);
@@ -298,7 +298,7 @@ async fn whoever_joined_an_uncertain_command_is_not_told_that_it_did_not_happen(
     let batch = world.replicator.fail_next(Proposed::Unknown);
     assert_eq!(failed(soon(first).await), FailureKind::OutcomeUnknown);
     assert_eq!(failed(soon(joined).await), FailureKind::OutcomeUnknown);
-    // It did happen: the next incarnation knows the key.
+    // The batch commits after all, so the next term knows the key.
     world.journal.commit(&batch.records);
     eventually(|| world.shard.serving().is_none()).await;
     world.replicator.let_go();
@@ -361,7 +361,7 @@ async fn a_leader_that_was_deposed_unnoticed_gives_no_answer_from_state() {
     }
     // A stored reply is the same whoever leads now.
     assert!(accepted(world.ask("a", with_key("k", add(1))).await).replayed);
-    // Nor do full disks say anything: whoever leads now may have stored the command.
+    // A full disk is not reported either: the new leader may have stored the command.
     world.journal.full.store(true, Ordering::Release);
     let kind = failed(soon(world.send("a", with_key("l", add(1)))).await);
     assert_eq!(kind, FailureKind::NoLeader);
@@ -413,7 +413,7 @@ async fn a_term_is_served_once() {
     let _batch = world.replicator.fail_next(Proposed::Unknown);
     assert_eq!(failed(soon(lost).await), FailureKind::OutcomeUnknown);
     eventually(|| world.shard.serving().is_none()).await;
-    // What term 1 proposed may still be on its way into the log.
+    // Term 1 must not resume: its proposals may still commit.
     world.shard.lead(1, world.journal.last_position());
     settle().await;
     assert!(world.shard.serving().is_none());
@@ -439,7 +439,7 @@ async fn an_abandoned_term_is_served_again_once_all_of_it_is_settled() {
     world.shard.lead_again(1, world.journal.last_position());
     eventually(|| world.shard.serving().is_some()).await;
     assert!(accepted(world.ask("a", with_key("k", add(1))).await).replayed);
-    // While one serves, there is nothing to be taken up again.
+    // `lead_again` does nothing while the shard is serving.
     let serving = world.shard.serving().unwrap();
     world.shard.lead_again(1, 0);
     settle().await;
@@ -484,7 +484,7 @@ async fn nothing_is_left_behind_by_incarnations_that_end_under_load() {
     eventually(|| world.services.resident() == 0 && world.model.in_flight() == 0).await;
 }
 
-/// As where a leader has lost its voters: nothing that waits may keep its share of what may be in flight.
+/// When a leader loses its quorum, all waiting requests must release their permits.
 #[tokio::test]
 async fn what_is_given_up_is_answered_and_the_shard_served_again_once_it_is_settled() {
     let world = World::new(Options::default()).await;
@@ -509,7 +509,7 @@ async fn what_is_given_up_is_answered_and_the_shard_served_again_once_it_is_sett
     tokio::time::timeout(std::time::Duration::from_secs(60), world.shard.abandoned())
         .await
         .unwrap();
-    // The links are back, and what was on its way is committed.
+    // The quorum is back, and the pending proposals commit.
     world.replicator.let_go();
     settle().await;
     world.shard.lead_again(1, world.journal.last_position());

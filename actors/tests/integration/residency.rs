@@ -1,4 +1,4 @@
-//! Bounds: who is let go, what is never dropped, and permits that come back.
+//! Memory limits: which aggregates are passivated, and that permits are released.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ fn bounded(max_resident: usize) -> Options {
     options
 }
 
-/// Whether a command to the aggregate needs no journal.
+/// Whether the aggregate can be read without the journal.
 async fn in_memory(world: &World, id: &str) -> bool {
     let before = world.journal.reads.load(Ordering::Relaxed);
     world.total(id).await;
@@ -63,7 +63,7 @@ async fn idle_aggregates_of_every_shard_go_though_a_look_takes_only_some_shards(
     first.clock.set_monotonic_ns(2 * IDLE_NS);
     let handles = shards.iter().map(|world| world.shard.clone()).collect();
     let task = tokio::spawn(passivation::run(Arc::clone(&first.services), handles));
-    // One shard a second: three within an eighth of the idle time.
+    // Scanning one shard per second covers all three within an eighth of the idle timeout.
     eventually(|| shards.iter().all(|world| world.services.resident() == 0)).await;
     task.abort();
 }
@@ -77,7 +77,7 @@ async fn the_least_recently_used_make_room_and_work_in_flight_stays() {
         accepted(world.ask(&id.to_string(), add(1)).await);
     }
     world.replicator.hold();
-    // The oldest ones are in use for long.
+    // The least recently used aggregates stay busy, so they cannot be passivated.
     let mut busy = Vec::new();
     for id in 0..10 {
         world.clock.set_monotonic_ns(id + 1);
@@ -87,7 +87,7 @@ async fn the_least_recently_used_make_room_and_work_in_flight_stays() {
     world.clock.set_monotonic_ns(1_000);
     let task = world.start_passivation();
     let more = world.send("one-more", add(1));
-    // Over by one; a share of the bound goes with it.
+    // Passivation evicts the one excess aggregate, plus 1/32 of the limit.
     let left = MAX + 1 - (1 + MAX / 32);
     eventually(|| world.services.resident() == left).await;
     task.abort();
@@ -154,7 +154,7 @@ async fn whoever_waited_for_room_comes_before_whoever_asks_later() {
     settle().await;
     assert_eq!(world.services.resident(), 2);
     let loads = world.journal.reads.load(Ordering::Relaxed);
-    // Now there is room for one, who brings `x` into memory.
+    // Passivation makes room, and a waiting command activates `x`.
     let passivation = world.start_passivation();
     eventually(|| world.journal.reads.load(Ordering::Relaxed) > loads).await;
     tasks.push(world.send("x", add(1)));
@@ -174,7 +174,7 @@ async fn whoever_waits_for_room_is_not_passed_by_when_there_is_some() {
     world.replicator.hold();
     let busy = world.send("busy", add(1));
     settle().await;
-    // Nobody but this test moves the first one on.
+    // `first` is not spawned, so it advances only when this test polls it.
     let mut first = Box::pin(world.model.command(stream("x"), add(1)));
     let waits = poll_fn(|context| Poll::Ready(first.as_mut().poll(context).is_pending()));
     assert!(waits.await);
@@ -224,7 +224,7 @@ async fn permits_come_back_on_every_path() {
         match round % 3 {
             0 => world.replicator.let_go(),
             1 => {
-                // Whoever asked goes away; the work goes on.
+                // The callers cancel, but their commands stay in flight.
                 for task in waiting.iter().chain(&others) {
                     task.abort();
                 }

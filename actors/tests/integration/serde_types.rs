@@ -1,4 +1,4 @@
-//! Whatever is acknowledged reads back: events and states of the serde types that bincode cannot read.
+//! Acknowledged events and states can be read back, even for serde types that bincode cannot decode.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
@@ -197,7 +197,7 @@ async fn omitted_fields() {
     let items = [
         json!({"note": "n", "tags": ["t"], "level": 1, "size": 1}),
         json!({"tags": [], "level": 0, "size": 0}),
-        // bincode takes the level for `Some` and the size for the length of the note.
+        // bincode would misread `level` as a `Some` tag, and `size` as the note's length.
         json!({"level": 1, "size": 1_u64 << 60}),
     ];
     let encodings = survives::<Sparse>(&items).await;

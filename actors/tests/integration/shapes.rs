@@ -1,5 +1,5 @@
-//! Successive builds of one aggregate type against a catalog: what is admitted, what is refused, and what each
-//! makes of the others' events.
+//! Successive versions of one aggregate type against a shape catalog: which are admitted, and how each reads the
+//! others' events.
 
 use std::panic::catch_unwind;
 
@@ -22,7 +22,7 @@ enum Rejection {
     Refused,
 }
 
-/// A translation holds for the whole process, so no two tests share a build.
+/// Defines an aggregate type. Shape translations are process-wide, so each test needs its own types.
 macro_rules! build {
     ($name:ident, $event:ident { $($variants:tt)* } $(, $upcasters:expr)?) => {
         #[derive(Debug)]
@@ -52,7 +52,7 @@ macro_rules! build {
 
 mod defaults;
 
-/// Starts a build as a node does, with the catalog in its stored form.
+/// Admits `A` as a starting node does, and round-trips the catalog through JSON.
 fn start<A: Aggregate>(catalog: &mut Catalog) -> Result<Installed, ShapeError> {
     let mut types = TypeRegistry::default();
     types.register::<A>().unwrap();
@@ -216,7 +216,7 @@ fn the_test_kit_fails_on_an_edit_that_a_node_would_refuse() {
     build!(Widened, B { Sold { cents: i64 } });
     let file = std::env::temp_dir().join(format!("phalanx-shapes-{}.json", std::process::id()));
     let recorded = r#"{"event":"Sold","version":1,"tag":0,"revision":1,"shape":{"struct":[{"names":["cents"],"shape":"u32"}]}}"#;
-    // As an editor on Windows saves it.
+    // With a BOM and CRLF, as Windows editors write.
     std::fs::write(
         &file,
         format!("\u{feff}{{\"events\": [\r\n{recorded}\r\n]}}\r\n"),
@@ -256,7 +256,7 @@ fn a_type_that_is_encoded_alike_but_holds_other_values_is_refused() {
     enum Tagged<T> {
         Listed { hubs: T },
     }
-    /// The refusal of the edit, if any. `schemars(skip)` leaves it to the shape.
+    /// Changes a field's type and returns the error, if any. With `schemars(skip)`, only the serde shape is compared.
     macro_rules! edit {
         ($(#[$attribute:meta])? $old:ty => $new:ty) => {{
             build!(Old, A { Set { $(#[$attribute])? it: $old } });

@@ -1,4 +1,4 @@
-//! Snapshots are a cache: used when they fit, never saved ahead of a commit, never believed.
+//! Snapshots are only a cache: validated before use, and never saved before a commit.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +14,7 @@ fn every(events: u64) -> Options {
     options
 }
 
-/// A snapshot that says `total`.
+/// A forged snapshot with this `total`.
 fn lie(sequence: u64, position: u64, total: i64, version: u16) -> Vec<u8> {
     let time_us = 0_i64;
     let content = (sequence, position, time_us, (total, false, 0_i64));
@@ -35,13 +35,13 @@ async fn a_snapshot_is_saved_after_its_commit_and_used() {
     assert_eq!((folded.sequence, folded.position), (5, 5));
     assert_eq!(folded.state.total, 10);
     accepted(world.ask("a", add(1)).await);
-    // Where a snapshot fits, its state counts: this one differs on purpose.
+    // The total is deliberately wrong, to show that a matching snapshot is used.
     world
         .journal
         .put_snapshot(&stream("a"), lie(5, 5, 1_000, 1));
     world.lead(2).await;
     assert_eq!(world.total("a").await, 1_001);
-    // The past begins with it as well, unless it is from a later moment.
+    // Reads of past states also use the snapshot, unless they precede it.
     let total = async |at| {
         let past = world.model.state_at(&stream("a"), at).await.unwrap();
         let json: serde_json::Value = serde_json::from_str(past.unwrap().state.get()).unwrap();
@@ -52,7 +52,7 @@ async fn a_snapshot_is_saved_after_its_commit_and_used() {
     assert_eq!(total(At::Sequence(4)).await, 8);
 }
 
-/// Nor does the domain's code, when it panics over one, take the shard along.
+/// A panic while decoding a snapshot must not stop the shard.
 #[tokio::test]
 async fn a_snapshot_over_which_the_domain_panics_is_not_used() {
     let world = World::new(every(1_000)).await;
@@ -141,7 +141,7 @@ async fn history_and_the_past_end_where_they_should() {
     assert!(numbers(16, 100).await.is_empty());
     assert!(numbers(u64::MAX, 100).await.is_empty());
     assert!(numbers(1, 0).await.is_empty());
-    // Pages end at commands once they are large enough, and say where to go on.
+    // A full page ends at a command boundary, and names the next sequence number.
     let mut pages = Vec::new();
     let mut next = Some(2);
     while let Some(from) = next {

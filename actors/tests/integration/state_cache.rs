@@ -1,4 +1,4 @@
-//! The state cache: what starts without the journal, what must not, and the bounds in bytes.
+//! The state cache: when an activation may skip the journal, and the memory limits.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use crate::support::{
     with_key,
 };
 
-/// A text that grows, with a field that no encoding keeps.
+/// An aggregate with a growing text, and a field that is not serialized.
 #[derive(Debug)]
 struct Notes;
 
@@ -212,7 +212,7 @@ async fn large_resident_states_are_passivated_by_their_bytes() {
     for id in ["small", "8", "9", "10"] {
         assert_eq!(read(&world, id).await, (1, false), "{id}");
     }
-    // One that exceeds the limit alone stays while it is the most recently used.
+    // A state larger than the whole limit stays resident while it is the most recently used.
     world.clock.set_monotonic_ns(11);
     accepted(world.ask("1", write(&"x".repeat(50_000))).await);
     eventually(|| world.services.resident() == 2).await;

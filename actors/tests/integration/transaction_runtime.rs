@@ -1,4 +1,4 @@
-//! Transactions in the runtime: groups, lending, keys and limits.
+//! Transactions in the runtime: record groups, borrowed states, idempotency keys and limits.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -56,7 +56,7 @@ fn results(answer: TransactionAnswer) -> Vec<Accepted> {
     }
 }
 
-/// The index of the item that did not pass, and its answer.
+/// The index and answer of the item that aborted the transaction.
 #[track_caller]
 fn aborted(answer: TransactionAnswer) -> (usize, Answer) {
     match answer {
@@ -94,7 +94,7 @@ async fn a_group_is_a_header_and_a_record_for_each_command_with_events() {
     let world = funded(Options::default()).await;
     world.clock.set_wall_us(9);
     accepted(world.ask("b", add(0)).await);
-    // The clock is set back, behind the last event of one participant.
+    // Set the clock back to before one participant's last event.
     world.clock.set_wall_us(5);
     let items = [
         condition("absent", 0),
@@ -181,7 +181,7 @@ async fn later_requests_are_decided_before_the_commit_and_no_entry_ends_inside_a
     world.replicator.hold();
     let first = start(&world, transfer("a", "b", 100));
     settle().await;
-    // Each needs the money that the one before it brings.
+    // Each transaction depends on the previous one's uncommitted balances.
     let second = start(&world, transfer("b", "a", 200));
     let third = start(&world, list(&[0; 5].map(|_| taking("a", 40))));
     let rejected = start(&world, transfer("a", "b", 1));
@@ -213,7 +213,7 @@ async fn a_deposed_leader_tells_of_no_rejection() {
 async fn no_read_shows_half_of_a_transaction() {
     let world = funded(Options::default()).await;
     world.replicator.has_lease.store(true, Ordering::Relaxed);
-    // Both states are now kept as they were rendered.
+    // Caches the JSON of both states.
     assert_eq!(totals(&world).await, (100, 100));
     world.replicator.hold();
     let sent = start(&world, transfer("a", "b", 30));
@@ -279,7 +279,7 @@ async fn opposed_transactions_among_commands_and_passivation_all_succeed() {
         soon(client).await;
     }
     passivation.abort();
-    // Each gets as many transfers as it sends. The next term reads that from the log.
+    // The transfers cancel out. A new term replays the totals from the log.
     world.lead(2).await;
     for (id, expected) in ids.into_iter().zip([1_100, 1_100, 1_100, 1_050]) {
         assert_eq!(world.total(id).await, expected, "{id}");
@@ -314,7 +314,7 @@ async fn the_reply_is_the_same_in_flight_from_the_index_and_after_a_restart() {
     let restarted = World::on(Arc::clone(&world.journal), Options::default()).await;
     let quoted = with_key("\"k\"", request.clone());
     replays.push(results(transact(&restarted, quoted).await));
-    // It does not depend on the participants' states.
+    // A retry gets its stored reply even if a participant is quarantined.
     let panicked = restarted.ask("b", command("PanicInDecide", "{}")).await;
     assert_eq!(failed(panicked), FailureKind::Quarantined);
     replays.push(results(transact(&restarted, request).await));
@@ -453,7 +453,7 @@ async fn attempts_keep_their_order_while_they_wait_for_room() {
     passivation.abort();
 }
 
-/// `a` has lent its state, and waits for `cold`, which loads once the index has caught up.
+/// Starts a transaction that has borrowed `a`'s state and waits for `cold`, which needs the index to load.
 async fn half_lent(options: Options) -> (World, JoinHandle<TransactionAnswer>) {
     let world = funded(options).await;
     world.journal.hold_index.store(true, Ordering::Release);
@@ -489,7 +489,7 @@ async fn a_caller_that_leaves_holds_nobody_up_and_participants_stay_in_memory() 
 #[tokio::test]
 async fn the_end_of_a_term_answers_those_that_wait_for_participants() {
     let (world, sent) = half_lent(Options::default()).await;
-    // Its messages are still in the mailboxes.
+    // This transaction is still queued in the mailboxes when the leader steps down.
     let behind = start(&world, transfer("cold", "a", 1));
     settle().await;
     world.step_down().await;

@@ -1,4 +1,4 @@
-//! Reads of a state that has not changed, which skip the actor and the gate's task.
+//! Reads of an unchanged state, which bypass the actor and the task that confirms leadership.
 
 use std::sync::atomic::Ordering;
 

@@ -106,7 +106,7 @@ fn an_aggregate_that_was_not_named_is_out_of_reach() {
     hall().transact(book_two("hall!b", "hall!unnamed")).unwrap();
 }
 
-/// Reserving the seat `hall!now`, `hall!timer` or any `cron` sends `BookTwo` in that way.
+/// Reserves the seat `trigger`, whose reactor sends `BookTwo` as the id says: `now`, by `timer` or by `cron`.
 fn sending(trigger: &str) -> World {
     let mut world = hall()
         .transaction::<BookTwo>()

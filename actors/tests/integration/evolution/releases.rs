@@ -1,4 +1,4 @@
-//! Books as the first release had them, as one in between stored them, and as they are.
+//! A bookkeeping aggregate in three releases: the first, an intermediate one and the current one.
 
 use phalanx_actors::evolution::{Retired, Upcast, Upcasters, first};
 use phalanx_actors::{Aggregate, Context};
@@ -72,7 +72,7 @@ pub(crate) mod old {
     }
 }
 
-/// Between the two, `Opened` had tags.
+/// In the intermediate release, `Opened` had tags.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum MiddleEvent {
     Opened { name: String, tags: Vec<String> },

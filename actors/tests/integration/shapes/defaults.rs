@@ -1,4 +1,4 @@
-//! Builds that differ in the default of a field.
+//! Versions of an event that differ in a field's default.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -12,7 +12,7 @@ macro_rules! types {
     )*};
 }
 
-/// Starts a build for each list of fields, twice. Gives the refusal of the last one, or an empty text.
+/// Starts one version per field list, twice each. Returns the last version's error, or "".
 macro_rules! deploy {
     ($($fields:tt $(with $upcasters:expr)?),+ $(,)?) => {{
         let catalog = &mut Catalog::default();

@@ -1,4 +1,4 @@
-//! The journal, the replicator and the clock that tests hold in their hands.
+//! Test doubles for the journal, the replicator and the clock.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use phalanx_actors::record::{FLAG_GENERATED_KEY, FLAG_LASTING_KEY, Record};
 use phalanx_actors::replay::builds::Builds;
 use tokio::sync::watch;
 
-/// How long a key is known, in microseconds.
+/// The retention of idempotency keys.
 pub const KEY_LIFETIME_US: i64 = 1_000_000;
 
 #[derive(Debug, Clone, Default)]
@@ -48,7 +48,7 @@ pub struct MemoryJournal {
     builds: Builds,
 }
 
-/// What happens in the midst of a decision.
+/// A callback that runs while a command is being decided.
 #[derive(Default)]
 struct Meanwhile(Mutex<Option<Box<dyn FnOnce() + Send>>>);
 
@@ -114,7 +114,7 @@ impl MemoryJournal {
         }
     }
 
-    /// The same records and snapshots, as the build with this id finds them at its start.
+    /// A copy of this journal, as opened by the binary with the id `build`.
     pub fn opened_by(&self, build: u64) -> Arc<Self> {
         let journal = Self {
             rows: Mutex::new(self.rows.lock().clone()),
@@ -160,18 +160,18 @@ impl MemoryJournal {
         rows.indexed -= 1;
     }
 
-    /// Does something once, when the next command is decided and its events are not in line yet.
+    /// Runs `happens` once, after the next decision and before its events are queued.
     pub fn meanwhile(&self, happens: impl FnOnce() + Send + 'static) {
         *self.meanwhile.0.lock() = Some(Box::new(happens));
     }
 
-    /// Refuses every read and every wait from now on, as a journal does that came upon damage.
+    /// Fails all further reads and waits, like a corrupt journal.
     pub fn damage(&self) {
         self.damaged.store(true, Ordering::Release);
         self.position.send_modify(|_| {});
     }
 
-    /// Takes that back.
+    /// Undoes `damage`.
     pub fn mend(&self) {
         self.damaged.store(false, Ordering::Release);
     }
@@ -384,7 +384,7 @@ struct Script {
     gate_closed: bool,
 }
 
-/// Commits at once, or what the test lets through.
+/// Commits immediately or, after `hold`, only when the test says so.
 pub struct ScriptedReplicator {
     journal: Arc<MemoryJournal>,
     script: Mutex<Script>,
@@ -421,7 +421,7 @@ impl ScriptedReplicator {
         self.script.lock().manual = true;
     }
 
-    /// Commits what waits and everything to come.
+    /// Commits all pending proposals, and resumes automatic commits.
     pub fn let_go(&self) {
         self.script.lock().manual = false;
         while self.commit_next() {}
@@ -450,7 +450,7 @@ impl ScriptedReplicator {
         true
     }
 
-    /// Reports the newest proposal first, which no log would do.
+    /// Reports the newest proposal as committed out of order, which a real log never does.
     pub fn commit_last(&self) {
         let (_batch, done) = self.script.lock().pending.pop_back().unwrap();
         done(Proposed::Committed);
@@ -463,7 +463,7 @@ impl ScriptedReplicator {
         batch
     }
 
-    /// Forgets what waits; gives the batches, which may or may not be committed later.
+    /// Drops the pending proposals without an outcome, and returns their batches.
     pub fn abandon(&self) -> Vec<Batch> {
         let pending = std::mem::take(&mut self.script.lock().pending);
         pending.into_iter().map(|(batch, _)| batch).collect()

@@ -1,7 +1,6 @@
 //! Test doubles for the ports, and a one-shard command model around them.
 //!
-//! The journal lives in memory and may lag with its index; the replicator commits at once, or only
-//! what the test lets through. Neither fails by itself.
+//! The journal is in memory. Tests can delay its index and the replicator's commits. Neither fails by itself.
 
 #![allow(
     dead_code,
@@ -85,19 +84,19 @@ impl World {
         Self::on(Arc::default(), options).await
     }
 
-    /// The same with what an earlier world left behind.
+    /// Like `new`, on an existing journal.
     pub async fn on(journal: Arc<MemoryJournal>, options: Options) -> Self {
         let world = Self::as_node(1, journal, options).await;
         world.lead(1).await;
         world
     }
 
-    /// A node of its own, which leads nothing yet.
+    /// A node that is not a leader yet.
     pub async fn as_node(node: u64, journal: Arc<MemoryJournal>, options: Options) -> Self {
         Self::build_of::<Tally>(node, journal, options).await
     }
 
-    /// A build in which the type of [`stream`] is another one; serves in term 1.
+    /// Like `on`, but with `A` in place of `Tally`.
     pub async fn of<A: Aggregate>(journal: Arc<MemoryJournal>) -> Self {
         let world = Self::build_of::<A>(1, journal, Options::default()).await;
         world.lead(1).await;
@@ -150,14 +149,14 @@ impl World {
         }
     }
 
-    /// Starts an incarnation and waits until it serves.
+    /// Becomes the leader in `term`, and waits until the shard serves.
     pub async fn lead(&self, term: u64) {
         self.replicator.set_term(term);
         self.shard.lead(term, self.journal.last_position());
         eventually(|| self.shard.serving().is_some_and(|i| i.term() == term)).await;
     }
 
-    /// From now on, serves again whenever a term ends by itself, as a Raft group does.
+    /// Resumes serving whenever the shard abandons its term, as a Raft group does.
     pub fn resume_abandoned_terms(&self) {
         let (shard, journal) = (self.shard.clone(), Arc::clone(&self.journal));
         let replicator = Arc::clone(&self.replicator);
@@ -174,7 +173,7 @@ impl World {
         eventually(|| self.shard.serving().is_none()).await;
     }
 
-    /// Lets every aggregate go that has nothing in flight. Wants an idle time of 1 ns.
+    /// Passivates every idle aggregate. Requires `idle_ns = 1`.
     pub async fn passivate_idle(&self) {
         self.clock.advance_monotonic();
         let task = self.start_passivation();
@@ -187,7 +186,7 @@ impl World {
         tokio::spawn(passivation::run(Arc::clone(&self.services), shards))
     }
 
-    /// Sends a command; the answer arrives at the handle.
+    /// Sends a command in a background task.
     pub fn send(&self, id: &str, request: CommandRequest) -> JoinHandle<Answer> {
         let (model, stream) = (self.model.clone(), stream(id));
         tokio::spawn(async move { model.command(stream, request).await })
@@ -272,7 +271,7 @@ pub fn failed(answer: Answer) -> FailureKind {
     }
 }
 
-/// Waits for something that must happen; far longer than it takes.
+/// Polls until `holds` is true, with a generous timeout.
 pub async fn eventually(mut holds: impl FnMut() -> bool) {
     for _ in 0..60_000 {
         if holds() {

@@ -18,7 +18,7 @@ pub struct State {
     pub last_count: i64,
 }
 
-/// A total that the state does not want to be read with.
+/// Deserializing a state with this total panics.
 pub const UNREADABLE: i64 = 666_013;
 
 fn read_unless_unreadable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
