@@ -62,7 +62,7 @@ async fn commands_give_typed_events_rejections_and_conflicts() {
     let added = send(Command::Add { cents: 1 }).if_sequence(version).await;
     assert_eq!(added.unwrap().sequence_number(), 2);
 
-    // This blocks the test's runtime, on which the aggregate's actor must therefore not run.
+    // This call blocks the test's runtime, which proves that the actor runs elsewhere.
     let read = node.get("/v1/aggregates/cart/c-1");
     let read = read.header("Phalanx-Justification", "checkout").send();
     assert_eq!(read.json()["state"]["cents"], 1);
@@ -114,7 +114,7 @@ async fn bad_input_is_refused_with_its_cause_and_stores_nothing() {
     }
 }
 
-/// What must hold whichever node leads the cart or keeps the view. `retrying` is another node's client.
+/// Exercises the client API, wherever the leader and the view are. `retrying` is another node's client.
 async fn use_everything(client: &Client, retrying: &Client, name: &str) -> Result<(), Error> {
     let id = client.new_id(name, "k-1");
     assert_eq!(retrying.new_id(name, "k-1"), id);
@@ -180,7 +180,7 @@ fn everything_works_on_every_node_with_or_without_views() {
         }
     });
     for (at, node) in nodes.iter().enumerate() {
-        // Effects wait for the format gate, and a view for its first catch-up.
+        // Warm up: effects need the cluster's format upgrade, and the view must catch up.
         let client = node.client();
         wait::until("a settled saga in the view", SOON, || {
             node.block_on(async {
@@ -191,7 +191,7 @@ fn everything_works_on_every_node_with_or_without_views() {
             })
         });
         let retrying = nodes[(at + 1) % 3].client();
-        // Of two clients one forwards, whichever node leads.
+        // At least one of the two clients must forward to the leader.
         let name = format!("owner-{at}");
         node.block_on(use_everything(&client, &retrying, &name))
             .unwrap();
@@ -353,7 +353,7 @@ fn a_handlers_error_is_a_problem_that_denies_no_stored_command() {
         node.request("POST", "/shop/both")
             .header("Idempotency-Key", key)
     };
-    // The retry gets as far as the first attempt: it is not told that the cart is open.
+    // On the retry, `Open` gets its stored reply, so the same `Add` is rejected again.
     for _ in 0..2 {
         let partial = both("k-1").send().json();
         assert_eq!(partial["rejection"], "too-dear", "{partial}");

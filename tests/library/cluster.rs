@@ -1,4 +1,4 @@
-//! Stock nodes beside a member that this binary plays.
+//! Clusters of standard nodes in which this test binary acts as one member.
 
 mod canary;
 mod tls;

@@ -1,7 +1,7 @@
 //! Importing Phalanx must not make a program's own trait impls overlap.
 //!
-//! In other crates, the compiler cannot tell which type `impl From<T> for <C as Trait>::Type` is for. It then
-//! refuses every blanket `From` there with E0119, even if `T` is private. Write impls for concrete types.
+//! Downstream crates cannot resolve the target type of `impl From<T> for <C as Trait>::Type`. Their blanket `From`
+//! impls then fail with E0119, even if `T` is private. Write impls for concrete types.
 
 use std::error::Error;
 

@@ -1,4 +1,4 @@
-//! `examples/conduit`, compiled into this binary, which starts itself as the nodes.
+//! Tests `examples/conduit`. It is compiled into this binary, which also runs as the nodes.
 
 mod endpoints;
 #[expect(
@@ -76,7 +76,7 @@ impl Visitor {
         text(&reply["article"]["slug"]).to_owned()
     }
 
-    /// Retries under `key` until a node gives a final answer. A null `body` is none.
+    /// Retries under `key` until a node gives a final answer. A null `body` is omitted.
     fn send(&self, method: &str, path: &str, body: &Value, key: &str) -> Response {
         let mut request = Request::new(method, &format!("/api{path}")).key(key);
         if !body.is_null() {

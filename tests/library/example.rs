@@ -26,7 +26,7 @@ mod http {
     include!("../../examples/guest-list/tests/http.rs");
 }
 
-/// Its own test has a path relative to the project.
+/// Repeats the example's own shape test, whose relative path does not work here.
 #[test]
 fn the_recorded_shapes_are_those_of_the_events() {
     let directory = harness::temp_dir();

@@ -307,7 +307,7 @@ where
     assert!(report.is_empty(), "tests/golden/{}.txt:\n{report}", A::TYPE);
 }
 
-/// What the bytes of a recorded line are today.
+/// Decodes and upcasts the event of a recorded line.
 fn read_recorded<A: Aggregate>(kind: &str, hex: &str) -> Result<Upcast<A::Event>, String> {
     let version = kind.split(' ').nth(1).and_then(|v| v.strip_prefix('v'));
     let version = version.and_then(|v| v.parse().ok());
@@ -346,7 +346,7 @@ const ON_LOST_LINE: &str = "Take it from the history of this file; lines of even
 const ON_CHANGED_STATE: &str = "Snapshots that hold the recorded bytes would be misread. Raise \
     STATE_SCHEMA_VERSION, so that they are dropped and replayed, and replace the `state` line.";
 
-/// Empty when the value is stored as recorded, and read back from there.
+/// Describes any mismatch between `value` and its recorded bytes, in either direction. Empty if none.
 fn compare<T>(recorded: &BTreeSet<&str>, kind: &str, value: &T, on_changed: &str) -> String
 where
     T: serde::Serialize + serde::de::DeserializeOwned + PartialEq + Debug,

@@ -10,7 +10,7 @@ use phalanx::domain::{Account, AccountCommand, AccountRejection, Transfer, Trans
 use phalanx::prelude::*;
 use serde_json::{Value, json};
 
-/// Takes numbers up to 9, and panics at 7.
+/// Accepts numbers up to 9, but panics on 7.
 #[derive(Debug)]
 struct Fragile;
 
@@ -170,7 +170,7 @@ fn each_command_of_an_event_has_its_own_outcome_also_when_the_mapping_grows() {
         ["accepted", "amount-not-positive", "accepted"]
     );
 
-    // As after a release that sends one more command before the others, and one behind them.
+    // Simulates a new release whose mapping adds one command at each end.
     let grown = pay(
         "1",
         json!([["b", 1], ["a", 5], ["a", 0], ["a", 5], ["a", 2]]),

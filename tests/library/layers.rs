@@ -1,4 +1,4 @@
-//! Holds the direction of imports inside a crate, and the width of source folders.
+//! Checks the direction of imports inside each crate, and the number of files per folder.
 //!
 //! The test reads the source text. It follows every path that starts with `crate`, `self` or
 //! `super`, and skips comments, unit tests and imports that exist only for documentation.
@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 const MAX_FILES_PER_FOLDER: usize = 20;
 
-/// Modules at the root of a crate that stand above its layers.
+/// Top-level modules that are exempt from layering.
 const NOT_LAYERS: &[&str] = &["compat", "facade", "lib", "test_peers", "tests"];
 
 /// The layers of each crate, lowest first. A module may import its own layer and earlier ones.
-/// Modules joined by `+` are one layer. Between crates, the compiler holds the direction.
+/// Modules joined by `+` are one layer. Between crates, the compiler enforces the direction.
 const LAYERS: &[(&str, &str)] = &[
     ("src", "client node verify testkit cli bin"),
     (
@@ -45,7 +45,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Imports against the direction that remain, as (importing module, imported module). Add none.
+/// Remaining layering violations, as (importing module, imported module). Add none.
 const EXCEPTIONS: &[(&str, &str)] = &[
     (
         "actors/src/api/projection/registry",
@@ -159,7 +159,7 @@ fn read_tree<'a>(text: &'a str, base: &Path, found: &mut Vec<PathBuf>) -> &'a st
     }
 }
 
-/// What a module names in its own crate, written as paths from the repository's root.
+/// A module's imports from its own crate, as paths from the repository's root.
 fn imports(module: &Path, source: &str) -> Vec<PathBuf> {
     let code = product_code(source);
     let mut found = Vec::new();
@@ -199,7 +199,7 @@ fn all_imports() -> Vec<(PathBuf, PathBuf)> {
     all
 }
 
-/// The name of the part of `folder` that holds `path`.
+/// The first component of `path` below `folder`.
 fn part_of<'a>(folder: &str, path: &'a Path) -> Option<&'a str> {
     path.strip_prefix(folder).ok()?.iter().next()?.to_str()
 }

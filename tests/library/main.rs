@@ -2,8 +2,8 @@
 //!
 //! A test that only talks to the stock node belongs in `tests/api` or `tests/cluster`, which do not link it.
 //!
-//! The nodes in this process share one metrics recorder, so assert a value only of a series with a label of your own.
-//! The log, failpoints and the provider of JWT algorithms are global too: change them only in a process of your own.
+//! The nodes in this process share one metrics recorder, so assert only on series with a label unique to your test.
+//! Logging, failpoints and the JWT crypto provider are global too: change them only in a child process.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! A cluster of three nodes in this process, for programs that the stock node is not.
+//! A three-node cluster in this process, for tests with custom aggregates.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use phalanx::prelude::*;
 use phalanx::settings::Peer;
 use tempfile::TempDir;
 
-/// They have the calm timers of the harness's members, and move no leader by themselves.
+/// Three nodes with the harness's long election timeouts, and without leader balancing.
 pub(crate) struct Members {
     directory: TempDir,
     addresses: [SocketAddr; 3],
@@ -24,7 +24,7 @@ impl Members {
         }
     }
 
-    /// None is ready alone, so all start at once.
+    /// Starts the nodes concurrently, because none becomes ready alone.
     pub(crate) fn start_all(&self) -> [TestNode; 3] {
         self.start_all_with(|_| {})
     }
@@ -36,7 +36,7 @@ impl Members {
         self.start_all_as([self.program; 3], configure)
     }
 
-    /// Starts each with a program of its own, as during a deployment.
+    /// Starts each node from its own builder, as during a rolling deployment.
     pub(crate) fn start_all_as(
         &self,
         programs: [fn() -> NodeBuilder; 3],
@@ -51,7 +51,7 @@ impl Members {
         })
     }
 
-    /// Starts a member, counted from 1, with the data that it had.
+    /// Starts member `id` (from 1) on its existing data.
     pub(crate) fn start(&self, id: u8) -> TestNode {
         self.start_with(id, (self.program)(), |_| {})
     }

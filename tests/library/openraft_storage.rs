@@ -20,7 +20,7 @@ use phalanx::replication::types::TypeConfig;
 use phalanx_actors::ports::SystemClock;
 use tempfile::TempDir;
 
-/// Which disk the stores lie on.
+/// The storage backend under test.
 #[derive(Clone, Copy)]
 enum On {
     RocksDb,

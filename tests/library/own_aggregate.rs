@@ -8,7 +8,7 @@ mod program;
 const PROGRAM: &str = include_str!("own_aggregate/program.rs");
 const EVOLVED: &str = include_str!("own_aggregate/evolved.rs");
 
-/// How many code blocks of the page are a part of the program, apart from their indentation.
+/// Counts the page's code blocks that occur in `program`, ignoring indentation.
 fn excerpts(page: &str, program: &str) -> usize {
     let unindented = |text: &str| text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let program = unindented(program);

@@ -1,4 +1,4 @@
-//! `Aggregate::present` in the test kit, on one node, and beside a build without it.
+//! `Aggregate::present` in the test kit, on one node, and in a cluster where some nodes lack it.
 
 mod failures;
 

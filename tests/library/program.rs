@@ -1,19 +1,19 @@
-//! Runs this test binary as an application's program. An ignored test that calls [`run`] stands for its `main`.
+//! Runs this test binary as an application. An ignored test that calls [`run`] acts as its `main`.
 
 use std::process::{Command, ExitCode};
 
 use harness::node::NodeSetup;
 use phalanx::node::NodeBuilder;
 
-/// The test runner takes the command line, so the program's arguments go through this variable, one to a line.
+/// Passes the application's arguments, one per line, because the test runner consumes the command line.
 const ARGUMENTS: &str = "PROGRAM_ARGUMENTS";
 
-/// Whether a test has started this process as a program.
+/// Whether a test spawned this process as an application.
 pub(crate) fn is_this_process() -> bool {
     std::env::var_os(ARGUMENTS).is_some()
 }
 
-/// Ends the process with the program's exit code. Returns at once if no test has started this process.
+/// Runs the application and exits with its code. Does nothing unless a test spawned this process.
 pub(crate) fn run(name: &str, node: fn() -> NodeBuilder) {
     let Ok(arguments) = std::env::var(ARGUMENTS) else {
         return;
@@ -23,13 +23,13 @@ pub(crate) fn run(name: &str, node: fn() -> NodeBuilder) {
     std::process::exit(number.unwrap().into());
 }
 
-/// The same node, run by the test whose full name is `main`.
+/// Makes `setup` run this binary, with the test named `main` as its entry point.
 pub(crate) fn node(setup: NodeSetup, main: &str) -> NodeSetup {
     let setup = setup.built_as(&this_binary());
     setup.wrapped_by(&["sh", "-c", &script(main)])
 }
 
-/// That program, for a subcommand which takes no settings.
+/// A command that runs the test `main` as an application, without node settings.
 pub(crate) fn command(main: &str) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", &script(main), &this_binary()]);

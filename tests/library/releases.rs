@@ -1,5 +1,5 @@
-//! Events that one release stored and another one reads, over HTTP: split, dropped, with defaults, and
-//! too new. The same data directory is run by an old build, by today's, and by the old one again.
+//! Reads another release's events over HTTP: split, dropped, with defaults, or too new. One data directory is upgraded
+//! and then rolled back.
 
 mod builds;
 mod documents;
@@ -15,8 +15,7 @@ use serde_json::{Value, json};
 
 use running::{Running, to};
 
-/// What the old build stores: of `a` an opening, a payment, a note and a payment; of `b` notes only;
-/// of `c` an opening. Gives the answer to the first payment.
+/// Stores the old release's events in `a`, `b` (only notes) and `c`. Returns the first payment's reply.
 fn fill(node: &Running) -> Response {
     node.done("a", "Open", &json!({"name": "ada"}));
     let paid = node.done("a", "Pay", &json!({"amount": 100, "fee": 1}));
@@ -44,7 +43,7 @@ fn seen(events: &[Value]) -> Vec<(String, String, Value)> {
         .collect()
 }
 
-/// `a` as today's build shows it.
+/// The events of `a` after upcasting.
 fn todays() -> Vec<(String, String, Value)> {
     let event =
         |number: &str, name: &str, data| (format!("books/a/{number}"), name.to_owned(), data);
@@ -75,13 +74,13 @@ fn splits_and_drops_are_shown_alike_wherever_events_are_shown() {
         (&last["sequence"], &last["part"]),
         (&json!("00000000000000000004"), &json!("2"))
     );
-    // The state after the numbers of the stored events.
+    // `at_sequence` counts stored events, not upcast ones.
     for (sequence, total) in [(1, 0), (2, 99), (3, 99), (4, 147)] {
         let past = node.read(&format!("/v1/aggregates/books/a?at_sequence={sequence}"));
         assert_eq!(past["state"]["total"], total, "{sequence}");
         assert_eq!(past["sequence_number"], sequence);
     }
-    // The last one was dropped: nothing is missing in the list, and no link leads anywhere.
+    // The upcaster drops event 3, but the list is complete, so there is no next link.
     let diff = node.get("/v1/aggregates/books/a/diff?from=1&to=3");
     assert_eq!(diff.header("Link"), None);
     assert_eq!(diff.json()["difference"][0]["value"], 99);
@@ -89,7 +88,7 @@ fn splits_and_drops_are_shown_alike_wherever_events_are_shown() {
     let named = named.as_array().unwrap().iter();
     let named: Vec<_> = named.map(|event| event["type"].clone()).collect();
     assert_eq!(named, ["Deposited", "FeeTaken"]);
-    // The stream, and a resumption between the parts of an event.
+    // The event stream can resume between the parts of a split event.
     let mut stream = Stream::open(node.address, "/v1/events?after=start", None);
     let first = stream.events(2);
     assert_eq!(seen(&first), todays()[..2]);
@@ -97,14 +96,14 @@ fn splits_and_drops_are_shown_alike_wherever_events_are_shown() {
     let rest = stream.events(4);
     assert_eq!(seen(&rest[..3]), todays()[2..]);
     assert_eq!(rest[3]["id"], "books/c/1");
-    // The read model, and a retry over the release.
+    // A retry from before the upgrade gets its original reply.
     let position = paid.header("Phalanx-Position").unwrap();
     let again = node.send(&to("a", "Pay", &json!({"amount": 100, "fee": 1})));
     assert_eq!((again.body.clone(), again.status), (paid.body.clone(), 200));
     assert_eq!(again.header("Phalanx-Position"), Some(position));
     node.stop();
 
-    // Snapshots are of today's shape now, and a restart goes on from them.
+    // Snapshots now have the new shape, and restarts load them.
     for round in 0..2 {
         let node = Running::new(&data_dir);
         assert_eq!(node.state("a")["total"], 147 + 8 * round);
@@ -135,7 +134,7 @@ fn an_aggregate_of_which_nothing_is_left_exists_all_the_same() {
     assert_eq!(past["sequence_number"], 2);
     assert_eq!(past["state"]["total"], 0);
     assert_eq!(node.state("b")["total"], 0);
-    // Who watches it and comes back, goes on.
+    // A watcher can reconnect and resume.
     let watch = "/v1/aggregates/books/b/watch";
     let mut watcher = Stream::open(node.address, watch, None);
     let state = watcher.told();
@@ -194,7 +193,7 @@ fn an_event_of_a_newer_build_stops_its_aggregate_and_nothing_else() {
         );
         assert!(answer.text().contains(newer), "{}", answer.text());
     }
-    // What happened before it can be read, and others go on.
+    // States before the unreadable event can be read, and other aggregates still work.
     assert_eq!(
         node.read("/v1/aggregates/books/a?at_sequence=4")["state"]["total"],
         147
@@ -202,7 +201,7 @@ fn an_event_of_a_newer_build_stops_its_aggregate_and_nothing_else() {
     let others = node.done("c", "Pay", &json!({"amount": 7, "fee": 2}));
     let after = others.header("Phalanx-Position").unwrap();
 
-    // A reader of all events gets those before it, hears why there are no more, and how to go on.
+    // The event stream stops at the unreadable event, and says why and how to continue.
     let mut stream = Stream::open(node.address, "/v1/events?after=start", None);
     assert_eq!(stream.events(7).len(), 7);
     let seen_until = stream.last_id.clone();
@@ -222,7 +221,7 @@ fn an_event_of_a_newer_build_stops_its_aggregate_and_nothing_else() {
         assert_eq!(rest.event()["id"], "books/c/2");
     }
 
-    // The projection sets the aggregate aside with the reason and takes the others in.
+    // The projection records a dead letter for `a`, and continues with other aggregates.
     let row = node.read(&format!("/v1/views/old_ledger/c?after={after}&wait=9s"));
     assert_eq!((&row["total"], &row["fees"]), (&json!(5), &json!(2)));
     let letters = node
@@ -237,7 +236,7 @@ fn an_event_of_a_newer_build_stops_its_aggregate_and_nothing_else() {
     node.stop();
 }
 
-/// Parked effects resume by this text.
+/// The node matches this error text to decide which parked effects to resume.
 #[test]
 fn a_presented_type_still_says_that_it_needs_a_newer_build() {
     let directory = temp_dir();

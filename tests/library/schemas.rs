@@ -1,8 +1,7 @@
 //! The JSON Schemas of the samples' commands and events, as `docs/schemas` shows them.
 //!
-//! Clients send commands and read events: a change of their schemas is a change of an interface. Each
-//! run makes the schemas anew and compares. A change that clients need not notice asks to be written
-//! down; one that breaks them is named field by field, and is written down only on request.
+//! These schemas are a public interface, so the test fails on any change and lists it by field. To record changes, set
+//! `PHALANX_WRITE_SCHEMAS` to `compatible` or, if they break clients, `incompatible`.
 
 mod compat;
 
@@ -34,7 +33,7 @@ fn samples() -> TypeRegistry {
     types
 }
 
-/// What is written down of a type.
+/// The content of a type's file in `docs/schemas`.
 fn document(description: &TypeDescription) -> Value {
     let named = |list: &[VariantDescription], with_version: bool| -> Map<String, Value> {
         let entry = |variant: &VariantDescription| {
@@ -109,7 +108,7 @@ fn every_file_belongs_to_a_type() {
     }
 }
 
-/// What is said when `old` becomes `new` for the only command and the only event of a type.
+/// The changes reported for a command and for an event whose schema goes from `old` to `new`.
 fn said(old: &Value, new: &Value, versions: [u16; 2]) -> [Vec<String>; 2] {
     let [before, after] = [(old, versions[0]), (new, versions[1])].map(|(schema, version)| {
         json!({
@@ -216,7 +215,7 @@ fn each_kind_of_change_is_named() {
             "compatible"
         };
         assert_eq!(command, [expected(kind, "command Do")]);
-        // What is stored under a version has the shape of that version.
+        // An event's shape must not change within a version.
         assert_eq!(event[0], expected("INCOMPATIBLE", "event Done"));
         // Under a new version, it may change.
         let [_, event] = said(&old, &new, [1, 2]);

@@ -1,4 +1,4 @@
-//! The HTTP contract, where it takes a test aggregate or a listener with other limits.
+//! Tests of the HTTP contract that need a custom aggregate or custom limits.
 //!
 //! The tests share one node in this process (`probe`), and write their requests byte by byte (`raw`).
 

@@ -1,5 +1,5 @@
-//! Builds with edited event types on one data directory, backup or cluster: each reads the stored events as
-//! they were meant, or refuses and says what to do.
+//! Binaries with edited event types share a data directory, backup or cluster. Each must read stored events correctly,
+//! or refuse and say what to do.
 
 mod builds;
 mod too_old;
@@ -59,7 +59,7 @@ fn events(http: &mut Client, id: &str) -> Vec<Value> {
 
 fn exported(arguments: &[&str], build: &str) -> Vec<Value> {
     let lines = Ran::of(command(build, &[&["export"], arguments].concat())).ok();
-    // The test runner has begun the output with lines of its own.
+    // Skip the test runner's own output.
     let lines = lines
         .lines()
         .filter_map(|line| Some(&line[line.find('{')?..]));
@@ -102,7 +102,7 @@ fn harmless_edits_need_no_upcaster_and_a_rollback_refuses_only_what_is_new() {
     let mut node = built_as(&setup, "edited").start();
     let http = &mut node.client();
     assert_eq!(events(http, "c"), history());
-    // The snapshot has the two texts in the other order.
+    // The snapshot stores `title` and `body` in the opposite order.
     let state = json!({"title": "Rust", "body": "Ownership"});
     assert_eq!(backup::state(http, "course", "c"), Some(state.clone()));
     let mut with_room = opened();
@@ -217,7 +217,7 @@ fn a_rolling_deployment_of_harmless_edits_disturbs_no_member_and_a_bad_one_stops
             .then_some(())
     });
 
-    // Without its own copy, only the cluster can tell the node.
+    // Without its `shapes` file, the node must learn the recorded shapes from the cluster.
     cluster.kill(3);
     std::fs::remove_file(cluster.setups[2].data_dir.join("shapes")).unwrap();
     assert_refused(built_as(&cluster.setups[2], "widened").spawn());
@@ -226,7 +226,7 @@ fn a_rolling_deployment_of_harmless_edits_disturbs_no_member_and_a_bad_one_stops
         let at = usize::try_from(node - 1).unwrap();
         drop(cluster.nodes[at].take());
         cluster.setups[at] = built_as(&cluster.setups[at], "edited");
-        // It builds its view again, from events that the original build has written.
+        // Force a view rebuild from events that the `original` binary wrote.
         for file in ["views.sqlite", "views.sqlite-wal", "views.sqlite-shm"] {
             std::fs::remove_file(cluster.setups[at].data_dir.join(file)).ok();
         }
@@ -234,7 +234,7 @@ fn a_rolling_deployment_of_harmless_edits_disturbs_no_member_and_a_bad_one_stops
         cluster.wait_ready(node);
         add_courses(&mut http);
     }
-    // The edited builds now write for every shard, and the original one reads it.
+    // The `edited` nodes now lead every shard, and the `original` node reads their events.
     cluster.drain(2, 1);
     add_courses(&mut http);
     let last = json!({"event": {"Followed": {"who": "grace"}}}).to_string();

@@ -1,4 +1,4 @@
-//! `Aggregate::UNIQUE` on a node. What Rust types share with modules is in `tests/api`.
+//! `Aggregate::UNIQUE` on a node. Behaviour shared with modules is tested in `tests/api`.
 
 mod cost;
 
@@ -10,7 +10,7 @@ use phalanx::client::SendError;
 use phalanx::prelude::*;
 use serde_json::{Value, json};
 
-/// The same type in a build with the functions, and in one without.
+/// One aggregate type, with or without unique constraints.
 #[derive(Debug)]
 struct User<const IS_UNIQUE: bool>;
 
@@ -205,7 +205,7 @@ fn a_value_is_refused_with_the_cause_until_the_last_member_is_upgraded() {
     cluster.start_all();
     let request = set("ada", &fields("a@x", ""));
     for node in [1, 2] {
-        // A command that the router repeats until its time is up ends with another code.
+        // Poll, because a command that times out in the router's retries gets a different code.
         harness::wait::until("the refusal is final", SOON, || {
             cluster.transfer(0, 1);
             let answer = cluster.send_once(node, &request);

@@ -1,4 +1,4 @@
-//! `validate_commands()` on each way by which a command comes in.
+//! `validate_commands()` on every entry point for commands.
 
 use std::path::Path;
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Aggregate for Cart {
     }
 }
 
-/// The call comes before the type, for which it must hold all the same.
+/// `validate_commands` must also apply to types registered after it.
 fn validating() -> NodeBuilder {
     Node::builder().validate_commands().aggregate::<Cart>()
 }
@@ -126,7 +126,7 @@ fn every_way_in_refuses_a_violation_and_stores_nothing() {
     assert_refused(&conditional.header("Idempotency-Key", "k").send().json());
     assert_eq!(quantity(&node, "c"), None);
 
-    // The key is not used up.
+    // The invalid command did not consume the idempotency key.
     assert_eq!(batch(&node, Some("lasting"), "c", 99)["status"], 201);
 }
 

@@ -13,7 +13,7 @@ use crate::members::Members;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// Roles, each with one token of its name.
+/// Roles and their permissions. Each role has a token named after it.
 const ROLES: [(&str, &str); 4] = [
     ("admin", r#""*""#),
     ("clerk", r#""view:wallets""#),
@@ -21,7 +21,7 @@ const ROLES: [(&str, &str); 4] = [
     ("bob", r#""view:wallets?id=b*", "view:owners""#),
 ];
 
-/// The view `wallets`, or else `owners`, to which that links.
+/// The view `wallets` if `IS_WALLET`, else `owners`. Wallets link to owners.
 #[derive(Debug)]
 struct Opened<const IS_WALLET: bool>;
 

@@ -1,4 +1,4 @@
-//! A member that was down catches up on a view over two types, while its replicas catch up each at its own pace.
+//! A restarted member updates a view over two types while its shards catch up at different speeds.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::members::Members;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// Every order, with the owner of the account that is its customer.
+/// A view of orders, each with the owner of the customer's account.
 #[derive(Debug)]
 struct Named;
 
@@ -55,7 +55,7 @@ fn store(node: &TestNode, kind: &str, id: &str, command: &str, body: &Value) {
     });
 }
 
-/// The names in a member's own view, once it has all 100 orders.
+/// Waits until the member's view has all 100 orders, and counts those with the owner's name.
 fn names(node: &TestNode) -> usize {
     wait::until("the view has every order", SOON, || {
         let page = node.get("/v1/views/named?limit=1000").send().json();

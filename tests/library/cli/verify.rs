@@ -1,5 +1,5 @@
-//! The replay gate, `phalanx verify`: journals of real nodes, of the first release, and folds that are
-//! broken on purpose. Nothing in a data directory may change.
+//! `phalanx verify` on current and first-release journals, and with deliberately broken code. It must not modify the
+//! data directory.
 
 mod first_release;
 mod folds;
@@ -57,7 +57,7 @@ fn json(output: &Output) -> Value {
     })
 }
 
-/// A client's day at a node: three accounts, an order, and one account with many events.
+/// Sends sample commands to accounts and an order.
 fn do_business(http: &mut Client) {
     for id in ["a-1", "a-2", "a-3"] {
         expect_success(http, &open(id));
@@ -86,15 +86,14 @@ fn do_business(http: &mut Client) {
     );
 }
 
-/// How many events are the runtime's own: the members of the cluster are an aggregate of its. They may
-/// be written down at any time.
+/// Counts the events of the hidden `_members` aggregate, which the node may write at any time.
 fn of_runtime(report: &Value) -> u64 {
     let types = report["event_types"].as_array().expect("a list").iter();
     let own = types.filter(|of| of["aggregate_type"] == "_members");
     own.map(|of| of["events"].as_u64().expect("a count")).sum()
 }
 
-/// Events of the business above.
+/// The number of events that `do_business` stores.
 const EVENTS: u64 = 3 * 6 + 3 + 2;
 
 fn setup(directory: &Path) -> NodeSetup {
@@ -120,7 +119,7 @@ fn a_journal_is_understood_by_the_build_that_wrote_it_and_not_touched() {
     assert_eq!(report["ok"], true);
     let of_runtime = of_runtime(&report);
     assert_eq!(report["events"].as_u64(), Some(EVENTS + of_runtime));
-    // Every command recorded the state that it led to; the snapshot of `a-2` is one more.
+    // Every command recorded a state hash, and the snapshot of `a-2` adds a comparison.
     let compared = report["states_compared"].as_u64().expect("a count");
     assert!(compared > EVENTS + of_runtime, "{report:#}");
     assert_eq!(report["without_recorded_state"], 0);
@@ -135,7 +134,7 @@ fn a_journal_is_understood_by_the_build_that_wrote_it_and_not_touched() {
     );
     assert_eq!(image(&setup.data_dir), before, "nothing may change");
 
-    // A node goes on as if nothing had been there, and one that was killed leaves a journal as well.
+    // The node starts normally after `verify`, which also reads a killed node's journal.
     let mut node = setup.start();
     expect_success(&mut node.client(), &deposit("a-1", 9));
     node.kill();
@@ -153,7 +152,7 @@ fn a_journal_is_understood_by_the_build_that_wrote_it_and_not_touched() {
     drop(setup.start());
 }
 
-/// A node that was killed never had the time to put its index on disk: the log alone has the events.
+/// A killed node has not flushed its index, so only the log has the events.
 #[test]
 fn a_journal_whose_index_a_crash_took_is_looked_at_as_a_whole() {
     let directory = temp_dir();
@@ -171,7 +170,7 @@ fn a_journal_whose_index_a_crash_took_is_looked_at_as_a_whole() {
     assert_eq!((broken.ok, broken.diverging), (false, 1), "{broken:#?}");
     let sampled = json(&run_verify(&setup.data_dir, &["--json", "--sample", "3"]));
     assert_eq!(count(&sampled, "aggregates"), count(&killed, "aggregates"));
-    // A restart indexes on disk what was indexed in memory.
+    // A restart writes the index that `verify` had to build in memory.
     setup.start().stop();
     let stopped = json(&run_verify(&setup.data_dir, &["--json"]));
     let of_business = |report: &Value| {
@@ -231,7 +230,7 @@ fn a_broken_fold_is_found_with_its_aggregate_its_event_and_the_difference() {
     assert_eq!(finding.aggregate_type, "account");
     assert_eq!(finding.aggregate_id, "a-2");
     let divergence = finding.divergence.as_ref().expect("it diverges");
-    // Six events are understood alike; the premium is the seventh.
+    // The states agree for six events; the premium is the seventh.
     assert_eq!(
         (divergence.agrees_up_to, divergence.sequence_number),
         (6, 7)
@@ -239,7 +238,7 @@ fn a_broken_fold_is_found_with_its_aggregate_its_event_and_the_difference() {
     assert_eq!(divergence.event_types, ["PremiumReceived"]);
     assert_eq!(divergence.state_before["balance_cents"], 15);
     assert_eq!(divergence.state_after["balance_cents"], 15 + 2 * 77);
-    // The snapshot after the eighth event shows in what the states differ.
+    // The snapshot after the eighth event shows which fields differ.
     assert_eq!(divergence.compared_at, Some(8));
     let [field] = &divergence.difference[..] else {
         panic!("one field differs: {:?}", divergence.difference);
@@ -278,7 +277,7 @@ fn a_journal_of_the_first_release_is_understood() {
     let deposits = deposits.expect("there are deposits");
     assert_eq!((deposits.version, deposits.current_version), (1, 2));
     assert_eq!(deposits.count.events, events - accounts);
-    // That release recorded no hashes, and these accounts no snapshots: it says so.
+    // The first release stored no state hashes, and these accounts have no snapshots.
     assert_eq!(found.without_recorded_state, accounts);
 
     let found = report(&data_dir, samples_with::<Broken<Forgetful>>());

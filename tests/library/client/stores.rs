@@ -13,7 +13,7 @@ const VALID: u8 = 0;
 const LINKED: u8 = 1;
 const MISNAMED: u8 = 2;
 
-/// `carts` once more, in another store.
+/// A copy of the view `carts` in another store.
 #[derive(Debug)]
 struct Baskets<const CASE: u8>;
 

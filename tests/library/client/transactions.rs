@@ -90,7 +90,7 @@ fn pair(first: &str, second: &str, cents: i64) -> OpenPair {
     }
 }
 
-/// What must hold whichever node leads the partition. `retrying` is another node's client.
+/// Exercises transactions, whichever node leads the partition. `retrying` is another node's client.
 async fn use_everything(client: &Client, retrying: &Client, partition: &str) -> Result<(), Error> {
     let [a, b, c, d] = ["a", "b", "c", "d"].map(|id| format!("{partition}!{id}"));
     let too_much = client.transact(pair(&a, &b, 80)).await.unwrap_err();
@@ -160,7 +160,7 @@ fn a_transaction_works_on_every_node() {
     let members = Members::new(program);
     let nodes = members.start_all();
     for (at, node) in nodes.iter().enumerate() {
-        // Transactions wait for the format gate of their leader, and a view for its first catch-up.
+        // Warm up: transactions need the cluster's format upgrade, and the view must catch up.
         let (client, partition) = (node.client(), format!("tenant-{at}"));
         let [x, y] = ["x", "y"].map(|id| format!("{partition}!{id}"));
         let retrying = nodes[(at + 1) % 3].client();
@@ -171,7 +171,7 @@ fn a_transaction_works_on_every_node() {
                 page.await.ok()
             })
         });
-        // Of two clients one forwards, whichever node leads.
+        // At least one of the two clients must forward to the leader.
         node.block_on(use_everything(&client, &retrying, &partition))
             .unwrap();
     }
@@ -203,13 +203,13 @@ async fn a_retry_is_replayed_from_a_later_participant_where_other_requests_are_i
     };
     let done = send("a", "b", "ada", &tea).await.unwrap();
     assert!(!send("c", "d", "ada", &milk).await.unwrap().replayed());
-    // `c` has the key for another request.
+    // `c` has stored the same key for a different request, which must be ignored.
     for first in ["b", "new", "c"] {
         let again = send(first, "a", "ada", &tea).await.unwrap();
         assert!(again.replayed(), "{first}");
         assert_eq!(again.positions(), done.positions());
     }
-    // These are decided, and find that `a` is open.
+    // A different request or caller is not a retry, so `a` rejects being opened again.
     for (by, request) in [("ada", &milk), ("bob", &tea)] {
         let refused = send("new", "a", by, request).await.unwrap_err();
         assert!(

@@ -1,4 +1,4 @@
-//! One member runs a build with a faulty `evolve` and is rolled back. This test binary is that build.
+//! One member runs this test binary, which has a faulty `evolve`, and is then rolled back.
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
@@ -13,7 +13,7 @@ use crate::program;
 const MAIN: &str = "cluster::canary::program";
 const CANARY: u64 = 3;
 
-/// The sample order, but it takes a cancellation for a payment.
+/// The sample order, but it treats a cancellation as a payment.
 #[derive(Debug)]
 struct FaultyOrder;
 
@@ -64,7 +64,7 @@ fn command(id: &str, name: &str, body: &Value) -> Request {
     Request::command("order", id, name, body.to_string())
 }
 
-/// Stores an order of 40 lines that its event 256 cancels, and returns the position of that.
+/// Stores a 40-line order whose 256th event cancels it. Returns that event's position.
 fn cancelled_order(cluster: &Cluster, id: &str) -> String {
     let mut http = cluster.anywhere();
     let mut store = |number: u64, name, body| {
@@ -82,7 +82,7 @@ fn cancelled_order(cluster: &Cluster, id: &str) -> String {
     store(256, "Cancel", json!({"reason": "too late"}))
 }
 
-/// The status of an order, as the node of the canary has it.
+/// Reads an order's status on the canary node.
 fn status(cluster: &Cluster, id: &str, position: &str) -> Value {
     let read = Request::get(&format!("/v1/aggregates/order/{id}?after={position}"));
     wait::until("the node of the canary answers", SOON, || {

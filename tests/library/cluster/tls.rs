@@ -24,7 +24,7 @@ fn a_member_that_says_hello_as_another_one_is_refused_and_not_remembered() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     {
         let _entered = runtime.enter();
-        // The certificate and the key are those of node 2, and all else is as node 3 would say it.
+        // The impostor claims to be node 3, but uses node 2's certificate and key.
         let liar = liar(&cluster, &files_of(directory.path(), 2), directory.path());
         let refused = wait::poll(SOON, || match liar.peer_state(1) {
             Some(PeerState::Refused(reason)) => Some(reason),
@@ -35,7 +35,7 @@ fn a_member_that_says_hello_as_another_one_is_refused_and_not_remembered() {
     }
     runtime.shutdown_background();
     cluster.wait_log(1, words);
-    // Had it been believed, the real one would now be taken for somebody else.
+    // If the impostor had been accepted, the real node 3 would now be refused.
     cluster.start(3);
     wait_connected(&cluster, 1, 3);
     wait_connected(&cluster, 3, 1);

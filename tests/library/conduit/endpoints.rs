@@ -238,7 +238,7 @@ fn tokens(guest: &Visitor, user: &str) {
     for stale in [bearer(SECRET, -600), bearer("another secret", 600)] {
         let reply = stale.call("GET", "/user", NONE, 401);
         assert_eq!(reply, errors("token", "is invalid"));
-        // A front end that still sends it can log in again.
+        // Logging in works even if the invalid token is still sent.
         log_in(&stale, "ada@example.com", PASSWORD, 200);
     }
     let reply = guest.call("GET", "/user", NONE, 401);

@@ -46,11 +46,11 @@ fn a_kill_loses_nothing_and_retries_duplicate_nothing() {
         cluster.kill(1);
     });
 
-    // Retries of requests from before the kill find their first results, although the salt is another.
+    // Retries from before the kill get their original replies, although the password's salt differs.
     let again = register();
     assert_eq!(again.status, 201, "{}", again.text());
     assert_eq!(publish().json(), once.json());
-    // The idempotency key without the password gets no token.
+    // Reusing the idempotency key with a wrong password yields no token.
     let mut other = registration("dee");
     other["user"]["password"] = json!("another horse");
     let reused = guest.send("POST", "/users", &other, "sign-up");

@@ -1,4 +1,4 @@
-//! How the time of a feed's page grows with the number of articles.
+//! How a feed page's latency grows with the number of articles.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use super::{Visitor, article, as_conduit, text};
 
 const AUTHORS: u64 = 20;
 
-/// A node with so many articles, and the request for a feed. Its reader follows half of the authors.
+/// Returns a node filled with articles, and a feed request by a user who follows half of the authors.
 fn filled(articles: u64) -> (Fixture, Request) {
     let fixture = Fixture::with(as_conduit);
     let node = &fixture.node;
@@ -53,7 +53,7 @@ fn measure_a_page_of_the_feed_at_ten_times_the_articles() {
     let sites = [most / 10, most].map(filled);
     let mut clients = sites.each_ref().map(|(fixture, _)| fixture.node.client());
     let mut times: [Vec<Duration>; 2] = Default::default();
-    // In turns, so that both see the same machine.
+    // Alternate between the nodes, so that machine load affects both equally.
     for _ in 0..500 {
         for (at, (_, feed)) in sites.iter().enumerate() {
             let start = Instant::now();

@@ -12,7 +12,7 @@ static PROVIDER: CryptoProvider = CryptoProvider {
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-/// For the whole process, so only in a node.
+/// Installs the provider process-wide, so call it only in a node's child process.
 pub(super) fn install() {
     PROVIDER.install_default().expect("there is none yet");
 }

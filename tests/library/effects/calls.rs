@@ -58,7 +58,7 @@ impl Provider {
     }
 }
 
-/// `command` may have a query.
+/// `command` may end in a query string.
 fn send(node: &TestNode, id: &str, command: &str, body: &Value) -> Value {
     let path = format!("/v1/aggregates/cart/{id}/commands/{command}");
     node.request("POST", &path).json(body).send().json()
@@ -226,7 +226,7 @@ fn an_old_call_is_parked_until_an_operator_retries_or_rejects_it() {
     }
     let reason = parked(&node, 2)[0]["reason"].to_string();
     assert!(reason.contains("give_up_after_s"), "{reason}");
-    // The error may be about another customer's call, and `history:` shows the reason.
+    // The `history:` permission reveals the reason, so it omits the error, which may concern another customer.
     assert!(!reason.contains("the bank is down"), "{reason}");
     assert_eq!(charge_status(&node)["last_error"], "the bank is down");
 

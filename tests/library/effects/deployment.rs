@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::SETTLED_WITHIN;
 use crate::members::Members;
 
-/// Keeps the numbers that it is sent. Builds differ in its commands.
+/// Stores the numbers that it receives. `C` is the command type, which differs between releases.
 #[derive(Debug)]
 struct Inbox<C>(PhantomData<fn() -> C>);
 
@@ -122,7 +122,7 @@ pub(super) fn post(http: &mut Client, path: &str) -> Value {
     answer.json()
 }
 
-/// Waits until nothing is pending, and so many effects are parked.
+/// Waits until no effect is pending and the number of parked effects satisfies `parked`.
 pub(super) fn rest(http: &mut Client, parked: impl Fn(u64) -> bool) {
     wait::until("the effects come to rest", SETTLED_WITHIN, || {
         let totals = get(http, "/v1/effects?limit=1")["totals"].take();
@@ -131,7 +131,7 @@ pub(super) fn rest(http: &mut Client, parked: impl Fn(u64) -> bool) {
     });
 }
 
-/// One field of each of an aggregate's events that has it.
+/// Collects `field` from an aggregate's events.
 pub(super) fn fields(http: &mut Client, name: &str, field: &str) -> Vec<Value> {
     let events = get(http, &format!("/v1/aggregates/{name}/events?limit=1000"));
     let events = events.as_array().into_iter().flatten();
@@ -150,7 +150,7 @@ fn effects_for_a_type_that_one_node_has_resume_after_the_deployment() {
     let mut http = client(&first);
     let inboxes: Vec<String> = (0..8).map(|n| n.to_string()).collect();
     let (mut number, mut sent) = (0, vec![Vec::new(); inboxes.len()]);
-    // Only node 1 takes the commands, for the shards that it leads; and it must not lead all.
+    // Only shards that node 1 leads accept these commands. Effects are parked once it does not lead all.
     wait::until("effects are parked", SETTLED_WITHIN, || {
         for (inbox, sent) in inboxes.iter().zip(&mut sent) {
             number += 1;

@@ -379,7 +379,7 @@ fn a_multiplying_loop_is_parked_and_holds_up_no_other_saga() {
     }
 }
 
-/// Lanes longer than the page in which a leader works.
+/// Each queue of parked effects is longer than the page that a leader processes at once.
 #[test]
 fn long_lanes_are_retried_and_discarded_as_a_whole() {
     let node = start(Node::builder());

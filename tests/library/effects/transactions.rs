@@ -1,4 +1,4 @@
-//! Rust transactions that effects, timers and inboxes send, also across builds.
+//! Rust transactions sent by effects, timers and inboxes, including across releases.
 
 use std::path::Path;
 
@@ -56,7 +56,7 @@ impl<const TAKES_REPLIES: bool> Aggregate for Till<TAKES_REPLIES> {
 
 const BOOKS: [&str; 2] = ["debit", "credit"];
 
-/// One build's form of the transaction.
+/// Defines one release's version of the transaction.
 macro_rules! charge {
     ($name:ident, $(#[$attribute:meta])* $field:ident) => {
         #[derive(Debug, Serialize, Deserialize, JsonSchema)]

@@ -67,7 +67,7 @@ impl Bank {
         let reply = self.0.command("account", id, "CloseAccount", "{}").send();
         assert_eq!(reply.status, 200);
         assert_eq!(self.0.erase("account", id).send().status, 200);
-        // The reply leaves at the commit, a moment before the leader applies it.
+        // The reply is sent on commit, just before the leader applies the erasure.
         let status = format!("/v1/aggregates/account/{id}/erasure");
         wait::until("the erasure is applied", SOON, || {
             (self.0.get(&status).send().status == 200).then_some(())
@@ -119,7 +119,7 @@ fn the_test_kit_maps_the_erasures_of_declared_types() {
 #[test]
 fn a_worker_that_has_not_read_the_tombstone_drops_them_too() {
     let bank = Bank::start();
-    // One shard, and more than its window takes.
+    // Overfill one shard's read window, so that the worker does not reach the tombstone.
     let owner = "x".repeat(120_000);
     for number in 0..40 {
         bank.open(&format!("p!{number}"), &owner);
@@ -141,7 +141,7 @@ fn the_erasure_waits_for_a_leased_message_which_is_not_parked() {
     bank.open("a", "ada");
     let leased = bank.pull("60s");
     bank.erase("a");
-    // The shard is read in order, so this message comes after the erasure's chance.
+    // The shard is read in order, so `Erased` would precede this message unless it is held back.
     bank.open("b", "grace");
     assert_eq!(types(&bank.pull("60s")), ["Named"]);
     bank.refuse(&leased);
@@ -185,7 +185,7 @@ fn a_dead_letter_goes_unless_it_is_about_the_erasure() {
     });
 }
 
-/// Has the name of a sample.
+/// A publication with the same name as a sample's.
 #[derive(Debug)]
 struct OwnErasures;
 

@@ -44,7 +44,7 @@ fn store(node: &TestNode, kind: &str, id: &str, command: &str, body: impl std::f
     assert!(reply["position"].is_string(), "{reply}");
 }
 
-/// Pulls and acknowledges so many events.
+/// Pulls and acknowledges `count` events.
 fn pull(node: &TestNode, count: usize) -> Vec<Value> {
     let mut events = Vec::new();
     wait::until("the events", SOON, || {
@@ -159,7 +159,7 @@ fn the_dataschema_of_an_earlier_version_fits_its_events() {
     };
     let [earlier, current] = ["AccountOpened/1", "AccountOpened/2"].map(|it| get(it).json());
     assert_eq!(earlier["properties"], current["properties"], "{earlier}");
-    // Either field may be the one that version 2 added.
+    // Version 1's schema requires neither field, because either may have been added in version 2.
     assert_eq!(current["required"].as_array().unwrap().len(), 2);
     assert_eq!(earlier.get("required"), None);
     for version in ["0", "3", "65537", "one"] {

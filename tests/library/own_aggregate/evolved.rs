@@ -1,4 +1,4 @@
-// The events of a guest list that has been in use for a while, and all that it ever stored.
+// A guest list after several releases, with every event version that it has stored.
 
 use phalanx_actors::evolution::first;
 use phalanx_actors::prelude::*;
@@ -116,7 +116,7 @@ impl Aggregate for GuestList {
                 state.guests.push((name.clone(), *plus, *table));
             }
             GuestListEvent::GuestDeclined { name } => state.guests.retain(|guest| guest.0 != *name),
-            // Nothing can be made of these; the compiler knows it.
+            // These variants are uninhabited, so the match needs no arms.
             GuestListEvent::CoupleInvited(never)
             | GuestListEvent::ListPrinted(never)
             | GuestListEvent::GuestRemoved(never) => match *never {},
@@ -161,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    /// What stored bytes are today: the variant's place, then its fields.
+    /// Encodes an event as stored (variant index, then fields), and upcasts it.
     fn today(version: u16, place: u8, names: &[&str]) -> Upcast<GuestListEvent> {
         let mut bytes = vec![place];
         for name in names {

@@ -1,4 +1,4 @@
-//! Failures of code that has seen a state quote it only if the type has no `present`.
+//! Error messages may reveal a state only if its type has no `present`.
 
 use phalanx::domain::AccountRejection;
 use phalanx::prelude::*;

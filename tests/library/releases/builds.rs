@@ -1,7 +1,5 @@
-//! Two releases of one aggregate and of a projection over it: the first one, and today's, which splits,
-//! drops and completes what the first one stored.
-//!
-//! Refuses to know how a node runs.
+//! Two releases of an aggregate and its projection. The new one splits, drops and adds defaults to the old one's
+//! events.
 
 use std::marker::PhantomData;
 
@@ -33,7 +31,7 @@ pub(crate) enum Command {
     Note { text: String },
 }
 
-/// Anybody may look at any time.
+/// A justification that permits the tests' fresh reads.
 pub(crate) fn always() -> Vec<Justification> {
     vec![Justification {
         name: "test",
@@ -110,7 +108,7 @@ pub(crate) mod old {
     }
 }
 
-/// A release of which a ledger is kept.
+/// An aggregate that `Ledger` can project.
 pub(crate) trait Booked: Aggregate {
     /// The ledger's name.
     const LEDGER: &'static str;
@@ -119,7 +117,7 @@ pub(crate) trait Booked: Aggregate {
     fn booked(event: &Self::Event) -> (i64, i64);
 }
 
-/// What is in the books.
+/// A view of each aggregate's total and fees.
 #[derive(Debug)]
 pub(crate) struct Ledger<R>(PhantomData<R>);
 
@@ -158,7 +156,7 @@ fn book(
     rows.put(table, row)
 }
 
-/// Today's: a payment and its fee are two events, books have a country, and notes are gone.
+/// The new release: a payment and its fee are two events, books have a country, and notes are gone.
 pub(crate) mod new {
     use super::*;
 

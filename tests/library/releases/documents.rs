@@ -99,7 +99,7 @@ fn build() -> NodeBuilder {
 fn json_values_and_omitted_fields_are_read_after_a_restart() {
     let directory = temp_dir();
     let data_dir = directory.path().join("data");
-    // One more than a snapshot holds.
+    // Five entries: four end up in a snapshot, and one is replayed.
     let state = json!({"a": {"b": [1, 0.5]}, "c": null, "d": "text", "e": -1, "f": true});
     let entries = state.as_object().unwrap();
     let sets: Vec<Value> = (entries.iter())

@@ -85,7 +85,7 @@ impl Aggregate for Writer {
     }
 }
 
-/// A later build with these commands.
+/// A later release of the aggregate, with the command type `C`.
 #[derive(Debug)]
 struct Reader<C>(PhantomData<fn() -> C>);
 
@@ -129,7 +129,7 @@ fn verify_names_the_pending_commands_that_no_longer_parse() {
 
     let same = verify_with::<Reader<Commands>>(&data_dir);
     assert!(same.ok, "{same:#?}");
-    // The loop has left a hundred receipts. The cluster's members may have been written down.
+    // The loop's hundred receipts do not count as aggregates. `_members` may add one.
     assert!((3..=4).contains(&same.aggregates), "{same:#?}");
     assert_eq!(same.checked, same.aggregates);
     let mut types = same.event_types.iter();

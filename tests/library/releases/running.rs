@@ -1,6 +1,6 @@
-//! A node of some release in this process, and what is asked of it.
+//! Runs the old or the new release in this process, and sends it requests.
 //!
-//! Invariant: a node that is stopped has let go of its data directory.
+//! Invariant: a stopped node has released its data directory.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,7 +17,6 @@ use crate::releases::builds::{Ledger, new, old};
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// A node of some release in this process.
 pub(crate) struct Running {
     runtime: Runtime,
     node: Option<Node>,
@@ -78,7 +77,7 @@ impl Running {
         self.send(&Request::get(path))
     }
 
-    /// An answer that must be 200.
+    /// GETs `path`, asserts 200 and returns the JSON.
     pub(crate) fn read(&self, path: &str) -> Value {
         let answer = self.get(path);
         assert_eq!(answer.status, 200, "{path}: {}", answer.text());
@@ -99,7 +98,7 @@ impl Running {
     }
 }
 
-/// A command with a key that says what it is.
+/// A command whose idempotency key is derived from its name and fields.
 pub(crate) fn to(id: &str, command: &str, fields: &Value) -> Request {
     let key = fields.to_string().replace([' ', '"'], "");
     Request::command("books", id, command, fields.to_string()).key(&format!("{command}-{key}"))

@@ -1,4 +1,4 @@
-//! Who may call own routes, and what handlers learn of their callers.
+//! Who may call an application's routes, and what handlers learn of their callers.
 
 use std::fmt::Write as _;
 
@@ -81,7 +81,7 @@ fn protected_routes_need_their_permission_and_public_ones_no_token() {
     let secret = send("manager", "GET", "/bank/secret");
     assert_eq!(secret.header("cache-control"), Some("no-store"));
 
-    // The route sends what its caller has no `command:` permission for.
+    // The handler may send a command for which its caller lacks the `command:` permission.
     assert_eq!(send("teller", "POST", "/bank/accounts/a-1").status, 200);
     let history = send("teller", "GET", "/v1/aggregates/account/a-1/events").body;
     assert!(history.contains("the-teller"), "{history}");

@@ -1,5 +1,5 @@
-//! Measures a command through an own route, and a presented read, against the stock ones. They take turns under the
-//! same load, and the order changes from round to round.
+//! Measures the overhead of application routes and of `present`. Each alternates with its baseline under the same load,
+//! in an order that changes every round.
 
 use std::thread;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use crate::presentation::{OPEN, PrivateAccount};
 
 const DEPOSIT: &str = r#"{"amount_cents":1}"#;
 
-/// Replies per second, with one connection for each request.
+/// Replies per second while each request is repeated on its own connection.
 fn rate(address: SocketAddr, requests: &[Request], duration: Duration) -> f64 {
     let started = Instant::now();
     let repeat = |request: &Request| {
@@ -88,7 +88,7 @@ fn measure_a_presented_read() {
 /// A node, and a request for each connection.
 type Load<'a> = (&'a TestNode, Vec<Request>);
 
-/// The rate of `own` over that of `stock`.
+/// The median throughput ratio of `own` to `stock`.
 fn median_ratio(unit: &str, stock: Load<'_>, own: Load<'_>) -> f64 {
     let duration = Duration::from_secs(number_from_env("PHALANX_SECONDS", 3));
     let rate = |load: &Load<'_>| rate(address(load.0), &load.1, duration);

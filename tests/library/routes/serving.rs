@@ -1,4 +1,4 @@
-//! Own routes get the node's errors, limits, CORS, traces and metrics.
+//! Application routes get the node's errors, limits, CORS, traces and metrics.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! What keeps a node with own routes from starting.
+//! Startup errors of a node with application routes.
 
 use std::net::Ipv4Addr;
 
@@ -63,7 +63,7 @@ async fn public_routes_beside_an_open_api_stay_on_loopback() {
     let directory = temp_dir();
     let mut settings = settings(&directory);
     settings.http.listen = (Ipv4Addr::UNSPECIFIED, 0).into();
-    // Without the check, the start would fail at this file, before the node listens.
+    // Safety net: if the check is broken, this file fails the start before the node listens publicly.
     std::fs::write(&settings.node.data_dir, "").unwrap();
 
     let message = refusal(program().public_routes("/api", bank), settings).await;

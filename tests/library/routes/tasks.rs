@@ -103,7 +103,7 @@ fn a_seal_stops_the_running_tasks_and_an_unseal_starts_them_again() {
     assert_eq!(steps.recv_timeout(SOON), Ok(false));
     let ignored = has_begun.recv_timeout(SOON).unwrap();
     let outliving = is_done.recv_timeout(SOON).unwrap();
-    // Its closure is dropped, so it cannot run again.
+    // The task's closure is dropped, so it cannot run again.
     let ended = is_done.recv_timeout(SOON).err();
     assert_eq!(ended, Some(mpsc::RecvTimeoutError::Disconnected));
     assert!(!outliving.is_requested());
@@ -121,7 +121,7 @@ fn a_seal_stops_the_running_tasks_and_an_unseal_starts_them_again() {
     assert_eq!(failures(&node, "ignores-seal", "timeout"), Some(1));
 }
 
-/// Returns its timeline.
+/// Returns the new standby's timeline.
 fn register_standby(node: &TestNode, backup_url: String) -> u64 {
     let (mut settings, layout) = (StandbySettings::default(), Layout::new(1));
     settings.from = backup_url;

@@ -1,17 +1,16 @@
-//! What changed between two sets of schemas, and for whom that is a problem.
+//! Finds the changes between two sets of schemas, and which of them are breaking.
 //!
-//! For a command, the question is whether what was accepted still is. An event has to keep its shape
-//! as long as it keeps its version. Words (descriptions, titles, formats of numbers) do not count.
+//! A command must still accept all previously valid input. An event must keep its shape within a version. Descriptions,
+//! titles and number formats are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde_json::Value;
 
-/// One change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// Whether somebody who did everything right is harmed.
+    /// Whether the change can break a correct client.
     pub(crate) breaks: bool,
     place: String,
     what: String,
@@ -86,7 +85,7 @@ fn of_variant(place: &str, is_event: bool, old: &Value, new: &Value, out: &mut V
     }
 }
 
-/// A schema, and the document that its references lead into.
+/// A schema, and the root document for resolving `$ref`.
 #[derive(Clone, Copy)]
 struct Side<'a> {
     root: &'a Value,
@@ -98,10 +97,10 @@ impl<'a> Side<'a> {
         Self { root, schema: root }
     }
 
-    /// A part of it, references followed.
+    /// Moves to a subschema, resolving `$ref`.
     fn at(self, schema: &'a Value) -> Self {
         let mut schema = schema;
-        // A chain of references is short, or it is a circle.
+        // Bounded, in case the references form a cycle.
         for _ in 0..8 {
             let target = schema["$ref"].as_str().and_then(|r| r.strip_prefix('#'));
             match target.and_then(|pointer| self.root.pointer(pointer)) {
@@ -128,7 +127,7 @@ impl<'a> Side<'a> {
             .collect()
     }
 
-    /// The types that it allows, those of its alternatives included.
+    /// The JSON types that the schema or its alternatives allow.
     fn types(self, depth: usize) -> BTreeSet<&'a str> {
         let mut types: BTreeSet<&str> = BTreeSet::new();
         match &self.schema["type"] {
@@ -171,7 +170,7 @@ impl<'a> Side<'a> {
 }
 
 fn compare(place: String, sides: &[Side<'_>; 2], depth: usize, out: &mut Vec<Change>) {
-    // Types that contain themselves are looked into so far.
+    // Limits the depth for recursive types.
     if depth > 12 {
         return;
     }
@@ -199,7 +198,7 @@ fn compare(place: String, sides: &[Side<'_>; 2], depth: usize, out: &mut Vec<Cha
             out,
         );
     }
-    // Alternatives with fields, in their order: `Option<T>` and enums with contents.
+    // Compare alternatives with fields pairwise, as in `Option<T>` and enums with data.
     for (a, b) in old.alternatives().zip(new.alternatives()) {
         let [a, b] = [old.at(a), new.at(b)];
         if !a.properties().is_empty() || !b.properties().is_empty() {

@@ -328,14 +328,14 @@ fn bodies_over_the_limit_are_refused_early_or_late() {
     client
         .post(&path(&id, "Deposit"), &at_limit)
         .problem(400, "malformed-body");
-    // By its announced length, before any of it is sent.
+    // An oversized body is refused by its `Content-Length`, before it is sent.
     let announced = format!(
         "POST {} HTTP/1.1\r\nhost: a\r\ncontent-length: 1048577\r\n\r\n",
         path(&id, "Deposit")
     );
     client.write(announced.as_bytes());
     client.read().problem(413, "content-too-large");
-    // By what arrives.
+    // A chunked body is refused once it exceeds the limit.
     let mut client = connect();
     let head = format!(
         "POST {} HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n",
@@ -359,7 +359,7 @@ fn time_running_out_is_an_unknown_outcome() {
         ..HttpLimits::default()
     });
     let mut client = listener.connect();
-    // On a busy machine the time may run out before the command has come to its aggregate.
+    // Retry, because on a busy machine the command may time out before reaching its aggregate.
     let mut tries = (0..20).map(|_| {
         let id = fresh_id("think");
         let think = format!("/v1/aggregates/probe/{id}/commands/Think");
@@ -369,7 +369,7 @@ fn time_running_out_is_an_unknown_outcome() {
     let (id, slow) = begun.expect("one of them comes in time");
     let problem = slow.problem(504, "outcome-unknown");
     assert_eq!(problem["retryable"], true);
-    // The aggregate is still thinking; a read stores nothing, so its outcome is certain.
+    // `Think` still blocks the aggregate. A read stores nothing, so its outcome is certain.
     let read = client.get_with(
         &format!("/v1/aggregates/probe/{id}"),
         "phalanx-justification: often\r\n",

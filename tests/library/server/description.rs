@@ -1,4 +1,4 @@
-//! Routes that describe, and those that do not exist.
+//! Routes that describe the node, and unknown routes.
 
 use super::probe::connect;
 use super::raw::RawClient;
@@ -48,7 +48,7 @@ fn head_is_get_without_the_body() {
         assert_eq!(get.header("content-type"), head.header("content-type"));
         let length = get.body.len().to_string();
         let announced = head.header("content-length").unwrap();
-        // Problems carry a trace id of their own, of the same length.
+        // The two responses' trace ids differ, but have the same length.
         assert_eq!(announced, length, "{path}");
     }
 }
@@ -62,7 +62,7 @@ fn health_says_why_when_asked() {
         assert!(brief.json().get("checks").is_none());
         assert!(client.get(&format!("{path}?verbose")).json()["checks"].is_array());
         assert!(client.get(&format!("{path}?verbose=1")).json()["checks"].is_array());
-        // A probe may add what it likes against caches.
+        // Health probes may add cache-busting parameters.
         let other = client.get(&format!("{path}?_=17&verbose=false"));
         assert_eq!((other.status, other.json().get("checks")), (200, None));
     }

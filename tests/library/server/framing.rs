@@ -54,7 +54,7 @@ fn ambiguous_heads_are_refused_and_the_connection_closed() {
     }
 }
 
-/// The library behind the guard would refuse some targets by itself, and without a word.
+/// Without our check, hyper would refuse some request targets with no problem body.
 #[test]
 fn no_target_is_refused_without_a_problem() {
     for byte in b'!'..=b'~' {

@@ -50,7 +50,7 @@ fn a_history_is_a_batch_of_cloud_events() {
                 "{name}"
             );
         }
-        // An absolute URI, as the specification wants it.
+        // CloudEvents requires an absolute URI.
         let schema = event["dataschema"].as_str().unwrap();
         let path = schema.strip_prefix("phalanx:").unwrap();
         let schema = client.get(path);

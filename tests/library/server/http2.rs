@@ -24,7 +24,7 @@ const END_HEADERS: u8 = 4;
 
 struct Connection {
     socket: TcpStream,
-    /// What has arrived of each stream's answer; they may come in any order.
+    /// The responses received so far, by stream id. They may interleave.
     answers: BTreeMap<u32, Answer>,
 }
 
@@ -141,7 +141,7 @@ impl Connection {
         (answer.status, answer.body)
     }
 
-    /// Reads until the server closes, and says after how long.
+    /// Reads until the server closes. Returns the time since `started`.
     fn closed_after(&mut self, started: Instant) -> Duration {
         while self.read().is_some() {}
         started.elapsed()
@@ -159,13 +159,13 @@ fn strict() -> Listener {
 
 fn strict_limits() -> HttpLimits {
     HttpLimits {
-        // An answer may take its time, so a silent client is given twice that.
+        // A silent client is allowed twice the request timeout, as it may be awaiting a response.
         request_timeout_ms: IDLE_MS / 2,
         ..impatient()
     }
 }
 
-/// The limit and what a busy machine may add; the time is taken from a moment before the limit counts.
+/// Asserts that `took` is about `millis`, with slack for a busy machine. Start timing before the server does.
 fn assert_about(took: Duration, millis: u64) {
     let limit = Duration::from_millis(millis);
     assert!(
@@ -199,7 +199,7 @@ fn requests_are_answered_side_by_side() {
     assert_eq!(status, STATUS_400, "{}", String::from_utf8_lossy(&body));
 }
 
-/// What HTTP/1.1 refuses as ambiguous is refused here: a gateway in front would pass it on as it likes.
+/// An ambiguous host is refused, as in HTTP/1.1, because a gateway might interpret it differently.
 #[test]
 fn a_request_has_one_authority() {
     let listener = Listener::start(HttpLimits::default());
@@ -243,7 +243,7 @@ fn a_node_can_be_named_without_a_host() {
     }
 }
 
-/// A client resets the stream of an answer to `HEAD` that has a body.
+/// Clients reset the stream if a `HEAD` response has a body.
 #[test]
 fn head_has_no_body() {
     let listener = Listener::start(HttpLimits::default());
@@ -264,7 +264,7 @@ fn head_has_no_body() {
 #[test]
 fn what_is_begun_must_go_on() {
     let listener = strict();
-    // Nothing after the preface, and nothing but pings.
+    // One client is silent after the preface, and another sends only pings.
     let started = Instant::now();
     assert_about(Connection::open(&listener).closed_after(started), HEADER_MS);
     let started = Instant::now();
@@ -320,7 +320,7 @@ fn large_bodies_are_refused_and_winding_down_says_goodbye() {
     let (_, body) = connection.answer(1);
     let problem: serde_json::Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(problem["code"], "content-too-large");
-    // Who has its answer may send the rest: a stream that is reset makes some clients drop the answer.
+    // The client may finish its body after the response. A reset would make some clients drop the response.
     connection.write(DATA, 0, 1, &[b' '; 16_000]);
     connection.write(PING, 0, 0, &[7; 8]);
     let came = |connection: &mut Connection| connection.read().unwrap();
@@ -360,13 +360,13 @@ fn a_large_head_is_refused_with_a_problem() {
 /// The path of an aggregate with 150 events.
 fn with_long_history() -> String {
     let path = format!("/v1/aggregates/probe/{}", fresh_id("untaken"));
-    // By way of the node itself, which has more patience than some listeners.
+    // Use the main listener, because some test listeners have short timeouts.
     let many = super::probe::connect().post(&format!("{path}/commands/Count"), r#"{"times":150}"#);
     assert_eq!(many.status, 201);
     path
 }
 
-/// An answer that the client does not take is held for it, so all of them together are bounded.
+/// Unread responses stay in memory, so their total size is limited.
 #[test]
 fn answers_that_nobody_takes_share_a_bounded_memory() {
     let listener = Listener::start(HttpLimits {
@@ -376,7 +376,7 @@ fn answers_that_nobody_takes_share_a_bounded_memory() {
     let path = with_long_history();
     let read = request_block("GET", &format!("{path}/events?limit=150"));
     let mut connection = Connection::open(&listener);
-    // SETTINGS_INITIAL_WINDOW_SIZE 0: answers may have heads and no bodies.
+    // SETTINGS_INITIAL_WINDOW_SIZE 0: the server can send headers, but no bodies.
     connection.write(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
     let mut statuses = Vec::new();
     for stream in [1, 3, 5, 7] {
@@ -390,7 +390,7 @@ fn answers_that_nobody_takes_share_a_bounded_memory() {
         statuses.push(head[0] == STATUS_200);
     }
     assert_eq!(statuses, [true, false, false, false]);
-    // Others are served, also with what is large but alone in its kind.
+    // Small responses are still served, and large ones once the memory is released.
     assert_eq!(listener.connect().get("/livez").status, 200);
     drop(connection);
     eventually("there is room again", || {
@@ -402,7 +402,7 @@ fn answers_that_nobody_takes_share_a_bounded_memory() {
     });
 }
 
-/// Nor can a client hold it for ever by saying something now and then.
+/// Sending occasional frames must not keep an unread response in memory for ever.
 #[test]
 fn who_takes_nothing_of_a_large_answer_is_cut_off() {
     let listener = Listener::start(HttpLimits {
@@ -411,7 +411,7 @@ fn who_takes_nothing_of_a_large_answer_is_cut_off() {
     });
     let path = with_long_history();
     let read = request_block("GET", &format!("{path}/events?limit=150"));
-    // Who takes it gets all of it.
+    // A client that reads gets the whole response.
     let mut connection = Connection::open(&listener);
     connection.write(HEADERS, END_HEADERS | END_STREAM, 1, &read);
     let (status, taken) = connection.answer(1);
@@ -422,7 +422,7 @@ fn who_takes_nothing_of_a_large_answer_is_cut_off() {
     connection.write(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
     let credit = frame(WINDOW_UPDATE, 0, 0, &1_u32.to_be_bytes());
     assert_about(connection.reset_after(1, &read, credit), BODY_MS);
-    // What others have asked for over the same connection goes on.
+    // Other streams on the connection still work.
     let other = request_block("HEAD", "/livez");
     connection.write(HEADERS, END_HEADERS | END_STREAM, 3, &other);
     assert_eq!(connection.answer(3).0, STATUS_200);
@@ -431,8 +431,8 @@ fn who_takes_nothing_of_a_large_answer_is_cut_off() {
 }
 
 impl Connection {
-    /// Reads until the body of a stream that goes on has a whole message that says this; gives all of
-    /// it so far. A frame may end anywhere in a message.
+    /// Reads until the stream has a complete message containing `text`, and returns the body so far. Messages may span
+    /// frames.
     fn until(&mut self, stream: u32, text: &str) -> String {
         loop {
             let body = &self.answers.entry(stream).or_default().body;
@@ -479,7 +479,7 @@ impl Connection {
         took
     }
 
-    /// Lets the server send as much again as has come.
+    /// Replenishes the flow-control windows by the frame's length.
     fn credit(&mut self, frame: &Frame) {
         let length = u32::try_from(frame.payload.len()).unwrap();
         if frame.kind == DATA && length > 0 {
@@ -489,7 +489,7 @@ impl Connection {
     }
 }
 
-/// Ids of the last message that is complete.
+/// The id of the last complete message.
 fn last_id(body: &str) -> String {
     let (complete, _) = body.rsplit_once("\n\n").unwrap();
     let line = complete
@@ -510,7 +510,7 @@ fn event_streams_share_a_connection_with_requests_and_resume() {
     connection.write(HEADERS, END_HEADERS | END_STREAM, 1, &get(stream));
     connection.until(1, "retry: ");
     assert_eq!(connection.answers[&1].status, STATUS_200);
-    // A command beside it, and its events on the stream; many enough to need more than one window.
+    // On the same connection, send a command whose events exceed one flow-control window.
     connection.write(HEADERS, END_HEADERS, 3, &request_block("POST", &path));
     connection.write(DATA, END_STREAM, 3, br#"{"times":400}"#);
     connection.answer(3);
@@ -520,7 +520,7 @@ fn event_streams_share_a_connection_with_requests_and_resume() {
         assert_eq!(body.matches(&event).count(), 1, "{number}");
     }
     assert!(body.len() > 2 * 65_535, "{}", body.len());
-    // It goes on where it was, on another connection.
+    // The event stream resumes on another connection.
     let seen = last_id(&body);
     drop(connection);
     let mut connection = Connection::to(address);
@@ -533,7 +533,7 @@ fn event_streams_share_a_connection_with_requests_and_resume() {
     let body = connection.until(3, &format!("probe/{id}/402\""));
     assert!(body.contains(&format!("probe/{id}/401\"")));
     assert!(!body.contains(&format!("probe/{id}/400\"")), "not twice");
-    // A stream that is reset gives its place back, and the connection goes on.
+    // The connection remains usable after the event stream is reset.
     connection.write(RST_STREAM, 0, 3, &8_u32.to_be_bytes());
     connection.write(HEADERS, END_HEADERS | END_STREAM, 5, &get("/livez"));
     assert_eq!(connection.answer(5).0, STATUS_200);

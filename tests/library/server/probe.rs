@@ -17,12 +17,12 @@ use tokio::runtime::Runtime;
 
 use super::raw::RawClient;
 
-/// Limits that run out soon, and not before a client on a busy machine has said its first word.
+/// Short timeouts that still let a client on a busy machine start its request.
 pub(crate) const HEADER_MS: u64 = 1_000;
 pub(crate) const BODY_MS: u64 = 1_000;
 pub(crate) const IDLE_MS: u64 = 2_000;
 
-/// These limits, and others as they are.
+/// The default limits with the short timeouts above.
 pub(crate) fn impatient() -> HttpLimits {
     HttpLimits {
         header_timeout_ms: HEADER_MS,
@@ -32,21 +32,21 @@ pub(crate) fn impatient() -> HttpLimits {
     }
 }
 
-/// An aggregate that does what tests need.
+/// An aggregate that counts, blocks, panics or rejects on request.
 #[derive(Debug)]
 pub(crate) struct Probe;
 
-/// For how long it has begun to think; each test has a time of its own.
+/// The durations of the `Think` commands that have started. Each test uses a distinct duration.
 static THINKS: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
 
-/// Waits until an aggregate has begun to think for so long.
+/// Waits until a `Think` command with this duration has started.
 pub(crate) fn wait_until_it_thinks(millis: u64) {
     eventually(&format!("it thinks for {millis} ms"), || {
         THINKS.lock().unwrap().contains(&millis)
     });
 }
 
-/// Polls until something holds; the limit is only there so that nothing hangs.
+/// Polls until `holds` is true, with a generous timeout.
 #[track_caller]
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     wait::until(what, Duration::from_secs(60), || holds().then_some(()));
@@ -201,7 +201,7 @@ impl Listener {
         Self::serving(limits, false)
     }
 
-    /// One with event streams.
+    /// Starts a listener that also serves event streams.
     pub(crate) fn with_events(limits: HttpLimits) -> Self {
         Self::serving(limits, true)
     }
@@ -233,12 +233,12 @@ impl Listener {
         RawClient::connect(self.address)
     }
 
-    /// Asks it to wind down.
+    /// Begins a graceful shutdown.
     pub(crate) fn stop(&mut self) {
         self.stop.take().unwrap().send(()).unwrap();
     }
 
-    /// Waits until it has wound down.
+    /// Waits for the shutdown to finish.
     pub(crate) fn wait(&mut self) {
         let ended = self.ended.take().unwrap();
         let limit = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! A client that writes what it is told and reads what comes back.
+//! An HTTP/1.1 client that can send arbitrary bytes.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// One connection.
 #[derive(Debug)]
 pub(crate) struct RawClient {
     socket: TcpStream,
     read: Vec<u8>,
 }
 
-/// One reply.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
@@ -37,7 +35,7 @@ impl RawClient {
         self.socket.write_all(bytes).unwrap();
     }
 
-    /// Writes what may fail because the server has closed already.
+    /// Returns false if the write fails, as when the server has closed.
     pub(crate) fn try_write(&mut self, bytes: &[u8]) -> bool {
         self.socket.write_all(bytes).is_ok()
     }
@@ -98,7 +96,7 @@ impl RawClient {
                 length
             }
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => 0,
-            // The process was stopped for a while.
+            // Happens when the process is suspended and resumed.
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => self.more(),
             Err(error) => panic!("{error}"),
         }
@@ -127,7 +125,7 @@ impl RawClient {
     }
 }
 
-/// A request as bytes; `fields` is whole lines.
+/// Formats a request. `fields` holds header lines, each ending in CRLF.
 pub(crate) fn request(method: &str, path: &str, fields: &str, body: &str) -> String {
     let framing = if method == "POST" {
         format!("content-length: {}\r\n", body.len())
@@ -153,7 +151,7 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.text()))
     }
 
-    /// Checks everything that every problem has, and gives its members.
+    /// Asserts that the reply is a well-formed problem, and returns its JSON.
     #[track_caller]
     pub(crate) fn problem(&self, status: u16, code: &str) -> Value {
         assert_eq!(self.status, status, "{}", self.text());

@@ -1,4 +1,4 @@
-//! Fresh reads, their reasons, and reads of the past.
+//! Fresh reads, their justifications, and reads of past states.
 
 use std::time::Instant;
 
@@ -73,7 +73,7 @@ fn a_read_without_a_reason_learns_which_there_are() {
 fn a_reason_has_a_rate() {
     let (mut client, path, _) = counted(1);
     let mut rare = || client.get_with(&path, "phalanx-justification: rare\r\n");
-    // One a second, and one that nobody used before; on a machine that stands still there are more.
+    // The limit is one read per second plus a burst of one, so a stalled machine allows more.
     let began = Instant::now();
     let mut allowed = 0;
     let over = loop {

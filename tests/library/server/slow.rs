@@ -1,4 +1,4 @@
-//! Clients that take their time, and the end of a listener.
+//! Slow clients, and listener shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ fn strict() -> Listener {
     Listener::start(impatient())
 }
 
-/// The limit and what a busy machine may add. `started` lies before whatever the limit counts from.
+/// Asserts that about `millis` have passed, with slack for a busy machine. `started` must precede the server's timer.
 fn assert_about(started: Instant, millis: u64) {
     let took = started.elapsed();
     let limit = Duration::from_millis(millis);
@@ -86,7 +86,7 @@ fn a_slow_body_is_answered_408() {
     }
 }
 
-/// Many clients send a body some time after its head, and the answer is known before.
+/// Many clients send the body after a delay, so the server may answer before it arrives.
 #[test]
 fn an_early_answer_does_not_cost_the_connection() {
     let path = format!("/v1/aggregates/probe/{}/commands", fresh_id("early"));
@@ -110,7 +110,7 @@ fn an_early_answer_does_not_cost_the_connection() {
     assert_eq!(client.get("/livez").status, 200);
 }
 
-/// When the body is not worth the wait, the client is told that the connection ends.
+/// If the server will not wait for the body, its response announces the close.
 #[test]
 fn an_early_answer_says_when_it_is_the_last() {
     let listener = Listener::start(HttpLimits::default());
@@ -145,10 +145,10 @@ fn bodies_that_dawdle_share_a_bounded_memory() {
         client
     };
     let mut both = [dawdle(280_000), dawdle(100_000)];
-    // Whoever sends a command in one piece needs none of that memory.
+    // A request that arrives in one piece does not count against the buffer limit.
     let small = listener.connect().post(&path, r#"{"times":1}"#);
     assert_eq!(small.status, 201, "{}", small.text());
-    // Together they are too much, so one of them is refused and the other one's time runs out.
+    // Together the two bodies exceed the limit: one is refused, and the other times out.
     let replies = both.each_mut().map(RawClient::read);
     let refused = replies.iter().find(|reply| reply.status == 503).unwrap();
     refused.problem(503, "overloaded");
@@ -183,8 +183,8 @@ fn a_body_that_breaks_off_stores_nothing() {
     events.problem(404, "aggregate-not-found");
 }
 
-/// A connection that has had several pauses, together longer than the limit and each far shorter. One that had
-/// a longer one, because the machine stood still, counts for nothing.
+/// Returns a connection kept alive past the idle timeout by periodic requests. Starts over if a machine stall makes a
+/// pause too long.
 fn kept_for_longer_than_the_limit(listener: &Listener) -> RawClient {
     for _ in 0..20 {
         let mut client = listener.connect();

@@ -1,4 +1,4 @@
-//! Settings that would open a node by accident, and those that the examples must have.
+//! Settings that would expose a node by accident, and protections that the examples must enable.
 
 use std::fs;
 
@@ -20,7 +20,7 @@ ca_file = "ca.crt"
 "#;
 const POLICY_VARIABLE: &str = "PHALANX__AUTH__POLICY_FILE";
 
-/// The error is the message.
+/// Loads `text` as a settings file, with these environment variables.
 fn load(text: &str, variables: &[(&str, &str)]) -> Result<LoadedSettings, String> {
     let directory = temp_dir();
     let file = directory.path().join("node.toml");
@@ -53,7 +53,7 @@ fn an_empty_variable_turns_no_protection_off() {
             let variables: Vec<_> = names.iter().map(|name| (*name, empty)).collect();
             let message = load(PROTECTED, &variables).unwrap_err();
             assert!(names.iter().all(|name| message.contains(name)), "{message}");
-            // Where the file has no such protection, only the policy must not be empty.
+            // If the file sets no protection, only an empty policy variable is an error.
             let is_policy = names[0] == POLICY_VARIABLE;
             assert_eq!(load("", &variables).is_err(), is_policy, "{variables:?}");
         }

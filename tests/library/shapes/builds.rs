@@ -1,4 +1,4 @@
-//! One small application in many builds, each with an everyday edit. This test binary runs them as programs.
+//! Variants of one small application, each with a typical edit. This test binary can run as any of them.
 
 use std::process::Command;
 
@@ -179,7 +179,7 @@ struct OpenedV1 {
     capacity: u32,
 }
 
-// `widened` after doing what its refusal says.
+// `widened`, plus the upcaster that its startup error asks for.
 build!(upcast, state { title: String, body: String }, events {
     Opened { title: String, body: String, capacity: i64 },
     Followed { who: String },
@@ -203,12 +203,12 @@ fn program() {
     program::run("course", node);
 }
 
-/// The same node as one of the builds above.
+/// Makes `setup` run the variant named `build`.
 pub(super) fn built_as(setup: &NodeSetup, build: &str) -> NodeSetup {
     program::node(setup.clone(), MAIN).variable(BUILD, build)
 }
 
-/// A command of that build which takes no settings.
+/// A CLI command of the variant `build`, without node settings.
 pub(super) fn command(build: &str, arguments: &[&str]) -> Command {
     let mut command = program::command(MAIN);
     command.args(arguments).env(BUILD, build);

@@ -1,4 +1,4 @@
-//! What a build leaves undone because an event is too new for it is done after the deployment, without an operator.
+//! Work that stalls on an event too new for the binary resumes automatically after the upgrade.
 
 use std::path::Path;
 
@@ -23,7 +23,7 @@ fn muted() -> Value {
     json!({"Muted": {"who": "ada"}})
 }
 
-/// Waits for an answer of which this part has this value.
+/// Polls `target` until its JSON has `value` at `pointer`.
 #[track_caller]
 fn await_value(http: &mut Client, target: &str, pointer: &str, value: impl Into<Value>) {
     let (value, mut last) = (value.into(), Value::Null);
@@ -44,7 +44,7 @@ fn start(setup: &NodeSetup, build: &str) -> (Node, Client) {
     (node, http)
 }
 
-/// Stores `bob` behind the new event of the course `new`, between `ada` and `cy` of another.
+/// Stores the new `Muted` event, with old events before and after it.
 fn store_around_a_new_event(http: &mut Client) {
     record(http, "other", &[followed("ada")]);
     record(http, "new", &[muted(), followed("bob")]);
@@ -97,7 +97,7 @@ fn roll_back_and_forward(setup: &NodeSetup) {
     let (mut node, mut http) = start(&without_views, "edited");
     store_around_a_new_event(&mut http);
     node.stop();
-    // The second start finds what the first has left.
+    // The second iteration checks that the state survives a restart.
     for _ in 0..2 {
         let (mut node, mut http) = start(setup, "original");
         await_value(&mut http, "/v1/projections/latest", "/state", "failing");
@@ -130,7 +130,7 @@ fn views_in_postgres_catch_up_after_a_rollback_too() {
     roll_back_and_forward(&NodeSetup::new(directory.path()).set("PROJECTIONS__STORE", url));
 }
 
-/// Runs `before` on the new build, which then stores a new event in the course `new` and is rolled back.
+/// On the `edited` variant, runs `before` and stores a new event in the course `new`. Then rolls back.
 fn rolled_back(directory: &Path, before: impl FnOnce(&mut Client)) -> (NodeSetup, Node, Client) {
     let setup = NodeSetup::new(directory);
     start(&setup, "original").0.stop();

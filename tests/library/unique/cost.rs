@@ -1,5 +1,4 @@
-//! Measures commands of a type with unique values against plain ones. The loads take turns, and their order is
-//! reversed from round to round.
+//! Measures command throughput with and without unique values. The order of the workloads is reversed every round.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -14,7 +13,7 @@ use phalanx::prelude::{NodeBuilder, TestNode};
 
 use super::{fields, http, program};
 
-/// A request, from its connection's id and its own number on that connection.
+/// Builds a request from a connection's id and its request counter.
 type Load = fn(&str, u32) -> Request;
 
 fn depositing(id: &str, _: u32) -> Request {
@@ -51,7 +50,7 @@ fn rate(node: &TestNode, ids: &[String], load: Load) -> f64 {
             let mut http = http(node);
             clients.push(scope.spawn(move || {
                 let mut replies = 0_u32;
-                // The next round of `taking_over` continues a whole cycle.
+                // Finish the six-request cycle of `taking_over`, so that the next round can start at 0.
                 while started.elapsed() < duration || !replies.is_multiple_of(6) {
                     expect_success(&mut http, &load(id, replies));
                     replies += 1;
@@ -71,7 +70,7 @@ fn measure_commands_with_unique_values() {
     let start =
         |builder: NodeBuilder| TestNode::start_with(builder, |it| it.cluster.shards = shards);
     let (plain, unique) = (start(program::<false>()), start(program::<true>()));
-    // A node of its own, so that its claims do not weigh on the first pair.
+    // A separate node, so that its claims do not slow down `plain` and `unique`.
     let changing = start(program::<true>().aggregate::<Account>());
     let ids =
         Vec::from_iter((0..number_from_env("PHALANX_CONNECTIONS", 64)).map(|it| it.to_string()));

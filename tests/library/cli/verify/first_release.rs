@@ -19,7 +19,7 @@ enum FirstRelease {
     MoneyDeposited { amount_cents: i64 },
 }
 
-/// A journal of one shard in which the first release stored so many events of `accounts` accounts.
+/// Writes a single-shard journal in the first release's format.
 pub(crate) fn first_release(data_dir: &Path, accounts: u64, events: u64) {
     let identity = Identity {
         cluster_name: "test".to_owned(),
@@ -66,7 +66,7 @@ pub(crate) fn first_release(data_dir: &Path, accounts: u64, events: u64) {
     journal.shutdown();
 }
 
-/// The n-th event of all, counted from 0; accounts take turns.
+/// The journal's `n`-th record, from 0. Accounts are assigned round-robin.
 fn old_record(n: u64, accounts: u64) -> Record {
     let stream = StreamName::new("account", &format!("a-{}", n % accounts)).expect("a name");
     let head = RecordHead {

@@ -1,4 +1,4 @@
-//! Accounts with code that somebody broke.
+//! Variants of the sample account with deliberate bugs.
 
 use std::fmt::Debug;
 use std::marker::PhantomData;
@@ -8,7 +8,7 @@ use phalanx::domain::account::{AccountCommand, AccountEvent, AccountRejection, A
 use phalanx_actors::evolution::Upcasters;
 use phalanx_actors::{Aggregate, Context};
 
-/// What somebody broke; the rest is as it was.
+/// Overrides the part of the account that has the bug.
 pub(crate) trait Mistake: Debug + Send + Sync + 'static {
     const DESCRIPTION: &'static str;
 
@@ -50,7 +50,7 @@ impl<M: Mistake> Aggregate for Broken<M> {
     }
 }
 
-/// Premiums count twice: a fold that somebody broke.
+/// Counts premiums twice.
 #[derive(Debug)]
 pub(crate) struct Generous;
 
@@ -65,7 +65,7 @@ impl Mistake for Generous {
     }
 }
 
-/// It has forgotten how deposits were stored first.
+/// Lacks the upcaster for the first release's deposits.
 #[derive(Debug)]
 pub(crate) struct Forgetful;
 

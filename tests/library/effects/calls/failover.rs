@@ -1,4 +1,4 @@
-//! A leader is killed while its call is at the provider. This test binary is the nodes' program.
+//! A leader is killed while its call is in flight. The nodes run this test binary.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -39,7 +39,7 @@ fn program() {
     program::run("shop", node);
 }
 
-/// The node and key of a request that has arrived, and the way to answer it.
+/// Accepts a pending request. Returns its node, its key and the socket for the reply.
 fn next_request(provider: &TcpListener) -> Option<(u64, String, TcpStream)> {
     let (socket, _) = provider.accept().ok()?;
     socket.set_nonblocking(false).ok()?;
