@@ -46,7 +46,7 @@ def compare(program: str, output: str) -> None:
 
 @contextlib.contextmanager
 def node_for(binary: Path, origin: str, program: str) -> Iterator[str]:
-    """A new node's URL. The page's shell commands that `program` needs have run in the working directory."""
+    """Starts a node, runs the manual's shell commands that `program` needs, and yields the node's URL."""
     port = free_port()
     url = f"http://127.0.0.1:{port}"
     with tempfile.TemporaryDirectory() as data:

@@ -77,7 +77,7 @@ class Client:
         return {"rows": self.ask(f"views/{call['view']}?{query}")["rows"]}
 
     def stream(self, path: str) -> Iterator[tuple[str, str, Any]]:
-        """Begins again from the first request whenever the stream ends, and skips what it does not like."""
+        """Restarts from the beginning whenever the stream ends, and skips unexpected messages."""
         while True:
             fields: Members = {}
             for line in self.open(path):

@@ -1,4 +1,4 @@
-"""Real nodes with a policy: starting, harming and restoring them, and asking them past the proxy."""
+"""Starts, kills and restores real nodes with an access policy, and queries them without the proxy."""
 
 import asyncio
 import hashlib
@@ -57,7 +57,7 @@ class Cluster:
         self.write_policy()
 
     def ports(self) -> list[int]:
-        """Those of all nodes that a client is told of."""
+        """The HTTP ports of all nodes that clients know."""
         return [node.port for node in self.nodes]
 
     def write_policy(self) -> None:

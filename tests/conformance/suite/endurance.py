@@ -26,7 +26,7 @@ VICTIMS = random.Random(os.environ.get("PHALANX_SEED"))
 
 
 class EveryNth(Fault):
-    """Hits each n-th request, so that even a short run has its share."""
+    """Applies to every n-th request, so that even a short run has faults."""
 
     def __init__(self, n: int, kind: str, status: int = 502) -> None:
         super().__init__(kind, times=math.inf, status=status)
@@ -43,7 +43,7 @@ class Endurance:
         self.kill_every = min(DEPOSITS_PER_KILL, math.ceil(count / 2))
         self.restart: asyncio.Task[None] | None = None
         self.gate = asyncio.Lock()
-        # By reference: the account, and the sequence number that the client was told.
+        # Maps a deposit's reference to its account and acknowledged sequence number.
         self.accepted: dict[str, tuple[str, int]] = {}
         self.tally: Counter[str] = Counter()
 
@@ -67,7 +67,7 @@ class Endurance:
     async def send_all(self) -> None:
         for number in self.numbers:
             async with self.gate:
-                # Waiting for a restart lets the senders run dry, so it happens well before the next kill.
+                # Awaiting a restart drains the requests in flight, so do it well before the next kill.
                 if number % self.kill_every == 0 and self.restart:
                     await self.restart
                 elif number % self.kill_every == self.kill_every // 2:
@@ -75,7 +75,7 @@ class Endurance:
             await self.deposit(number)
 
     def kill(self) -> None:
-        """Kills the node that the client uses and a random one in turns."""
+        """Alternates between killing the client's current node and a random one."""
         is_in_use = self.tally["kills"] % 2 == 0 and self.proxy.records
         number = self.proxy.records[-1]["node"] if is_in_use else VICTIMS.randint(1, 3)
         self.cluster.kill(self.cluster.nodes[number - 1])
@@ -83,7 +83,7 @@ class Endurance:
         self.restart = asyncio.create_task(self.cluster.start())
 
     async def deposit(self, number: int) -> None:
-        """Acts as an application should: it asks again with the key of an unknown outcome, else with none."""
+        """Retries as an application should: it reuses the idempotency key only after an unknown outcome."""
         account, reference = ACCOUNTS[number % len(ACCOUNTS)], str(number)
         members = {"op": "send"} | item({"amount": number, "reference": reference}, account)
         for _ in range(10):

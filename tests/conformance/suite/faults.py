@@ -100,7 +100,7 @@ class Fault:
         return data
 
     def reply(self, origin: str | None) -> tuple[Head, bytes]:
-        """A node's problem if there is a `code`; else the JSON `body`, or a gateway's HTML page."""
+        """The fake response: a problem document if `code` is set, else the JSON `body`, else an HTML page."""
         if self.code:
             problem = {"type": f"/problems/{self.code}", "title": self.code, "detail": "from the fault proxy"}
             members = {"status": self.status, "code": self.code, "retryable": True, "outcome": "not_applied"}

@@ -80,7 +80,7 @@ def fill(value: Any, variables: Mapping[str, Any]) -> Any:
 
 
 async def eventually(patience_s: float, check: Callable[[], Awaitable[T]]) -> T:
-    """Repeats a check until it passes. After the deadline, its last failure stands."""
+    """Repeats a check until it passes. After the deadline, raises its last failure."""
     deadline = time.monotonic() + patience_s
     while True:
         try:

@@ -23,7 +23,7 @@ EXPECTATIONS = ("ok", "error", "answer")
 
 
 def expectation(members: dict[str, Any]) -> Any:
-    """Takes the pattern for a driver's answer out of a step. Without one, any `ok` will do."""
+    """Removes and returns a step's expected answer. The default matches any `ok`."""
     given = {name: members.pop(name) for name in EXPECTATIONS if name in members}
     if "answer" in given:
         return given["answer"]
@@ -126,7 +126,7 @@ class Play:
         return taken
 
     async def step_handle(self, amount: int, action: str = "ok") -> None:
-        """The handler's next call is for this deposit, apart from redeliveries of those that it has handled."""
+        """Expects the handler to receive this deposit next, ignoring redeliveries."""
         while (event := pick(await self.step("next"), "event"))["id"] in self.handled:
             await self.step("finish", event=event["id"])
         expect("the handler's event", {"amount_cents": amount}, event["data"])
@@ -169,7 +169,7 @@ class Play:
         return await eventually(self.patience_s, check)
 
     async def step_stored(self, amounts: list[int], id: str | list[str] = "", each: Any = None) -> list[Any]:
-        """The accounts' deposits and withdrawals, in the order of their times, are exactly these."""
+        """Expects exactly these deposits and withdrawals in the accounts, in time order."""
         accounts = id if isinstance(id, list) else [id or self.variables["a"]]
 
         async def check() -> list[Any]:

@@ -6,7 +6,7 @@ import socket
 
 from .wire import HOST
 
-# A prefix for commands, with which they end even if the runner is killed.
+# A command prefix that kills the child when the runner dies.
 DIE_WITH_PARENT = ["setpriv", "--pdeathsig=KILL"] if shutil.which("setpriv") else []
 CLAIMS: list[socket.socket] = []
 

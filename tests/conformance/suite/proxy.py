@@ -11,7 +11,7 @@ from . import wire
 from .faults import Fault, Record, record_of
 from .wire import Head
 
-# A node acts on the end of these requests' connections, so the proxy passes it on.
+# On these routes a node reacts to a client's disconnect, so the proxy forwards it.
 WAITING_ROUTES = ("events", "watch", "changes", "live", "pull")
 
 
@@ -25,7 +25,7 @@ class Exchange:
 
 
 class Proxy:
-    """Closes each connection after one request unless `keep_alive`, so that no HTTP stack repeats one by itself."""
+    """Unless `keep_alive`, closes each connection after one request, to prevent HTTP libraries' own retries."""
 
     def __init__(self, keep_alive: bool) -> None:
         self.keep_alive = keep_alive
@@ -163,7 +163,7 @@ class Proxy:
         """Returns whether the stream goes on."""
         client = exchange.client
         if fault := self.fault_for(exchange.record, message):
-            # After the first byte of `at`, which is inside a character if that has several.
+            # Split after the first byte of `at`, possibly inside a multi-byte character.
             offset = message.index(fault.at.encode()) + 1
             if fault.kind == "silence":
                 await asyncio.Event().wait()

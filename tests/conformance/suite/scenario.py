@@ -30,17 +30,17 @@ class Scenario:
 
     @property
     def principals(self) -> list[str]:
-        """Its own, and a second user."""
+        """The scenario's principal, and a second user."""
         return [self.principal, f"{self.principal}other"]
 
     @property
     def needs_own_driver(self) -> bool:
-        """These steps may reach every client of a process."""
+        """Whether a step could affect other scenarios' clients in a shared driver."""
         return any(step["do"] in ("restart_driver", "wake", "cancel") for step in self.steps)
 
 
 def sample(scenarios: list[Scenario]) -> list[Scenario]:
-    """Of each file, the first scenario that the naive driver fails and the first that it passes."""
+    """Picks two scenarios per file: the first that the naive driver fails, and the first that it passes."""
     firsts: dict[tuple[str, bool], Scenario] = {}
     for scenario in scenarios:
         firsts.setdefault((scenario.name.split("/")[0], scenario.naive_passes), scenario)

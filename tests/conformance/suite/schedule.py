@@ -13,7 +13,7 @@ from .play import Play
 from .scenario import Scenario
 from .stage import Stage, proxy_before
 
-# For a scenario that is expected to fail, often by waiting in vain.
+# A short timeout for scenarios that are expected to fail, often by timing out.
 NAIVE_PATIENCE_S = 1.5
 
 
@@ -33,7 +33,7 @@ class Schedule:
 
     async def run(self, scenarios: list[Scenario]) -> None:
         independent = [scenario for scenario in scenarios if scenario.cluster != "exclusive"]
-        # Those that start processes take longest, so they go first.
+        # Scenarios that start processes take longest, so they go first.
         independent.sort(key=lambda scenario: scenario.cluster == "shared" and not scenario.needs_own_driver)
         async with asyncio.TaskGroup() as group:
             for scenario in independent:

@@ -1,4 +1,4 @@
-"""What a run shares: a temporary folder, the server of the drivers' pages, and the making of clusters and drivers."""
+"""Shared resources of a run: a temporary folder, a web server for drivers, and cluster and driver factories."""
 
 import contextlib
 import itertools

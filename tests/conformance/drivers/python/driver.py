@@ -34,7 +34,7 @@ threads: dict[asyncio.Task[Any] | None, threading.Thread] = {}
 
 
 async def call(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-    """Calls a method of the library in the way of this mode."""
+    """Awaits a library method or, in sync mode, runs it in a thread."""
     if not IS_SYNC:
         return await function(*args, **kwargs)
     future: Future[Any] = Future()
@@ -68,7 +68,7 @@ def recording_client(sockets: list[socket.socket]) -> httpx.Client:
 
 
 def interrupt(thread: threading.Thread, sockets: list[socket.socket]) -> None:
-    """Signals reach only the main thread. Another gets the exception once it wakes, which ending its read does."""
+    """Raises KeyboardInterrupt in a thread, which signals cannot reach. Shuts down its sockets to wake it."""
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(KeyboardInterrupt))
     for each in sockets:
         with contextlib.suppress(OSError):
@@ -143,7 +143,7 @@ class StreamHandle:
 
 
 class LiveHandle:
-    """Reads the query's snapshots as a screen would. `next` gives the newest that is live."""
+    """Consumes a live query as a UI would. `next` returns the newest snapshot with the status `live`."""
 
     def __init__(self, client: str, query: Any) -> None:
         self.client = client
