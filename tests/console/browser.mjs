@@ -73,13 +73,13 @@ export async function inBrowser(scenario) {
     fill: (name, text) => page.getByLabel(name, { exact: true }).fill(text),
     choose: (name, option) => page.getByLabel(name, { exact: true }).selectOption(option),
     confirm: (verb) => tools.press(verb, page.getByRole("dialog")),
-    /** Chromium logs every answer with an error status, also those that a step provokes. */
+    /** Runs `steps`, ignoring the errors that Chromium logs for these expected statuses. */
     async tolerating(statuses, steps) {
       for (const status of statuses) tolerated.add(status);
       await steps();
       for (const status of statuses) tolerated.delete(status);
     },
-    /** Checks that the page fits a laptop and a phone. With CONSOLE_SCREENSHOTS it also saves it in light, dark and at that width. */
+    /** Checks that the page fits a laptop and a phone. With CONSOLE_SCREENSHOTS, saves light, dark and phone screenshots. */
     async look(name) {
       const directory = process.env.CONSOLE_SCREENSHOTS;
       const save = (kind) => directory && page.screenshot({ path: `${directory}/${name}-${kind}.png` });

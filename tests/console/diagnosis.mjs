@@ -34,7 +34,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await see("Nothing is scheduled");
   assert.equal((await ask("GET", `/v1/scheduled/${schedule}`)).status, "cancelled");
 
-  // From the sagas that went wrong to the step that was rejected.
+  // Navigate from the failed sagas to the rejected step.
   await follow("Sagas");
   await hasRows("Find sagas", 4);
   await look("sagas");
@@ -51,7 +51,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   assert.equal(await page.locator(".saga .arrow").count(), 6);
   await look("refunded-saga");
 
-  // Its events by their correlation id, and one of them as JSON.
+  // Find the saga's events by correlation id, and open one as JSON.
   await follow("Search by its correlation id");
   await hasRows("Past events", 6);
   await see("TransferRefunded", rows("Past events").first());
@@ -61,7 +61,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await look("json");
   await confirm("Close");
 
-  // By type, and by a time that is typed in the browser's zone.
+  // Search by type, and by a time in the browser's zone.
   await open("events/past");
   await page.getByText("AccountOpened", { exact: true }).last().waitFor();
   await choose("Aggregate type", "account");
@@ -88,7 +88,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await see("Ada Lovelace", rows("Rows"));
   await look("view-search");
 
-  // The samples make no call, so this answer stands in for a provider that is down.
+  // The samples make no calls, so mock the status of a provider that is down.
   await open("effects?state=calls");
   await see("No calls");
   const charge = { name: "charge", has_handler: true, breaker: "open", in_flight: 0, waiting: 3, last_error: "connection <b>refused</b>" };

@@ -9,7 +9,7 @@ const { ask, command } = client();
 for (const id of ["ada", "bob"]) await command(`account/${id}`, "OpenAccount", { owner: `Owner of ${id}`, currency: "EUR" });
 
 await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look }) => {
-  // The status is 404 until the erasure, a refusal 409, and a read afterwards 410.
+  // Expected: 404 for the erasure's status beforehand, 409 for a refused erasure, 410 for later reads.
   await tolerating([404, 409, 410], async () => {
     await open("aggregates/account/ada/erasure");
     await press("Erase", card("Erasure"));
@@ -32,7 +32,7 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
     await see("No file of any member or of the backup holds its data.", card("Erasure"));
     await look("purged");
 
-    // A state that is on the screen goes with its aggregate.
+    // A displayed state disappears when its aggregate is erased.
     await command("account/bob", "CloseAccount");
     await open("aggregates/account/bob/commands");
     await see("Owner of bob", card("State"));
@@ -40,7 +40,7 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
     await see("aggregate-erased", card("State"));
     assert.equal(await page.getByText("Owner of bob").count(), 0);
 
-    // The erased aggregate's page polls until it is left.
+    // Leave the erased aggregate's page, which would keep polling.
     await open("purges");
     await see(/Awaiting the next purge\s*1/, card("Pending purges"));
   });

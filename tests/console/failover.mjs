@@ -83,7 +83,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await see("without node 3", page.getByRole("figure", { name: "Commands" }));
     await look("killed");
 
-    // Node 1 still takes itself for the leader of some shards, but can serve none.
+    // After the second kill, node 1 still believes that it leads some shards, but has no quorum.
     await until("node 1 leads something", async () => (await leads(1)) > 0);
     process.kill(second, "SIGKILL");
     await see("No leader with a quorum for 4 shards", card("Health"));

@@ -1,4 +1,4 @@
-// Pages fit a laptop with ids of two UUIDs, and with a module of a bundle's size. The argument is the node's URL.
+// Pages fit a laptop screen even with very long ids and a large module. The argument is the node's URL.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";

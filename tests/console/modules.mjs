@@ -38,7 +38,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await deploy(FIRST);
   await see("1 of 1", card("All modules"));
 
-  // Its type and its view appear without a reload. The state is 404 until the first command.
+  // The module's type and view appear without a reload. The state is 404 until the first command.
   await follow("seat", card("All modules"));
   await see("No seat yet");
   await tolerating([404], async () => {
@@ -62,7 +62,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await follow("12a", card("Rows"));
   await see("Held", card("Events"));
 
-  // A new column changes no type.
+  // A new view column appears, although no aggregate type has changed.
   await open("views/seats");
   await see("12a", card("Rows"));
   await deploy(SECOND.replace('guest: "text" }', 'guest: "text", row: "integer" }').replace("meta.id, guest }", "meta.id, guest, row: 12 }"));
@@ -89,7 +89,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await page.getByRole("link", { name: "Version 1 active" }).waitFor();
   assert.equal(await page.locator("main img, main b").count(), 0);
 
-  // A wrong version prints, keeps the rows of a changed view, and is rolled back.
+  // Deploy a faulty version that logs output, with `keep_rows`, and then roll it back.
   const tally = readFileSync(new URL("../api/modules/js/tally.js", import.meta.url), "utf8");
   const wrong = tally.replace("state.total + data.amount", `(console.error(${JSON.stringify(MARKUP)}), 100)`).replace("?? 0", "?? 1");
   await ask("PUT", "/v1/modules/tally", tally, "text/javascript");

@@ -31,7 +31,7 @@ const MODULE = `
 const SALES = [
   // In Berlin it is the 24th already.
   ["south", 400, "2026-10-23T22:30:00Z", ["paid"]],
-  // 02:30 comes twice in that night.
+  // Daylight saving time ends, so both of these are 02:30 in Berlin.
   ["south", 300, "2026-10-25T00:30:00Z", ["paid"]],
   [MARKUP, 500, "2026-10-25T01:30:00Z", []],
   [MARKUP, -200, "2026-10-29T12:00:00Z", ["paid"]],
@@ -99,7 +99,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tol
   await open("views/sales?group[by]=at:hour&group[zone]=Europe/Berlin&cents[in]=300,500");
   await tableIs("2026-10-25 02:00 +02:00", 1, "2026-10-25 02:00 +01:00", 1);
 
-  // A result that is cut off says so, and its file is whole.
+  // A truncated result says so, but its CSV download is complete.
   await open("views/sales?group[by]=shop&limit=2");
   await see("The result is cut off after 2 groups.");
   assert.match(await download(), /west,1/);
@@ -121,7 +121,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tol
     await see("invalid-query");
   });
 
-  // A state that gives no row is a dead letter.
+  // A sale that the view cannot turn into a row becomes a dead letter.
   await command("sale/broken", "Sell", { cents: 1 });
   await until("a dead letter", async () => (await ask("GET", "/v1/views/sales?group[select]=count")).lag.dead_letters);
   await open("views/sales?group[by]=shop");
@@ -133,7 +133,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tol
   await follow("Views");
   await see(/^reports$/, card("All views"));
 
-  // One node shares a view with no other, so this answer is edited.
+  // A view shared among nodes needs a cluster, so mock its status.
   const projection = await ask("GET", "/v1/projections/accounts");
   const shards = [4, 5, 4, null].map((node, shard) => ({ shard, node }));
   await page.route("**/v1/projections/accounts", (route) => route.fulfill({ json: { ...projection, moving_to: "reports", shards } }));

@@ -102,7 +102,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   assert.equal((await history("account/bob+1@x")).length, 2);
   assert.equal(await page.locator("main img, main b").count(), 0);
 
-  // The tail begins with the last events, and shows a transfer that was made while it was paused. Its chain is drawn.
+  // The live event list starts with recent events, and shows a transfer made while it was paused, with its causal chain.
   await follow("Events");
   await see("8 events received");
   await see("9007199254740993", page.locator("tbody tr").first());
@@ -246,7 +246,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   }
   await look("participants");
 
-  // A chain that is still being read ends with the sign-out, and so provokes no 401.
+  // Signing out stops loading an event chain, so no 401 follows.
   const searches = [];
   await page.route(/\/v1\/events\/search/, (route) => searches.push(route));
   const held = await until("the chain is read again", () => searches[0]);
