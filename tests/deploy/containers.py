@@ -44,7 +44,7 @@ def make_secrets(secrets: Path, *ids: str) -> None:
 
 
 class Deployment:
-    """What both kinds must do. A kind supplies `containers`, `port` and `is_ready`."""
+    """Checks shared by Compose and Kubernetes. Subclasses supply `containers`, `port` and `is_ready`."""
 
     containers: list[Container]
     port: int
@@ -150,7 +150,7 @@ class Kubernetes(Deployment):
         members, clients = (self.objects["Service", name]["spec"] for name in [self.set["serviceName"], "phalanx"])
         self.port = self.ports[clients["ports"][0]["targetPort"]]
 
-        # The sandbox starts unready pods together and resolves their names, as only these settings do.
+        # The sandbox starts unready pods together and resolves their names. Kubernetes needs these settings for that.
         assert self.set["podManagementPolicy"] == "Parallel"
         assert members["clusterIP"] == "None" and members["publishNotReadyAddresses"]
         budget = self.objects["PodDisruptionBudget", "phalanx"]["spec"]

@@ -39,7 +39,7 @@ class ControlPlane:
             "current-context": "test",
         }
         (home / "config").write_text(json.dumps(config))
-        # `exec` needs a real kubelet. Ours leaves a script in bin/ for each container that runs.
+        # `kubectl exec` needs a real kubelet, so redirect it to the script that `Kubelet` writes for each container.
         (home / "bin/kubectl").write_text(f"""#!/bin/sh
             [ "$1" = exec ] || exec {shlex.quote(kubectl)} "$@"
             pod=$2 container=phalanx; shift 2
@@ -92,7 +92,7 @@ class ControlPlane:
 @dataclass
 class Running:
     uid: str
-    # By name, in the order in which they run. The first one is running.
+    # Named containers in start order. The first is running.
     containers: list[tuple[str, Container]]
     is_ready: bool = False
 
@@ -171,7 +171,7 @@ class Kubelet:
             shutil.move(draft, self.api.home / f"bin/{name}.{kind}")
 
     def volume(self, pod_uid: str, volume: dict, security: dict) -> Path:
-        """Its directory, with the present content of a ConfigMap or a Secret."""
+        """Returns the volume's directory, refreshing its files if it is a ConfigMap or a Secret."""
         work, owner = self.sandbox.work, f"0:{security['fsGroup']}"
         if "hostPath" in volume:
             return Path(volume["hostPath"]["path"])

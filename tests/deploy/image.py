@@ -15,7 +15,7 @@ import sys
 from fnmatch import fnmatch
 from pathlib import Path
 
-# Gives the checkout its real path again, under which it is compiled already. That fails if it is not mounted.
+# Wraps cargo to use the checkout's real path, so that its build is reused. Fails if the checkout is not mounted.
 CARGO = """
 cargo() {
     checkout=$(realpath -e "$STAGE/phalanx") || return

@@ -31,7 +31,7 @@ SELECTOR = r'(?<![\w"])(?:phalanx_\w+|process_\w+|up\b)(?:\{(?:"[^"]*"|[^"}])*\}
 
 
 class Prometheus:
-    """The shipped configuration, with other addresses and shorter intervals."""
+    """Runs Prometheus with the shipped configuration, but test addresses and shorter intervals."""
 
     def __init__(self, program: str, home: Path, secrets: Path, addresses: list[str]) -> None:
         config = yaml.safe_load((MONITORING / "prometheus.yml").read_text().replace("../docker/secrets", str(secrets)))
@@ -74,7 +74,7 @@ def is_standby_gauge(selector: str) -> bool:
 
 
 def unknown_names(prometheus: Prometheus, expression: str, template: str) -> list[str]:
-    """The selectors that match nothing, and the labels of groupings and of the template that no series has."""
+    """Returns selectors that match no series, and grouping or template labels that no series has."""
     prometheus.query(expression)
     selectors = re.findall(SELECTOR, expression)
     assert selectors, expression
@@ -88,7 +88,7 @@ def unknown_names(prometheus: Prometheus, expression: str, template: str) -> lis
 
 
 def problems(prometheus: Prometheus) -> list[tuple[str, list[str]]]:
-    # The stock node has no call. tests/library/effects/calls.rs looks for that alert's series.
+    # The samples make no calls, so tests/library/effects/calls.rs checks this alert's metric instead.
     rules = [rule for rule in RULES if rule["alert"] != "PhalanxCallFailing"]
     queries = [(rule["expr"], rule["annotations"]["summary"]) for rule in rules]
     queries += [(target["expr"], target.get("legendFormat", "")) for target in TARGETS]

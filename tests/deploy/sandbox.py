@@ -17,7 +17,7 @@ class Container:
     user: str
     command: list[str]
     environment: dict[str, str]
-    # Source and whether it is read-only, by target.
+    # Maps each target path to (source, read-only).
     mounts: dict[str, tuple[Path, bool]]
 
 
@@ -57,7 +57,7 @@ class Sandbox:
         self.spawn(container)
 
     def spawn(self, container: Container) -> None:
-        """Runs it at the address of the host's last start, as a pod's next container."""
+        """Runs the container at its host's current address, like a pod's next container."""
         with (self.work / f"{container.host}.log").open("ab") as log:
             self.processes[container.host] = subprocess.Popen(self.enter(container, container.command), stderr=log)
 

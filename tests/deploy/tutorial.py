@@ -31,7 +31,7 @@ from tutorial_page import Command, Edit, steps
 BUILD_TIMEOUT_S = 7200
 TIMEOUT_S = 120
 
-# What belongs to the cargo that runs this test. `CI` would keep the project's tests from recording shapes.
+# Variables of the outer cargo run. `CI` would keep the project's tests from recording shapes.
 NOT_INHERITED = re.compile(r"CARGO_(PKG|MANIFEST|BIN|BUILD)_.*|OUT_DIR|RUST_TEST_.*|PHALANX_.*|OTEL_.*|FAILPOINTS|CI")
 
 
@@ -48,7 +48,7 @@ class Terminals:
         (work / "bin").mkdir()
         stand_in = shlex.join([sys.executable, "-B", str(ROOT / "tests/deploy/image.py")])
         write_script(work / "bin/docker", f'exec {stand_in} "$@"')
-        # The page creates the project beside the checkout, so it starts in a stand-in for that.
+        # The tutorial creates its project beside the checkout, so start in a fake checkout.
         checkout = work / "phalanx"
         (checkout / "target/release").mkdir(parents=True)
         (checkout / "target/release/phalanx").symlink_to(Path(binary).resolve())
@@ -103,7 +103,7 @@ class Terminals:
             self.node = None
 
     def in_second_terminal(self, text: str) -> tuple[int, str]:
-        """Runs it until it ends or serves."""
+        """Starts the command, and waits until it exits or its node is serving."""
         self.stop_node()
         self.log = self.new_output()
         with self.log.open("wb") as log:
@@ -156,7 +156,7 @@ def image(work: Path, binary: str, http: str, cluster: str) -> None:
     (work / "target/debug").mkdir(parents=True)
     (work / "target/debug/shop").symlink_to(Path(binary).resolve())
     with closing(Terminals(work, binary, http, cluster, str(work / "target"))) as terminals:
-        # All that this cargo does is to look for the dependencies.
+        # A fake cargo that only checks that the path dependencies exist.
         paths = """$(sed -n 's/^phalanx.* path = "\\([^"]*\\)".*/\\1/p' Cargo.toml)"""
         write_script(work / "bin/cargo", f'for path in {paths}; do ls "$path/Cargo.toml"; done')
         run = terminals.run

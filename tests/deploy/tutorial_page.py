@@ -14,7 +14,7 @@ COMMAND = re.compile(r"([^#\n].*<<'END'\n(?:.*\n)*?END\n|[^#\n](?:.*\\\n)*.*\n)(
 @dataclass
 class Edit:
     file: str
-    # Whole lines, which must occur once. Without any, `new` is appended.
+    # The whole lines to replace, which must occur exactly once. If empty, `new` is appended.
     old: str
     new: str
 
