@@ -26,10 +26,10 @@ def document() -> Path:
     """Runs rustdoc on the workspace, with the dependencies that `make check` has compiled. Returns its directory."""
     cargo = os.environ.get("CARGO", "cargo")
     metadata = subprocess.check_output([cargo, "metadata", "--no-deps", "--format-version=1"], cwd=HERE)
-    # Cargo does not track the JSON files. With new flags it never takes old ones for fresh.
+    # Cargo does not track the JSON files, so force a rerun with a unique flag.
     variables = {"RUSTDOC": str(HERE / "rustdoc"), "RUSTDOCFLAGS": f"--cfg run_{time.time_ns()}"}
     command = [cargo, "doc", "--quiet", "--release", "--no-deps", "--features=phalanx/failpoints", "--lib"]
-    # These give the dependencies the features that they have under clippy.
+    # Gives the dependencies the same features as under clippy, to avoid recompiling them.
     command += ["--workspace", "--exclude=phalanx-harness", "--examples"]
     subprocess.run(command, cwd=HERE, env=os.environ | variables, check=True)
     return Path(json.loads(metadata)["target_directory"], "doc")
@@ -40,7 +40,7 @@ def load(directory: Path, crate: str) -> Json:
 
 
 def layers(facade: Json) -> list[str]:
-    """The crates below `crates` that `phalanx` is made of."""
+    """The crates in `crates/` that `phalanx` depends on, except the engine."""
     below = {f"phalanx_{file.parent.name}" for file in HERE.parents[1].glob("crates/*/Cargo.toml")} - {"phalanx_engine"}
     return sorted(below & {crate["name"] for crate in facade["external_crates"].values()})
 
@@ -65,7 +65,7 @@ def member(fact: str) -> list[str]:
 
 
 def breaks(released: Listing, api: Api) -> Iterator[str]:
-    """What a program that compiles with the release may trip over."""
+    """Yields the changes that could break code written for the release."""
     current = api.listing(released)
     for name, facts in released.items():
         if name not in current:

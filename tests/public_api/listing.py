@@ -14,9 +14,9 @@ Listing = dict[str, set[str]]
 Ref = tuple[str, int]  # A crate, and the id of an item in its JSON.
 Export = tuple[str, Ref, bool]  # A name in a module, its item, and whether the declaration is #[doc(hidden)].
 
-# Auto traits that follow private fields and that programs hardly ever name, and the compiler's own markers.
+# Rarely used auto traits that depend on private fields, and compiler-internal marker traits.
 IGNORED_TRAITS = {"Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"}
-# Modules of the standard library whose names say nothing more than those of their items.
+# Standard library modules whose items are listed without the module name.
 PLAIN_MODULES = {"boxed", "clone", "cmp", "convert", "default", "marker", "ops", "option", "result", "string", "vec"}
 # Stands for a private type. An impl that mentions one is of no use to other crates.
 PRIVATE = "<private>"
@@ -68,7 +68,7 @@ class Api:
         self.documented: set[str] = set()
         for crate in roots:
             self.visit(crate, (crate, self.crates[crate]["root"]), (), hidden=False)
-        # A layer's JSON lacks the impls that the layers above it have for its items.
+        # A crate's JSON lacks the impls that higher crates define for its items.
         self.upper_impls: dict[Ref, list[Ref]] = defaultdict(list)
         for crate in self.crates:
             self.index_impls(crate)
@@ -129,11 +129,11 @@ class Api:
                 self.visit(f"{path}::{name}", child, (*parents, ref), hidden or hidden_here)
 
     def listing(self, known: Collection[str] = ()) -> Listing:
-        """An item goes by the path that `known` has for it, so that two listings can be compared."""
+        """Lists all items, preferring their paths in `known`, so that two listings can be compared."""
         return Writer(self, known).listing()
 
     def offered(self, released: Listing) -> Listing:
-        """What a release records: all that is documented, and whatever hidden the last release has recorded."""
+        """The listing to record for a release: all documented items, plus hidden ones already in `released`."""
         listing = DocumentedWriter(self, released).listing()
         for name, facts in self.listing(released).items():
             if name in released:
@@ -149,7 +149,7 @@ class Writer:
         self.known = known
         self.crate = ""
         self.self_type = "Self"
-        # Also receives the types that signatures mention but no path leads to.
+        # Types that appear in signatures but have no public path are appended later.
         self.queue = list(api.paths)
 
     def listing(self) -> Listing:
@@ -202,7 +202,7 @@ class Writer:
         return standing, path.count(":"), path
 
     def items(self, ids: list[int | None]) -> list[Json]:
-        """Without the private ones."""
+        """Looks up the ids, skipping private items."""
         return [item for id in ids if id is not None and (item := self.api.item((self.crate, id)))]
 
     def facts(self, item: Json) -> Iterator[str]:
@@ -410,11 +410,11 @@ class Writer:
 
 
 class DocumentedWriter(Writer):
-    """Writes only what documented paths lead to, directly or through the signatures of documented members."""
+    """Writes only items reachable from documented paths, directly or through documented signatures."""
 
     def listing(self) -> Listing:
         self.queue = [ref for ref in self.api.paths if self.paths(ref)]
-        # An impl that one pass skips counts in the next, if its types were reached meanwhile.
+        # Repeat until no new type is reached, because each new type may add impls.
         while True:
             reached = len(self.queue)
             listing = super().listing()
@@ -428,7 +428,7 @@ class DocumentedWriter(Writer):
         return is_hidden(item)
 
     def impl(self, impl: Json, is_of_trait: bool) -> Iterator[str]:
-        """`impl From<Internal> for Documented` does not offer `Internal`, so it is skipped."""
+        """Skips impls such as `From<Internal> for Documented`, which do not expose `Internal`."""
         if impl["blanket_impl"]:
             return
         reached = len(self.queue)

@@ -1,4 +1,4 @@
-"""Shows on a small crate that the check reports each kind of break, and no compatible change, and what is recorded."""
+"""Tests check.py on a small crate: breaking changes, compatible changes, and which items are recorded."""
 
 import json
 import re
@@ -59,7 +59,7 @@ COMPATIBLE = {
     ),
 }
 
-# A record has every name with "kept" and none with "secret". The last release had only RELEASED_HIDDEN.
+# Names with "kept" must be recorded, and names with "secret" must not. The last release had only RELEASED_HIDDEN.
 RELEASED_HIDDEN = "#[doc(hidden)] pub mod old { pub struct KeptOld; impl KeptOld { pub fn kept_old() {} } }"
 PARTLY_HIDDEN = """
     impl old::KeptOld { pub fn secret_of_old() {} }
