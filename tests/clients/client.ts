@@ -68,7 +68,7 @@ async function account(): Promise<void> {
   assert.equal(untyped.data?.sequence_number, 3);
 }
 
-// What does not compile, the node refuses too.
+// The node also refuses the requests that fail to type-check.
 async function mistakes(): Promise<void> {
   const replies = [
     // @ts-expect-error: the amount is a number

@@ -1,5 +1,4 @@
-// Opens /docs of the node whose URL is the argument through a proxy that strips a path prefix, and runs
-// the page's examples from top to bottom.
+// Runs the examples of /docs in order, through a proxy that strips a path prefix. The argument is the node's URL.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -9,7 +8,7 @@ import { promisify } from "node:util";
 import { JSDOM, VirtualConsole } from "jsdom";
 
 const PREFIX = "/phalanx";
-// The samples' rules forbid these after the examples above them. Any other command must be accepted.
+// These commands are rejected in the state left by earlier examples. All others must be accepted.
 const REJECTED = {
   CloseAccount: "balance-not-zero",
   Pay: "order-empty",

@@ -11,7 +11,7 @@ import Stripe from "stripe";
 
 const [url, secret] = process.argv.slice(2);
 const OTHER_SECRET = "whsec_YW5vdGhlciBzZWNyZXQgb2YgdGhlc2UgdGVzdHM=";
-// No serializer gives these bytes again.
+// Reserializing would change these bytes, so the signature must be checked on the raw body.
 const payload = '{\r\n  "amount" : 1.0, "note": "Zoë \\u00e9 \\/ 🧾"\n}\n';
 
 /** @type {Record<string, (key: string) => Promise<Record<string, string>>>} */
@@ -27,7 +27,7 @@ const signers = {
     const headers = Object.entries(await signers.standard(key));
     return Object.fromEntries(headers.map(([name, value]) => [name.replace("webhook-", "svix-"), value]));
   },
-  // Its library only verifies.
+  // Shopify's library cannot sign, only verify.
   async shopify(key) {
     const headers = {
       "X-Shopify-Hmac-Sha256": createHmac("sha256", key).update(payload).digest("base64"),

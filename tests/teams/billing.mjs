@@ -27,7 +27,7 @@ for (const [n, team] of TEAMS.entries()) {
   await accepted(ada.transaction("CreateTeam", { team, name: team, owner: "ada", seats: team === DECLINED ? 100 : n, zone: "Asia/Kathmandu" }));
 }
 
-// These often overtake a lost reply.
+// A refund often arrives before the retry of a charge whose reply was lost.
 const refunds = [];
 const refunding = setInterval(() => charges.length > 0 && refunds.push(provider.refund(charges.at(-1), 1)), 400);
 
@@ -40,7 +40,7 @@ async function everyTeamIsCharged(seatCents) {
 await everyTeamIsCharged(900);
 edit("price.ts", "SEAT_CENTS = 900", "SEAT_CENTS = 1100");
 for (const node of nodes) {
-  // With calls in flight.
+  // Kill the node while a call is in flight.
   await new Promise((resolve) => provider.server.once("request", resolve));
   await node.kill();
   if (node === nodes[0]) await phalanx(nodes[1], "deploy", "hasty/teams.ts");

@@ -8,7 +8,7 @@ const { chromium } = createRequire(`${process.env.CLIENTS_HOME}/npm/`)("playwrig
 export const errors = [];
 export const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM,
-  // Its launcher is a shell script.
+  // Chromium's launcher is a shell script, which needs a PATH.
   env: { ...process.env, PATH: "/usr/bin:/bin" },
   args: ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
 });
@@ -19,7 +19,7 @@ process.once("uncaughtException", async (error) => {
   process.exit(1);
 });
 
-/** Runs in the page: keeps every state that the documents' list has had, as the texts by their titles. */
+/** Runs in the page: records every state of the document list, as [title, text] pairs. */
 function record() {
   globalThis.shown = [];
   new MutationObserver(() => {

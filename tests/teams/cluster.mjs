@@ -72,7 +72,7 @@ class Node {
   }
 }
 
-/** Breaks the connections of the tokens in `offline`, since a browser's offline mode leaves open ones alone. */
+/** A proxy that cuts connections whose token is in `offline`. A browser's offline mode would leave them open. */
 function roundRobin(nodes, offline) {
   let turn = 0;
   return createServer((request, response) => {

@@ -1,4 +1,4 @@
-// Two users work in Chromium through round-robin, with kills and a spell offline. No list goes back or shows a foreign row.
+// Two users work in Chromium through a round-robin proxy, with kills and time offline. No list regresses or shows another team's row.
 
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
@@ -44,7 +44,7 @@ async function write(window, title) {
 }
 
 for (const [n, node] of nodes.entries()) {
-  // One survivor's view stands still, so a stream that moves there must not show it.
+  // Pause one survivor's view. A stream that fails over to it must not show stale rows.
   const behind = nodes[(n + 1) % 3];
   await phalanx(behind, "projections", "pause", "documents");
   await write(ada, `Plan ${n}`);

@@ -15,7 +15,7 @@ import org.apache.kafka.common.quota.ClientQuotaEntity;
 public class Administer {
     static void awaitLeader(String broker, String topic, int leader) throws Exception {
         for (int attempt = 0; attempt < 180; attempt++) {
-            // A new client each time, because one that stays may keep asking a broker that is cut off.
+            // A new client each time, because a reused one may keep asking an unreachable broker.
             try (var admin = Admin.create(Map.<String, Object>of("bootstrap.servers", broker))) {
                 var described = admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic);
                 var present = described.partitions().get(0).leader();

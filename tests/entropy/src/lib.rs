@@ -1,11 +1,9 @@
 //! Makes a test process draw all of its randomness from a seed.
 //!
-//! Owns the symbol `getrandom` of the process that links it: the standard library (the order of hash
-//! maps), tokio (the branch that `select!` tries first, who of several waiters wakes first), `rand`
-//! and with it openraft (election timeouts) all ask there. Refuses to be used outside of tests; it
-//! is a crate of its own because replacing a symbol of the C library is not safe Rust, which is
-//! forbidden everywhere else. Invariant: the bytes depend on the seed, and on how many were drawn
-//! before on the same thread, and on nothing else.
+//! Overrides libc's `getrandom`, which seeds hash map order, tokio (`select!` branches and wake-up
+//! order) and `rand` (openraft's election timeouts). For tests only. It is a separate crate because it
+//! needs unsafe code, which is forbidden elsewhere. Invariant: the output depends only on the seed and
+//! on how many bytes the thread has already drawn.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,8 +14,8 @@ thread_local! {
     static DRAWN: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Sets the seed of this process. Threads that have drawn already keep what they drew, so it is
-/// called first of all, and what is to be repeatable runs on a new thread.
+/// Sets this process's seed. Existing threads may have seeded their generators already, so call this
+/// first, and run reproducible code on a new thread.
 pub fn seed(seed: u64) {
     SEED.store(seed, Ordering::SeqCst);
 }
@@ -40,7 +38,7 @@ fn byte() -> u8 {
 /// Stands in for the function of the C library with this name.
 ///
 /// # Safety
-/// As there: `buffer` points to `length` bytes that may be written.
+/// `buffer` must point to `length` writable bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
     for at in 0..length {

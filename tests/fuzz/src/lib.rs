@@ -10,7 +10,7 @@
     reason = "only the parsers of the included files are called"
 )]
 
-// This crate stands for each of the crates that the files come from.
+// Resolves the included files' imports to this crate.
 extern crate self as phalanx_base;
 extern crate self as phalanx_net;
 

@@ -1,6 +1,6 @@
 //! The frames between members, and the requests, responses and records that they carry.
 //!
-//! Checksums would stop nearly every input, so each one is also tried with correct ones.
+//! Random input rarely has valid checksums, so each input is also tried with corrected checksums.
 
 use bytes::Bytes;
 use phalanx_actors::format::codec::{self, HEADER_LEN};

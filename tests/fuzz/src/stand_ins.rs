@@ -1,5 +1,4 @@
-//! What the included files import from modules that are not included. No decoder depends on more
-//! than the names.
+//! Stubs for types that the included parsers import. No parser depends on their contents.
 
 use serde::{Deserialize, Serialize};
 
